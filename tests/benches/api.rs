@@ -46,7 +46,8 @@ fn ids(socket: &str, path: &str) -> Vec<String> {
     list.as_array().unwrap().iter().map(|o| o["ID"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Runs clients in parallel, in turn on the sockets; the times of all requests, in order, and of the whole.
+/// Runs clients in parallel, assigned to the sockets round-robin. Returns the sorted request latencies and the total
+/// time.
 fn parallel(sockets: &[String], clients: usize, client: impl Fn(usize, &mut Api) -> Vec<Duration> + Sync) -> Times {
     let began = Instant::now();
     let mut times: Vec<Duration> = std::thread::scope(|scope| {
@@ -83,7 +84,7 @@ fn timed(call: impl FnOnce()) -> Duration {
 
 fn configs(sockets: &[String], clients: usize) {
     let data = BASE64_STANDARD.encode(vec![b'x'; CONFIG]);
-    // One client asks the first manager, as one client of etcd asks one member.
+    // A single client uses the first manager, as a single etcd client uses one member.
     let end = Instant::now() + WRITING;
     let times = parallel(sockets, clients, |number, api| {
         let mut times = Vec::new();

@@ -18,7 +18,7 @@ use skep_tests::{Lab, eventually};
 const CLIENTS: usize = 16;
 const REPLICAS: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Written before and after the leader goes.
+/// How long clients write before and after the leader fails.
 const BEFORE: Duration = Duration::from_millis(1000);
 const AFTER: Duration = Duration::from_secs(4);
 
@@ -121,8 +121,8 @@ fn one(lab: &Lab, prefix: &str, take: &str, give: &str) -> Outcome {
     Outcome { pause, acknowledged: writes.len(), unknown, problems }
 }
 
-/// The longest time without an acknowledgement. The leader goes some time after `from`, and writes that were under way then are
-/// still acknowledged, so this and not the first one after `from` is how long clients wait.
+/// The longest gap between acknowledgements, which is how long clients wait. The first acknowledgement after `from`
+/// would not measure that: the leader fails some time after `from`, and writes in flight are still acknowledged.
 fn longest_pause(writes: &[Write], from: Instant, to: Instant) -> Duration {
     let mut answered: Vec<Instant> = writes.iter().map(|w| w.2).filter(|at| (from..to).contains(at)).collect();
     answered.sort();
@@ -131,7 +131,7 @@ fn longest_pause(writes: &[Write], from: Instant, to: Instant) -> Duration {
     starts.zip(ends).map(|(start, end)| end - start).max().unwrap_or_default()
 }
 
-/// Creates configs until told to stop; after a failure it asks the next manager.
+/// Creates configs until `stop` is set, and switches to the next manager after a failure.
 fn write(stop: &AtomicBool, sockets: &[String], number: usize, prefix: &str) -> (Vec<Write>, usize) {
     let mut managers: Vec<Api> = sockets.iter().map(|s| Api::new(s, PATIENCE)).collect();
     let (mut writes, mut unknown, mut manager) = (Vec::new(), 0, number);
@@ -157,7 +157,7 @@ fn write(stop: &AtomicBool, sockets: &[String], number: usize, prefix: &str) -> 
     (writes, unknown)
 }
 
-/// Waits until every node is ready and every manager takes part; gives the leader's name.
+/// Waits until every node is ready and every manager participates; returns the leader's name.
 fn wait_for_three(lab: &Lab) -> String {
     let mut leader = String::new();
     eventually("every manager takes part", || {

@@ -1,8 +1,8 @@
-//! One large stack: how long `skep apply` takes to make it, until all of it runs, and to see that nothing is to be done; and the
-//! most memory that the client had.
+//! One large stack: how long `skep apply` takes to create it, to get all of it running and to detect a no-op, and the
+//! client's peak memory.
 //!
-//! `SKEP=… SKEP_SHIM=… cargo bench -p skep-tests --bench stack [-- SERVICES [REPLICAS]]`, as root: 500 services of one task each on
-//! three managers, unless told otherwise.
+//! `SKEP=… SKEP_SHIM=… cargo bench -p skep-tests --bench stack [-- SERVICES [REPLICAS]]`, as root. The default is 500
+//! services of one task each on three managers.
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot be set up fails")]
 
 use std::path::Path;
@@ -13,7 +13,7 @@ use skep_tests::Lab;
 use skep_tests::api::Api;
 
 const PATIENCE: Duration = Duration::from_secs(900);
-/// How often the client's memory and the cluster's tasks are looked at.
+/// Polling interval for the client's memory and the cluster's tasks.
 const POLL: Duration = Duration::from_millis(5);
 
 fn main() {
@@ -43,7 +43,7 @@ fn main() {
     println!("stack rm: {:.2} s", began.elapsed().as_secs_f64());
 }
 
-/// Services with what services have: variables, labels, a config, resources, networks.
+/// Typical services, with variables, labels, a config, resources and networks.
 fn manifest(services: usize, replicas: usize) -> String {
     let service = |n: usize| {
         format!(
@@ -60,7 +60,7 @@ fn manifest(services: usize, replicas: usize) -> String {
     )
 }
 
-/// Runs `skep apply` and says how long it took, and how much memory.
+/// Runs `skep apply` and prints its duration and peak memory.
 fn run(lab: &Lab, what: &str, file: &Path, more: &[&str]) {
     let arguments = [&["apply", "--stack", "large", "-f", file.to_str().unwrap()], more].concat();
     let began = Instant::now();
@@ -69,7 +69,7 @@ fn run(lab: &Lab, what: &str, file: &Path, more: &[&str]) {
     let status = format!("/proc/{}/status", child.id());
     let mut peak = 0_u64;
     let ended = loop {
-        // One that has ended has none any more: what was seen last is what it had.
+        // An exited process reports no memory, so the last sample is its peak.
         let text = std::fs::read_to_string(&status).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         peak = peak.max(line.and_then(|l| l.split_whitespace().next()?.parse().ok()).unwrap_or(0));

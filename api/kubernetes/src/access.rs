@@ -25,9 +25,9 @@ use crate::write::random_end;
 pub const RECORD: &str = "settings.skep//kubernetes";
 /// The name in managers' certificates, which a kubeconfig names in place of an address.
 pub const SERVER_NAME: &str = "swarm-manager";
-/// For the listener to open.
+/// Time limit for the listener to open.
 const OPENS_WITHIN: Duration = Duration::from_secs(15);
-/// Characters of a user's name in that of the token.
+/// Maximum number of characters of the user's name in the token's name.
 const MAX_NAME: usize = 40;
 /// In seconds.
 const MAX_TTL: u64 = 366 * 86_400;
@@ -48,7 +48,7 @@ pub struct Access {
     /// `skep token` lists and removes it by this name.
     pub name: String,
     pub token: String,
-    /// The certificates that sign those of managers, PEM.
+    /// The CA certificates that sign the managers' certificates, as PEM.
     pub roots: String,
     /// `https://ADDRESS:PORT` of managers by name, this one first.
     pub servers: Vec<(String, String)>,

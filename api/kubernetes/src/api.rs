@@ -1,4 +1,4 @@
-//! From a request to its answer.
+//! Routes requests and builds their responses.
 
 use std::sync::Arc;
 
@@ -44,11 +44,10 @@ impl Api {
         }
     }
 
-    /// Answers a request.
     pub async fn respond(&self, request: Request<Body>) -> Response<Body> {
         let header = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let token = header.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().trim().to_owned();
-        // Before anything else of a stranger's request is read.
+        // Authenticate before reading the rest of the request.
         let user = match self.user(&token).await {
             Ok(user) => user,
             Err(refusal) => return refusal.response(),
@@ -67,7 +66,7 @@ impl Api {
         if let Some(user) = find_token(&*control.state(), token, now) {
             return Ok(user);
         }
-        // Another manager may have made it just now.
+        // Another manager may have just created the token.
         find_token(&*control.current_state().await?, token, now).ok_or_else(stranger)
     }
 
@@ -163,7 +162,7 @@ impl Api {
             let shared = Shared { history, feeds: self.feeds.clone(), clock };
             return watch::watch(control, shared, target, query, (table, role)).await;
         }
-        // With version 0 any state does.
+        // Version 0 accepts any state, however stale.
         let (state, after) = match query.text("continue") {
             "" if query.text("resourceVersion") == "0" => (control.state(), None),
             "" => (control.current_state().await?, None),
@@ -197,7 +196,7 @@ impl Api {
         computed(move || text_response(StatusCode::OK, list.show(&world, &parts, table))).await
     }
 
-    /// Where a list continues: in the version that its first part was from.
+    /// Resolves a continue token. All pages of a list come from the same version of the state.
     fn continued(&self, place: &str) -> Result<(Arc<dyn ClusterState>, Option<Key>), Refusal> {
         let mut parts = place.splitn(3, '/');
         let index = parts.next().and_then(|index| index.parse().ok()).unwrap_or(0);
@@ -288,7 +287,6 @@ fn text_response(status: StatusCode, json: String) -> Response<Body> {
     response
 }
 
-/// Whether a role may do this.
 pub fn is_allowed(role: Role, verb: &str, kind: &str, sub: &str) -> bool {
     let reads = matches!(verb, "get" | "list" | "watch")
         && kind != "secrets"
@@ -297,7 +295,7 @@ pub fn is_allowed(role: Role, verb: &str, kind: &str, sub: &str) -> bool {
         (_, "scale") => matches!(verb, "patch" | "update"),
         ("pods", "eviction") => verb == "create",
         ("pods", "") => verb == "delete",
-        // Which changes are theirs is seen in the object.
+        // Which changes an operator may make is checked later, on the object.
         ("nodes" | "deployments" | "statefulsets" | "daemonsets", "") => matches!(verb, "patch" | "update"),
         _ => false,
     };

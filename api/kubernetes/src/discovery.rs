@@ -1,4 +1,4 @@
-//! What there is: `/api`, `/apis` and the list of each group (apimachinery `meta/v1`; `apidiscovery.k8s.io/v2`).
+//! API discovery: `/api`, `/apis` and each group's resource list (apimachinery `meta/v1`; `apidiscovery.k8s.io/v2`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A cluster in memory, for tests. It carries out plans as the manager does, as far as they notice.
+//! An in-memory cluster for tests. It executes plans like the manager, as far as tests can observe.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Fake {
         self.services.get(name)
     }
 
-    /// What docker does with a service.
+    /// Updates a service as a Docker client would.
     pub fn update(&mut self, name: &str, change: impl FnOnce(&mut ServiceSpec)) {
         let mut service = (*self.services[name]).clone();
         change(&mut service.spec);
@@ -71,7 +71,7 @@ impl Fake {
         self.services.insert(name.to_owned(), Arc::new(service));
     }
 
-    /// Plans and carries out until nothing is left; returns the number of steps.
+    /// Plans and executes until the plan is empty; returns the number of steps.
     pub fn settle(&mut self) -> usize {
         let mut count = 0;
         for _ in 0..20 {

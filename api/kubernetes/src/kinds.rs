@@ -1,6 +1,6 @@
-//! The kinds that clients are told of: one table, from which discovery, OpenAPI and routing are made.
+//! The kinds advertised to clients: one table that drives discovery, OpenAPI and routing.
 
-/// What becomes of an object of a kind.
+/// How objects of a kind are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// Stored; the planner makes a service of it.
@@ -225,7 +225,7 @@ pub static KINDS: &[Kind] = &[
     ),
 ];
 
-/// What is answered at once and never kept.
+/// A kind whose requests are answered immediately and never stored.
 pub struct Answered {
     pub group: &'static str,
     pub version: &'static str,

@@ -1,4 +1,5 @@
-//! Lists, whole or in parts. The text grows object by object, so that a large one takes little more memory than its answer.
+//! Lists, whole or paginated. Objects are serialized one at a time, so a large list needs little more memory than its
+//! response.
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,14 +18,14 @@ pub struct List {
     pub kind: &'static Kind,
     pub namespace: Option<String>,
     pub selector: Selector,
-    /// The last object of the part before.
+    /// The last object of the previous page.
     pub after: Option<Key>,
     pub limit: usize,
-    /// Without the values of variables.
+    /// Whether to redact the values of environment variables.
     pub hides: bool,
 }
 
-/// The names of the pods that were listed last, so that the next part of the list begins where the last one ended.
+/// Caches the pod names of the latest list, so that the next page starts where the previous one ended.
 #[derive(Default)]
 pub struct Parts(Mutex<Option<Listed>>);
 

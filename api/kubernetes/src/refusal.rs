@@ -59,7 +59,7 @@ impl Refusal {
         Self { details, ..Self::new(409, "Conflict", text) }
     }
 
-    /// An object that cannot be, with each field that is wrong and why.
+    /// An invalid object, with each invalid field and the reason.
     pub fn invalid(kind: &Kind, name: &str, causes: &[(String, String)]) -> Self {
         let line =
             |(field, text): &(String, String)| if field.is_empty() { text.clone() } else { format!("{field}: {text}") };

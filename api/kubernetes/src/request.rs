@@ -1,4 +1,4 @@
-//! What a request asks for: its path, its query, and the body as an object.
+//! Parses a request: its path, query and body.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::schema::protobuf;
 use crate::selector::Selector;
 use crate::table::Include;
 
-/// Largest body in bytes, as of the API server.
+/// Maximum body size in bytes, the same as in the Kubernetes API server.
 const MAX_BODY: usize = 3 << 20;
 
 /// The object or objects that a path names.
@@ -73,7 +73,6 @@ fn decode(part: &str) -> String {
     url::form_urlencoded::parse(pair.as_bytes()).next().map(|(_, value)| value.into_owned()).unwrap_or_default()
 }
 
-/// The parameters after the question mark.
 #[derive(Debug, Clone, Default)]
 pub struct Query(BTreeMap<String, Vec<String>>);
 
@@ -107,10 +106,9 @@ impl Query {
     }
 }
 
-/// What is told of a write, besides the object.
 #[derive(Debug, Clone)]
 pub struct WriteOptions {
-    /// Who owns what it changes.
+    /// The field manager that will own the changed fields.
     pub manager: String,
     pub is_dry_run: bool,
     pub force: bool,
@@ -142,7 +140,7 @@ impl WriteOptions {
     }
 }
 
-/// A request of a known user.
+/// An authenticated request.
 pub struct Call {
     pub user: Token,
     pub method: Method,
@@ -161,7 +159,7 @@ impl Call {
         self.request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
-    /// What the rows have besides their cells, when the client wants the columns that kubectl prints.
+    /// What to include in each row besides its cells, if the client requests a `Table`.
     pub fn table(&self) -> Option<Include> {
         let include = match self.query.text("includeObject") {
             "None" => Include::Nothing,
@@ -176,10 +174,10 @@ impl Call {
         WriteOptions::read(&self.query, self.request.headers(), self.user.role)
     }
 
-    /// The body as it is, and its media type.
+    /// The raw body and its media type.
     ///
     /// # Errors
-    /// For one that is too large or breaks off.
+    /// When the body is too large or truncated.
     pub async fn bytes(self) -> Result<(bytes::Bytes, String), Refusal> {
         let kind = self.header(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_owned();
         let too_large = |_| Refusal::new(413, "RequestEntityTooLarge", format!("a body has at most {MAX_BODY} bytes"));
@@ -199,7 +197,7 @@ impl Call {
     }
 }
 
-/// Reads an object by its form: the media type is not always right.
+/// Detects the format from the content, because the media type is not always right.
 pub fn parse(body: &[u8], media_type: &str) -> Result<Value, Refusal> {
     if body.is_empty() {
         return Ok(Value::Null);

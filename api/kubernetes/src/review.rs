@@ -1,4 +1,4 @@
-//! Who may do what: two roles, and the reviews by which clients ask (`kubectl auth`).
+//! Authorization by role, and the reviews with which clients query it (`kubectl auth`).
 
 use http::Method;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ pub fn authorize(call: &Call, target: &Target) -> Result<(), Refusal> {
     )))
 }
 
-/// Operators stop pods that are replaced, and remove none.
+/// Operators may stop pods that will be replaced, but may not remove any for good.
 ///
 /// # Errors
 /// 403 for a bare pod, and for all pods at once.

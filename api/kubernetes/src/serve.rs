@@ -25,7 +25,7 @@ use crate::{access, planner};
 
 /// Time limit for a handshake, and for the headers of a request.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Until a worker looks whether it has become a manager, and a manager tries a taken port again.
+/// Interval at which a worker checks whether it has been promoted, and a manager retries a port that is in use.
 const RETRY: Duration = Duration::from_secs(1);
 /// Connections at a time. kubectl has one or two, a controller one for each kind at most.
 const MAX_CONNECTIONS: usize = 2000;
@@ -35,7 +35,6 @@ const MAX_HEADERS: u32 = 64 << 10;
 /// TLS with the node's current certificate; `None` while the node is in no cluster.
 pub type TlsSettings = Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
 
-/// What the daemon tells the face.
 #[derive(Clone)]
 pub struct Settings {
     pub listen: SocketAddr,

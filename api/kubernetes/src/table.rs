@@ -131,7 +131,7 @@ pub fn titles(kind: &Kind) -> Value {
         let format = if name == "Name" { "name" } else { "" };
         json!({"name": name, "type": "string", "format": format, "description": "", "priority": i32::from(is_wide)})
     };
-    // Events have no name that says anything.
+    // Event names are not meaningful.
     match kind.kind {
         "Event" => {
             ["Last Seen", "Type", "Reason", "Object", "Message"].iter().map(|name| column(name, false)).collect()

@@ -1,4 +1,4 @@
-//! Who is a manager, what the cluster is set to, its keys and certificates: all of it changed while tasks run.
+//! Changes to node roles, cluster settings, keys and certificates while tasks run.
 
 use anyhow::{Context, ensure};
 use skep_tests::{Lab, eventually, host};
@@ -31,8 +31,9 @@ fn info(lab: &Lab, node: &str, field: &str) -> anyhow::Result<String> {
     Ok(lab.docker(node, &["info", "--format", &format!("{{{{{field}}}}}")])?.trim().to_owned())
 }
 
-/// `docker node` with a verb that changes roles. It reads the node and names the version it read: when the managers noted
-/// something of the node in between, such as the end of the last change, the request is out of sequence and made again.
+/// Runs a `docker node` command that changes roles. The CLI sends the node version that it read. If the managers
+/// updated the node in between, for example to complete the previous change, the request is out of sequence and is
+/// retried.
 fn change_role(lab: &Lab, from: &str, arguments: &[&str]) {
     eventually(&format!("{arguments:?} is taken"), || match lab.docker(from, &[&["node"], arguments].concat()) {
         Err(error) if !error.to_string().contains("update out of sequence") => panic!("{arguments:?}: {error:#}"),
@@ -63,7 +64,7 @@ fn a_promoted_worker_manages_and_a_demoted_manager_works_on_and_no_container_not
         "{member}"
     );
 
-    // The leader itself: it hands over first.
+    // Demote the leader, which transfers leadership first.
     change_role(&lab, "w1", &["demote", "m1"]);
     wait_for_status(&lab, "w1", "m1", &["Ready="]);
     eventually("the demoted manager is a worker", || {
@@ -72,7 +73,7 @@ fn a_promoted_worker_manages_and_a_demoted_manager_works_on_and_no_container_not
     });
     assert!(refusal(&lab, "m1", &["node", "ls"]).contains("This node is not a swarm manager. Worker nodes can't"));
 
-    // Of two managers, one that is down takes the majority with it.
+    // With two managers, losing one loses the quorum.
     lab.lab("kill w2").unwrap();
     eventually("the other manager is alone", || {
         let refused = refusal(&lab, "w1", &["node", "demote", "w1"]);
@@ -82,7 +83,7 @@ fn a_promoted_worker_manages_and_a_demoted_manager_works_on_and_no_container_not
     lab.lab("start w2").unwrap();
     wait_for_status(&lab, "w1", "w2", MANAGES);
 
-    // And back, the first manager anew.
+    // Promote the first manager again.
     change_role(&lab, "w1", &["promote", "m1"]);
     wait_for_status(&lab, "w1", "m1", MANAGES);
     eventually("it answers again", || lab.docker("m1", "node ls").map(drop));
@@ -105,7 +106,7 @@ fn a_change_of_role_goes_on_after_a_kill_at_any_time_and_a_node_leaves_and_is_re
     for pause_ms in [0, 150, 400, 900] {
         for (verb, wanted) in [("promote", MANAGES), ("demote", &["Ready="] as &[&str])] {
             change_role(&lab, "m1", &[verb, "w1"]);
-            // Where in the change it is killed is a matter of chance, and must not matter.
+            // The kill lands at an arbitrary point of the role change, which must not matter.
             std::thread::sleep(std::time::Duration::from_millis(pause_ms));
             lab.lab("kill w1").unwrap();
             lab.lab("start w1").unwrap();
@@ -179,7 +180,7 @@ fn what_swarm_update_sets_is_in_force_at_once() {
     });
     assert_eq!(manager_status(&lab, "m1", "w1").unwrap(), "Ready=");
 
-    // And what `swarm init` sets, in a cluster of its own.
+    // Check the settings of `swarm init` too, in a separate cluster.
     lab.docker("w1", "swarm leave").unwrap();
     let address = lab.address("w1");
     let settings = ["--task-history-limit", "2", "--dispatcher-heartbeat", "3s", "--cert-expiry", "5h"];
@@ -264,7 +265,7 @@ fn a_locked_manager_needs_its_key_after_a_restart_and_its_containers_do_not() {
 
     let second = lab.docker("m2", "swarm unlock-key --rotate -q").unwrap().trim().to_owned();
     assert_ne!(first, second);
-    // A promoted node is locked as well, with the key of now.
+    // A promoted node is locked as well, with the current key.
     change_role(&lab, "m2", &["promote", "w1"]);
     wait_for_status(&lab, "m2", "w1", MANAGES);
     wait_for_lock(&lab, "w1", true);
@@ -318,7 +319,7 @@ fn a_manager_that_lost_the_others_goes_on_alone_and_refuses_them() {
     assert_eq!(pids(), before, "no container was touched");
     assert_eq!(lab.running("w1", "web").len(), 0, "a worker does not answer for the cluster");
 
-    // One that was dropped is refused, and comes back as any other node does.
+    // A dropped manager is refused, and rejoins like any other node.
     lab.lab("start m2").unwrap();
     lab.docker("m2", "swarm leave --force").unwrap();
     let token = lab.docker("m1", "swarm join-token -q manager").unwrap();
@@ -326,7 +327,7 @@ fn a_manager_that_lost_the_others_goes_on_alone_and_refuses_them() {
     lab.docker("m2", &["swarm", "join", "--token", token.trim(), &remote]).unwrap();
     wait_for_status(&lab, "m1", "m2", MANAGES);
     lab.wait_for_running("m1", "web", 3);
-    // And the next restart finds what was made.
+    // The new state survives a restart.
     restart(&lab, "m1");
     wait_for_status(&lab, "m2", "m1", MANAGES);
 }
@@ -349,7 +350,7 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     assert_ne!(token(), old_token);
     assert_eq!(lab.running("m1", "web"), before);
 
-    // A node that is down is waited for.
+    // The rotation waits for a node that is down.
     lab.lab("kill w2").unwrap();
     let (second_root, second_token) = (root(), token());
     lab.docker("m2", "swarm ca --rotate --detach").unwrap();
@@ -357,7 +358,7 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     assert_eq!(in_progress(), "true");
     wait_for_status(&lab, "m1", "w2", &["Down="]);
     assert_eq!((in_progress().as_str(), root(), token()), ("true", second_root.clone(), second_token.clone()));
-    // Restarts in the middle of it, and a node that joins.
+    // Nodes restart and join during the rotation.
     restart(&lab, "m1");
     wait_for_status(&lab, "m2", "m1", MANAGES);
     lab.docker("w1", "swarm leave").unwrap();
@@ -366,7 +367,7 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     lab.lab("start w2").unwrap();
     eventually("the left node is down", || {
         lab.docker("m1", "node rm w1").map(drop).or_else(|error| {
-            // Two nodes have its name: the one that left goes by its id.
+            // Two nodes share the name, so the one that left is addressed by id.
             let listed = lab.docker("m1", "node ls --format '{{.ID}} {{.Hostname}} {{.Status}}'")?;
             let left = listed
                 .lines()
@@ -385,9 +386,9 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     });
     assert_ne!((root(), token()), (second_root, second_token));
     lab.wait_for_running("m1", "web", 4);
-    // It may lead to the task of the node that left until its own session has told it.
+    // w2 may route to the departed node's task until its session delivers the update.
     eventually("w2 answers", || lab.http("w2", 8080, "/health").map(drop));
-    // What was made with the new root alone holds after restarts.
+    // Credentials issued under the new root alone still work after restarts.
     restart(&lab, "m2");
     restart(&lab, "w2");
     wait_for_status(&lab, "m1", "m2", MANAGES);

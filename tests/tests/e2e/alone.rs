@@ -1,4 +1,4 @@
-//! A manager alone, when its host has no link: nobody else can say that it is there.
+//! A single manager whose host has no network link, so no other node can confirm that it is alive.
 
 use anyhow::ensure;
 use skep_tests::{Lab, eventually};

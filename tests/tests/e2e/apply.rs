@@ -74,7 +74,7 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     let history = project.skep(&["stack", "history", "demo"]).unwrap();
     assert_eq!(history.lines().count(), 2, "{history}");
 
-    // Another content rolls the config and the secret; the old ones stay for a rollback.
+    // New content rotates the config and the secret; the old ones are kept for a rollback.
     project.write("key", "two");
     project.write("stack.yml", &stack("second", 1, other));
     let said = project.apply(&file, &[]).unwrap();
@@ -84,7 +84,7 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     assert_eq!(project.configs(), ["demo_conf", "demo_conf-2"]);
     assert_eq!(project.apply(&file, &[]).unwrap(), "stack demo: no changes\n");
 
-    // What is changed by hand is told, kept through another change, and taken back when asked to.
+    // Manual drift is reported, preserved across another change, and reverted on request.
     lab.docker("m1", "service scale --detach demo_web=2").unwrap();
     let said = project.apply(&file, &[]).unwrap();
     assert!(said.contains("Replicas: 2, the files say 1") && said.contains("no changes"), "{said}");
@@ -95,7 +95,7 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     let said = project.apply(&file, &["--force"]).unwrap();
     assert!(said.contains("Replicas: 2 -> 1"), "{said}");
 
-    // Back to the first revision, with its files; and what is not wanted any more goes.
+    // Roll back to the first revision with its files, and prune objects that are no longer wanted.
     let said = project.skep(&["stack", "rollback", "-d", "demo", "1"]).unwrap();
     assert!(said.contains("ConfigName: demo_conf-2 -> demo_conf\n"), "{said}");
     let container = &project.spec("demo_web")["Spec"]["TaskTemplate"]["ContainerSpec"];
@@ -196,7 +196,7 @@ fn folders_that_are_bound_are_made(project: &Project<'_>) {
     project.skep(&["stack", "rm", "bound"]).unwrap();
 }
 
-/// What both clients make of one file is the same, so that each can go on with the other's stack.
+/// Both clients produce the same specs from one file, so each can take over the other's stack.
 fn a_stack_of_the_stock_client_is_the_same_and_is_taken_over(lab: &Lab) {
     let project = Project::new(lab);
     let file = project.write("both.yml", include_str!("apply/both.yml"));
@@ -217,7 +217,7 @@ fn a_stack_of_the_stock_client_is_the_same_and_is_taken_over(lab: &Lab) {
         Ok(())
     });
     project.skep(&["apply", "-d", "--stack", "both", "-f", path]).unwrap();
-    // Written as a file, it is the same again.
+    // An export round-trips without changes.
     let exported = project.skep(&["stack", "export", "both", "-o", "compose"]).unwrap();
     let export = project.write("export.yml", &exported);
     let said = project.skep(&["stack", "diff", "--stack", "both", "-f", export.to_str().unwrap()]).unwrap();
@@ -228,7 +228,7 @@ fn a_stack_of_the_stock_client_is_the_same_and_is_taken_over(lab: &Lab) {
     lab.docker("m1", "stack rm both").unwrap();
 }
 
-/// A spec without ids, which differ between two makings of the same, and without what says nothing; in one order.
+/// A spec in canonical order, without empty values and without ids, which differ between deployments.
 fn normalised(spec: &Value) -> Value {
     match spec {
         Value::Object(map) => {
@@ -238,11 +238,11 @@ fn normalised(spec: &Value) -> Value {
                 |v: &Value| !matches!(v, Value::Null | Value::Bool(false)) && *v != Value::Object(Default::default());
             let value = |key: &str, value: &Value| {
                 let mut value = normalised(value);
-                // Ours makes folders that are missing, as Compose does.
+                // skep creates missing directories, as Compose does.
                 if key == "BindOptions" && value["CreateMountpoint"] == true {
                     value.as_object_mut().into_iter().for_each(|options| drop(options.remove("CreateMountpoint")));
                 }
-                // Names of one address: their order says nothing.
+                // The order of aliases is irrelevant.
                 if key == "Aliases" {
                     value.as_array_mut().into_iter().for_each(|names| names.sort_by_key(Value::to_string));
                 }

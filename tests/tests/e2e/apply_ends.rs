@@ -11,7 +11,7 @@ use skep_tests::images::load_busybox;
 use skep_tests::terminal::Terminal;
 use skep_tests::{Lab, eventually};
 
-/// Enough that a person can be quick enough to stop it.
+/// Enough services to leave time to interrupt the apply.
 const MANY: usize = 200;
 
 struct Files<'a> {
@@ -26,14 +26,14 @@ impl Files<'_> {
         path
     }
 
-    /// Applies a text as a stack; all that the client says.
+    /// Applies `text` as a stack and returns the client's output.
     fn apply(&self, stack: &str, text: &str, more: &[&str]) -> Output {
         let path = self.write(text);
         let arguments = [&["apply", "--stack", stack, "-f", path.to_str().unwrap()], more].concat();
         self.lab.skep_command("m1", &arguments).output().unwrap()
     }
 
-    /// The same on a terminal, while it goes on.
+    /// Starts an apply on a terminal and returns while it runs.
     fn apply_on_terminal(&self, stack: &str, text: &str) -> Terminal {
         let path = self.write(text);
         let command = self.lab.skep_command("m1", &["apply", "--stack", stack, "-f", path.to_str().unwrap()]);
@@ -73,7 +73,7 @@ fn an_apply_shows_how_far_it_is_and_ends_with_a_code_that_tells_how() {
     what_has_no_service_yet_can_be_removed(&files);
 }
 
-/// A service whose update is watched no longer than it takes to see it.
+/// A service whose update is monitored just long enough to be observed.
 fn brief(command: &str) -> String {
     one(
         "web",
@@ -85,14 +85,14 @@ fn progress_is_live_on_a_terminal_lines_in_a_pipe_and_json_on_request(files: &Fi
     let text = brief("sleep 1000000");
     let terminal = files.apply_on_terminal("shown", &text);
     terminal.shows("+ create service shown_web");
-    // A bar, which is drawn again in its place.
+    // The progress bar is redrawn in place.
     terminal.shows("shown_web [");
     terminal.shows("1/1");
     let screen = terminal.screen();
     assert_eq!(terminal.end().code(), Some(0), "{screen}");
     assert!(screen.contains('\u{1b}'), "{screen:?}");
 
-    // One that cannot draw gets lines.
+    // A dumb terminal gets plain lines.
     let path = files.write(&brief("sleep 1000002"));
     let mut command = files.lab.skep_command("m1", &["apply", "--stack", "shown", "-f", path.to_str().unwrap()]);
     let terminal = Terminal::start(command.env("TERM", "dumb")).unwrap();
@@ -119,7 +119,7 @@ fn progress_is_live_on_a_terminal_lines_in_a_pipe_and_json_on_request(files: &Fi
 }
 
 fn who_does_not_want_to_wait_does_not(files: &Files<'_>) {
-    // It would never come to its end.
+    // This service never converges.
     let text = one("never", "command: 'true'\n    deploy: {placement: {constraints: [node.labels.x == y]}}");
     for flag in ["--wait=false", "-d"] {
         let start = Instant::now();

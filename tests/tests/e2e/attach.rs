@@ -57,7 +57,7 @@ fn containers_of_any_node_join_an_attachable_network_with_names_and_give_their_a
     let refused = lab.docker("m1", &taken).unwrap_err();
     assert!(refused.to_string().contains("Address already in use"), "{refused}");
 
-    // The daemon is started again: the container goes on where it was, and so it does for the managers.
+    // After a daemon restart the container keeps its attachment, on the node and on the managers.
     lab.lab("kill w1").unwrap();
     lab.lab("start w1").unwrap();
     eventually("the container has its address after a restart of the daemon", || {

@@ -111,7 +111,7 @@ fn skep_has_the_same_command(lab: &Lab, dir: &Path) {
     assert!(missing.contains("target stage \"none\" could not be found"), "{missing}");
 }
 
-/// Compose speaks BuildKit's protocol, by which steps can ask the client.
+/// Compose uses BuildKit's protocol, which lets build steps request data from the client.
 fn compose_gives_a_secret(lab: &Lab, dir: &Path) {
     fs::create_dir(dir).unwrap();
     fs::write(dir.join("token"), "s3cret").unwrap();
@@ -178,7 +178,7 @@ fn apply_builds_what_changed(lab: &Lab, dir: &Path) {
     lab.docker(NODE, "service rm shop_web").unwrap();
 }
 
-/// Ends with the test.
+/// Killed on drop.
 struct Process(Child);
 
 impl Drop for Process {

@@ -124,7 +124,7 @@ fn folders_of_the_client_have_images_and_results(buildx: &Buildx<'_>) {
     buildx.ok(&["build", "--output", "type=oci,tar=false,dest=layout", "."]);
     let listed = buildx.json("layout/index.json")["manifests"][0]["digest"].as_str().unwrap().to_owned();
     let manifest = buildx.json(&format!("layout/blobs/sha256/{}", listed.trim_start_matches("sha256:")));
-    // Its configuration, itself and the layers.
+    // The config, the manifest and the layers.
     assert_eq!(blobs("layout"), 2 + manifest["layers"].as_array().unwrap().len());
 
     let build = |more: &[&str]| buildx.ok(&[&["build", "--progress", "plain"], more, &["."]].concat());

@@ -1,7 +1,7 @@
-//! Random failures under random writes: what was acknowledged holds, what is wanted comes true, and nothing stays behind.
+//! Random failures under random writes: acknowledged writes persist, the cluster converges, and nothing leaks.
 //!
-//! All follows from a seed. `SKEP_CHAOS_SEED` chooses it, `SKEP_CHAOS_SECONDS` how long things fail, and with
-//! `SKEP_CHAOS_MINUTES` (`deploy/chaos` sets it) seed after seed is tried, each in a lab of its own.
+//! A seed determines the run. `SKEP_CHAOS_SEED` sets it, and `SKEP_CHAOS_SECONDS` sets how long faults are injected.
+//! With `SKEP_CHAOS_MINUTES` (set by `deploy/chaos`), successive seeds run, each in its own lab.
 
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -20,9 +20,9 @@ use skep_tests::{Lab, eventually, host};
 const SHORT: u64 = 20;
 const CLIENTS: u64 = 6;
 const NETWORK: &str = "chaos";
-/// Its subnet: so small that a lost address is missed.
+/// The subnet is small enough for a leaked address to be noticed.
 const SUBNET: &str = "10.77.0.0/27";
-/// Addresses of the subnet for services and tasks: all but its own, its broadcast and the gateway.
+/// Addresses available to services and tasks: all but the network, broadcast and gateway addresses.
 const ADDRESSES: u64 = 29;
 
 fn setting(name: &str) -> Option<u64> {
@@ -49,7 +49,7 @@ fn acknowledged_writes_hold_and_the_cluster_converges_under_random_failures() {
     assert!(failed.is_empty(), "seeds {failed:?} failed: each says above how it is run again");
 }
 
-/// One seed in one lab. When it fails it says how to see it again.
+/// One seed in one lab. A failed run prints how to reproduce it.
 struct Run {
     seed: u64,
     seconds: u64,
@@ -62,7 +62,7 @@ impl Drop for Run {
             return;
         }
         eprintln!("seed {} failed; again: SKEP_CHAOS_SECONDS={} deploy/chaos 0 {}", self.seed, self.seconds, self.seed);
-        // The lab takes its logs with it.
+        // Dropping the lab deletes its logs.
         let Some(folder) = std::env::var_os("SKEP_CHAOS_LOGS").map(PathBuf::from) else { return };
         for node in self.lab.nodes() {
             let to = folder.join(format!("seed-{}-{node}.log", self.seed));
@@ -157,7 +157,7 @@ impl Run {
         lab.lab(&words).map(drop)
     }
 
-    /// Every object's history has an order that explains it.
+    /// Checks that every object's history has a valid sequential order.
     fn judge(&self, keys: &[Key], record: &Record) {
         assert!(record.contradictions.is_empty(), "answers that contradict any state: {:#?}", record.contradictions);
         for (key, history) in keys.iter().zip(&record.histories) {
@@ -175,7 +175,8 @@ impl Run {
         }
     }
 
-    /// Removes all that was made, and fills the network in between: an address that nobody has and nobody gets is lost.
+    /// Removes all created objects, and fills the network in between: an unused address that cannot be allocated has
+    /// leaked.
     fn remove_all(&self) {
         let lab = &self.lab;
         eventually("services are removed", || remove(lab, "/services"));

@@ -67,7 +67,7 @@ fn exit_codes_and_streams_are_the_container_s(lab: &Lab) {
 }
 
 fn a_terminal_has_its_size_and_is_left_with_the_detach_keys(lab: &Lab) {
-    // The size that the shell asks for is the one that the client told.
+    // The shell sees the terminal size that the client sent.
     let command = lab.skep_command(NODE, &format!("run -it --name shell {IMAGE} sh"));
     let mut terminal = Terminal::start(&command).unwrap();
     terminal.resize(33, 77).unwrap();
@@ -144,7 +144,7 @@ fn verbs_change_several_containers_and_tell_each_failure(lab: &Lab) {
     assert!(stderr(&removed).contains("nobody"), "{}", stderr(&removed));
 }
 
-/// The stock client prints the same table, while none of the ages in it goes on.
+/// The stock client prints the same table, provided that no age in it changes between the calls.
 fn assert_same_table(lab: &Lab, arguments: &[&str]) {
     let theirs = || lab.docker(NODE, arguments).unwrap();
     eventually("the same table twice", || {
@@ -168,7 +168,7 @@ fn objects_are_listed_and_inspected_in_formats(lab: &Lab) {
     for ports in [&["port", "web"][..], &["port", "web", "80"]] {
         assert_eq!(lab.skep(NODE, ports).unwrap(), lab.docker(NODE, ports).unwrap(), "{ports:?}");
     }
-    // A container counts as started when it may go on; what is to become its program takes a moment for that.
+    // A container counts as started once its process is released, a moment before it executes the program.
     eventually("the program is listed", || {
         let top = lab.skep(NODE, "top web")?;
         ensure!(top.starts_with("UID") && top.contains("sleep 1000"), "{top}");
@@ -197,7 +197,7 @@ fn logs_are_followed_counted_and_stamped(lab: &Lab) {
         ensure!((stdout(&logs), stderr(&logs)) == ("one\nthree\n".into(), "two\n".into()), "{logs:?}");
         Ok(())
     });
-    // The two streams are two pipes: which line came last is not said.
+    // stdout and stderr are separate pipes, so their relative order is undefined.
     let both = |arguments: &[&str]| {
         let output = output(lab, arguments);
         stdout(&output) + &stderr(&output)
@@ -207,7 +207,7 @@ fn logs_are_followed_counted_and_stamped(lab: &Lab) {
     assert!(stamped.starts_with("20") && stamped.contains("Z t"), "{stamped}");
     let mut follow = lab.skep_command(NODE, "logs -f talker").stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines();
-    // It follows by now.
+    // The client is following the log by now.
     assert_eq!(lines.next().unwrap().unwrap(), "one");
     lab.skep(NODE, "rm -f talker").unwrap();
     assert_eq!(lines.next().unwrap().unwrap(), "three");
@@ -232,7 +232,7 @@ fn logs_are_followed_counted_and_stamped(lab: &Lab) {
     lab.skep(NODE, "service rm talk").unwrap();
 }
 
-/// As `| head` does. A service is no container, and its name leads to the right command.
+/// Closes the pipe as `| head` does. Also, using a service name as a container name suggests the right command.
 fn output_that_nobody_reads_ends_without_a_word(lab: &Lab) {
     let arguments = ["service", "create", "-d", "--name", "many", "--replicas", "0", IMAGE];
     lab.skep(NODE, &arguments).unwrap();

@@ -1,5 +1,5 @@
-//! Programs that others build on the Docker API, unchanged, on one node: Traefik by both of its providers, testcontainers for
-//! Python and Node.js, and dockerode. `deploy/clients.sh` installs them.
+//! Unmodified third-party clients of the Docker API on one node: Traefik with both providers, testcontainers for Python
+//! and Node.js, and dockerode. `deploy/clients.sh` installs them.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;

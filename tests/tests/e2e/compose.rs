@@ -91,7 +91,7 @@ fn compose_brings_a_project_up_changes_it_and_takes_it_down() {
     assert_eq!((left.as_str(), lab.docker("m1", "volume ls --quiet").unwrap().as_str()), ("", ""));
 }
 
-/// For docker-compose 1.29, which knows no project without a version.
+/// For docker-compose 1.29, which requires a `version`.
 const EARLIER: &str = r#"
 version: "2.4"
 services:

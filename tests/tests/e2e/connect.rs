@@ -1,4 +1,4 @@
-//! Containers that join and leave networks while they are there, on local bridges and on networks of the cluster.
+//! Connecting and disconnecting existing containers, on local bridges and on cluster networks.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
@@ -62,7 +62,7 @@ fn running_containers(lab: &Lab) {
     }
     let echo = "echo hello | nc -w 3 foo 7";
     assert_eq!(lab.docker("m1", &["exec", "beside", "sh", "-c", echo]).unwrap(), "hello\n");
-    // A conversation that goes on while the other network comes, is renamed on and goes.
+    // This connection must survive while the container joins the other network, is renamed on it and leaves it.
     let talk = "(for i in 1 2 3 4 5 6 7 8 9 10 11 12; do echo $i; sleep 1; done) | nc 172.29.0.77 7";
     docker(&["exec", "-d", "beside", "sh", "-c", &format!("{talk} > /said")]);
 

@@ -1,4 +1,4 @@
-//! Stacks of images that their registries show to nobody without a login.
+//! Stacks whose images come from registries that require a login.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::os::unix::fs::PermissionsExt;
@@ -34,7 +34,7 @@ spec:
       containers: [{name: tool, image: 'FIRST/tool:1', command: [sleep, '1000000']}]
 ";
 
-/// A program that keeps credentials, as docker-credential-helpers are asked.
+/// Writes a credential helper that follows the docker-credential-helpers protocol.
 fn helper(dir: &Path, server: &str) {
     let path = dir.join("docker-credential-lab");
     let answer = json!({"ServerURL": server, "Username": USER, "Secret": PASSWORD});
@@ -57,7 +57,7 @@ fn every_node_pulls_with_the_credentials_of_manifests_and_of_the_caller_and_nobo
     let lab = Lab::up(1, 1, &["--insecure-registry", LAB_SUBNETS]);
     let [first, second] = [&first, &second].map(|registry| format!("{}:{}", lab.gateway(), registry.port()));
 
-    // By a Secret of the manifests: each registry is shown its own login.
+    // Credentials from a Secret in the manifests: each registry receives its own login.
     let login = json!({"auth": BASE64_STANDARD.encode(format!("{USER}:{PASSWORD}"))});
     let wrong = json!({"username": USER, "password": "of another team"});
     let all = json!({"auths": {&first: login, format!("{second}/team"): login, &second: wrong}});
@@ -71,7 +71,7 @@ fn every_node_pulls_with_the_credentials_of_manifests_and_of_the_caller_and_nobo
     let again = lab.skep("m1", &apply).unwrap();
     assert_eq!(again, "stack pods: no changes\n");
 
-    // Nothing that is printed or kept for people has them.
+    // The credentials appear in no output or user-visible record.
     let mut shown = said;
     for arguments in [
         &["service", "inspect", "pods_tool"][..],
@@ -88,7 +88,7 @@ fn every_node_pulls_with_the_credentials_of_manifests_and_of_the_caller_and_nobo
         assert!(!shown.contains(secret), "{secret} is in {shown}");
     }
 
-    // By the caller's own, which a program keeps: only when that is asked for.
+    // The caller's credentials, from a credential helper, are used only on request.
     helper(dir.path(), &second);
     let config = dir.path().join("config");
     std::fs::create_dir(&config).unwrap();

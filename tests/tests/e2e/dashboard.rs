@@ -188,7 +188,7 @@ fn a_webhook_is_tested_when_it_is_added(lab: &Lab) {
     lab.skep("m1", "notify rm default").unwrap();
 }
 
-/// The page as it is, and as a fresh load has it, without what differs by time.
+/// Returns the live page and a freshly loaded copy, without time-dependent parts.
 const LIVE_AND_LOADED: &str = "(async () => {
   const box = document.createElement('template')
   box.innerHTML = policy.createHTML(await (await fetch(location.href)).text())
@@ -200,7 +200,7 @@ const LIVE_AND_LOADED: &str = "(async () => {
   return texts
 })()";
 
-/// Pages run without complaint, fit a phone, and are after changes what a fresh load has.
+/// Pages run without errors, fit a phone screen, and match a fresh load after live updates.
 fn a_browser_runs_the_scripts(lab: &Lab) {
     let Some(mut chromium) = Chromium::start().unwrap() else {
         eprintln!("SKIPPED: there is no chromium");

@@ -1,4 +1,4 @@
-//! `skep doctor` on a cluster that is well, on one whose nodes are cut off from each other, and on a node alone.
+//! `skep doctor` on a healthy cluster, on a partitioned one, and on a standalone node.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
@@ -82,7 +82,7 @@ fn what_is_well_is_shown_on_request(lab: &Lab) {
     assert!(code != Some(0) && text.contains("nobody"), "{text}");
 }
 
-/// A firewall that loads rules of its own makes the kernel's rule set another one, and breaks nothing of ours.
+/// A firewall that loads its own rules changes the kernel's rule set without breaking skep's rules.
 fn rules_of_another_do_not_count_as_ours(lab: &Lab) {
     lab.lab("exec w1 -- nft add table ip others").unwrap();
     let (_, text) = doctor(lab, "m1", &["--verbose"]);
@@ -133,7 +133,7 @@ fn a_name_server_that_hangs_and_a_closed_port_are_named() {
     eventually("all is well once more", || is_well(&lab));
 }
 
-/// The process beside a node's daemon.
+/// The name server process that runs alongside a node's daemon.
 fn name_server(lab: &Lab, node: &str) -> Pid {
     let folder = lab.root(node);
     let entries = std::fs::read_dir("/proc").unwrap().flatten();

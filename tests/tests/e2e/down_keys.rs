@@ -1,4 +1,4 @@
-//! New keys of nodes while the daemon of another one is down: its containers' connections go on.
+//! Key rotation while one node's daemon is down: its containers' connections survive.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ fn run(lab: &Lab, node: &str, name: &str, command: &str) {
     lab.docker(node, &start).unwrap();
 }
 
-/// Starts a server on the first worker, and a client on `from` that has a connection to it and speaks without end.
+/// Starts a server on the first worker, and a client on `from` that sends continuously over one connection.
 fn connect(lab: &Lab, from: &str) {
     let server = format!("server-{from}");
     run(lab, "w1", &server, "nc -ll -p 7 > /said");
@@ -25,7 +25,6 @@ fn connect(lab: &Lab, from: &str) {
     });
 }
 
-/// Lines that came from a node.
 fn heard(lab: &Lab, from: &str) -> usize {
     lab.docker("w1", &format!("exec server-{from} cat /said")).unwrap().lines().count()
 }
@@ -65,7 +64,7 @@ fn stop_daemon(lab: &Lab) {
     });
 }
 
-/// The nodes use other keys than before, and have forgotten those.
+/// Waits until the nodes use new keys and have deleted the old ones.
 fn have_gone_over(lab: &Lab, before: &[(&str, String)]) {
     for (node, old) in before {
         eventually("the node uses its other key, and has forgotten the former", || {
@@ -82,7 +81,7 @@ fn new_keys_wait_for_a_node_whose_daemon_is_down_until_it_is_back_or_removed() {
     let lab = Lab::up(1, 2, &[]);
     images::load_busybox(&lab);
     lab.docker("m1", "network create -d overlay --attachable sealed").unwrap();
-    // The node whose daemon is down, and another to tell its silence from everybody's.
+    // The node whose daemon goes down, and a control node to distinguish its silence from a general outage.
     for node in ["w2", "m1"] {
         connect(&lab, node);
     }

@@ -1,4 +1,4 @@
-//! What people type, with the distribution's docker CLI, which is years older than the one on PATH: 20.10 on Debian 12.
+//! Everyday commands with the distribution's docker CLI, which is years older than the one on PATH: 20.10 on Debian 12.
 //! `$DOCKER_EARLIER` names it; `find_distribution_cli` of `deploy/clients.sh` sets it.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
@@ -16,7 +16,7 @@ const NODE: &str = "m1";
 struct Cli<'a> {
     lab: &'a Lab,
     program: OsString,
-    /// Where its commands are typed.
+    /// The working directory.
     dir: &'a Path,
 }
 

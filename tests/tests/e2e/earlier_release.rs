@@ -1,7 +1,8 @@
-//! The promise to those who upgrade: a new release opens what an earlier one stored, and nodes of both work together meanwhile.
+//! Upgrade compatibility: a new release opens an earlier release's data, and nodes of both interoperate during the
+//! upgrade.
 //!
-//! `SKEP_RELEASE` is a folder with an earlier release: `skep`, `skep-shim` and perhaps `cluster.tar.zst`, a stored cluster.
-//! `deploy/upgrade-from` makes such a folder; without one these tests say so and end.
+//! `SKEP_RELEASE` is a directory with an earlier release: `skep`, `skep-shim` and optionally `cluster.tar.zst`, a
+//! stored cluster. `deploy/upgrade-from` creates it; without one these tests print a notice and return.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::net::Ipv4Addr;
@@ -21,7 +22,7 @@ use skep_tests::{Lab, Programs, eventually, host};
 const IMAGE: &str = "skep/whoami:latest";
 /// Restarts of the other managers until a certain one leads.
 const ELECTIONS: usize = 20;
-/// Beside its default of two seconds, a node whose daemon starts on a busy machine would lose its tasks.
+/// With the default of two seconds, a node whose daemon starts on a busy machine would lose its tasks.
 const HEARTBEAT: &str = "20s";
 
 fn earlier_release() -> Option<PathBuf> {
@@ -64,7 +65,7 @@ impl Asker {
         let thread = std::thread::spawn(move || {
             let (mut answers, mut failures) = (0, Vec::new());
             while !seen.load(Ordering::Relaxed) {
-                // A connection for each: what is asked on an idle one is not what is tested.
+                // One connection per request: reuse of idle connections is not under test.
                 match Api::new(&socket, Duration::from_secs(30)).get("/services") {
                     Ok(_) => answers += 1,
                     Err(error) => failures.push(format!("{name}: {error:#}")),
@@ -93,7 +94,7 @@ fn change(lab: &mut Lab, programs: &Programs, node: &str) {
     askers.into_iter().for_each(Asker::finish);
 }
 
-/// What one manager writes, each other one reads.
+/// Checks that each manager's writes are visible on all others.
 fn writes_reach_everybody(lab: &Lab, name: &str) {
     let managers: Vec<String> = lab.nodes().into_iter().filter(|n| n.starts_with('m')).collect();
     for writer in &managers {
@@ -137,7 +138,8 @@ fn a_cluster_is_upgraded_node_by_node_while_clients_use_it() {
     change(&mut lab, &old, "w1");
     change(&mut lab, &new, "w1");
     change(&mut lab, &new, "w2");
-    // The first manager follows one of the earlier release, then leads two of them, then returns.
+    // The first upgraded manager follows a leader of the earlier release, then leads two such managers, then is
+    // downgraded.
     let first = nodes.iter().find(|n| n.starts_with('m') && **n != leader(&lab, "m1").unwrap()).unwrap().clone();
     change(&mut lab, &new, &first);
     writes_reach_everybody(&lab, "following");

@@ -1,5 +1,5 @@
-//! What tasks send each other between nodes, as somebody on the wire between them sees it, and what its keys and the
-//! process that holds them go through.
+//! Task traffic between nodes as captured on the wire, and across key rotations and restarts of the process that holds
+//! the keys.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use skep_tests::load::Load;
 use skep_tests::{Lab, eventually, host};
 
 const IMAGE: &str = "skep/whoami:latest";
-/// What tasks answer, and nobody else shall read.
+/// The tasks' response, which must not be readable by an eavesdropper.
 const SECRET: &str = "bluebottle-under-the-third-flagstone";
 
 /// A service of one task on a node, on a network, which answers with the secret.
@@ -22,7 +22,7 @@ fn serve(lab: &Lab, name: &str, node: &str, network: &str, more: &[&str]) {
     lab.wait_for_running("m1", name, 1);
 }
 
-/// Starts a plain container on a node and network, from which others are asked.
+/// Starts a plain container to send requests from.
 fn client(lab: &Lab, node: &str, network: &str) -> String {
     let name = format!("client-{network}");
     lab.docker(node, &format!("run -d --name {name} --network {network} busybox:test sleep 100000")).unwrap();
@@ -41,7 +41,7 @@ fn keys(lab: &Lab) -> BTreeSet<String> {
     lab.nodes().iter().map(key).collect()
 }
 
-/// The process beside a node's daemon.
+/// The `skep net` process that runs alongside a node's daemon.
 fn net_process(lab: &Lab, node: &str) -> anyhow::Result<u64> {
     let dir = lab.daemon_root(node).join("network").join("netd").display().to_string();
     let is_it = |pid: &u64| {
@@ -81,7 +81,7 @@ fn only_the_plain_network_can_be_read(lab: &Lab) {
     let (sealed, open) = (client(lab, "w2", "sealed"), client(lab, "w2", "open"));
     let capture = Capture::start(&wire);
     eventually("the service is reached by its name", || ask(lab, "w2", &sealed, "web"));
-    // A published port on another node than the task's, asked on that node: so that only nodes speak.
+    // Request the published port locally on a node without the task, so that only node-to-node traffic is on the wire.
     eventually("the published port leads to the task", || {
         let port = "exec m1 -- busybox wget -qO- http://127.0.0.1:8080/";
         ensure!(lab.lab(port)?.contains(SECRET));
@@ -109,7 +109,8 @@ fn a_node_says_how_it_encrypts(lab: &Lab) {
     assert!(!elsewhere.contains("not encrypted"), "no task of this node is on a plain network: {elsewhere}");
 }
 
-/// Restarts of daemons, that of the only manager among them, the death of `skep net` on either side, and new keys of all nodes, while clients ask.
+/// Under client load: restarts daemons, including the only manager's, kills `skep net` on either side, and rotates all
+/// nodes' keys.
 fn no_request_is_lost(lab: &Lab) {
     let load = Load::start(&[format!("{}:8080", lab.address("m1")), format!("{}:8080", lab.address("w2"))], 4);
     let goes_on = |what: &str| {

@@ -1,4 +1,4 @@
-//! What clients are told of what happens.
+//! The events that clients receive.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;

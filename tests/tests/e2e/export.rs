@@ -1,4 +1,4 @@
-//! `skep stack export -o kube`: what the cluster has of a stack, as manifests that apply to no changes.
+//! `skep stack export -o kube`: exports a deployed stack as manifests that apply as a no-op.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
@@ -97,7 +97,7 @@ fn a_stack_of_compose_goes_on_as_manifests() {
     let text = export_and_apply(&lab, "shop", dir.path()).unwrap();
     assert!(text.contains("conf: second") && text.contains("shop_key") && !text.contains("sesame"), "{text}");
 
-    // From then on the manifests are what is changed.
+    // Further changes are made in the exported manifests.
     std::fs::write(dir.path().join("export.yml"), text.replace("conf: second", "conf: third")).unwrap();
     let manifests = dir.path().join("export.yml");
     let said = lab.skep("m1", &["apply", "--stack", "shop", "-f", manifests.to_str().unwrap()]).unwrap();
@@ -110,7 +110,7 @@ fn a_stack_of_compose_goes_on_as_manifests() {
     let spec = lab.docker("m1", "service inspect shop_My_Web --format '{{json .Spec}}'").unwrap();
     assert!(spec.contains(r#""Kind":"gpu","Value":1"#) && spec.contains("web.shop"), "{spec}");
 
-    // The secret must be there: its content is in no export.
+    // The secret must already exist, because exports omit its content.
     lab.skep("m1", "stack rm shop").unwrap();
     eventually("the stack is gone, and its manifests say what they lack", || {
         let refused = lab.skep("m1", &["apply", "-d", "--stack", "shop", "-f", manifests.to_str().unwrap()]);

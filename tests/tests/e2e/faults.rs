@@ -1,4 +1,4 @@
-//! What is killed, each in turn, and what must not be noticed.
+//! Kills each component in turn and checks that the rest is unaffected.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ fn containers_outlive_the_daemon_and_are_taken_over() {
     let before = (lab.running("m1", "web"), host::pids_of(&lab.cgroup(), "w1"));
     let daemon = lab.pid("w1");
     lab.lab("kill w1").unwrap();
-    // Without the daemon the node's own part of the data plane goes on.
+    // The node's data plane keeps working without the daemon.
     lab.http("w1", 8080, "/health").unwrap();
     lab.lab("start w1").unwrap();
     assert_ne!(lab.pid("w1"), daemon);
@@ -128,7 +128,7 @@ fn a_cluster_whose_daemons_were_all_killed_goes_on_as_it_was() {
     let create = format!("service create -d --name web --replicas 4 --network net -p 8080:80 {IMAGE}");
     lab.docker("m1", &create).unwrap();
     lab.wait_for_running("m1", "web", 4);
-    // A daemon that is killed before it has heard of the tasks leaves its node without a way to them.
+    // If a daemon is killed before it learns of the tasks, its node has no route to them.
     eventually("the port answers", || lab.http("w1", 8080, "/health").map(drop));
     let (tasks, nodes) = (lab.running("m1", "web"), lab.docker("m1", "node ls -q").unwrap());
     for node in lab.nodes() {
@@ -176,7 +176,7 @@ fn raft_files(lab: &Lab, node: &str, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![lab.root(node).join("root/raft")];
     while let Some(folder) = folders.pop() {
-        // Folders of unfinished work come and go.
+        // Temporary directories may vanish during the walk.
         let Ok(entries) = std::fs::read_dir(folder) else { continue };
         for path in entries.flatten().map(|entry| entry.path()) {
             match path.is_dir() {
@@ -190,7 +190,8 @@ fn raft_files(lab: &Lab, node: &str, ending: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Writes until every manager has snapshots, and has removed the log's first segment: it can only be restored from both.
+/// Writes until every manager has snapshots and has purged the first log segment, so that recovery needs both a
+/// snapshot and the log.
 fn purge_the_log(lab: &Lab) {
     lab.docker("m1", "swarm update --snapshot-interval 50").unwrap();
     let first = |node: &str| raft_files(lab, node, "log").first().cloned();

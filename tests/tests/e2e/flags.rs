@@ -1,4 +1,4 @@
-//! Every flag of `docker service create` and `update`: it is kept and shown, or refused with a sentence.
+//! Every flag of `docker service create` and `update` is either stored and shown, or refused with an explanation.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -10,11 +10,11 @@ use skep_tests::{Lab, docker_program, eventually};
 
 const IMAGE: &str = "skep/whoami:latest";
 
-/// What a flag leads to.
+/// The expected effect of a flag.
 enum Then {
-    /// The spec has this value there.
+    /// The spec has this value at this JSON pointer.
     Shows(&'static str, Value),
-    /// It is refused, and this is said.
+    /// The flag is refused with this message.
     Refused(&'static str),
     /// It changes what the client does, or only how it prints.
     Client,
@@ -23,7 +23,7 @@ use Then::{Client, Refused, Shows};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Flags that other tests have: health checks, secrets, configs, and what a process may do.
+/// Flags covered by other tests: health checks, secrets, configs and privileges.
 const ELSEWHERE: [&str; 30] = [
     "--cap-add",
     "--cap-drop",
@@ -57,7 +57,7 @@ const ELSEWHERE: [&str; 30] = [
     "--oom-score-adj",
 ];
 
-/// Flags that `create` and `update` share: the words, and what comes of them.
+/// Flags that `create` and `update` share: the arguments and their expected effect.
 fn common() -> Vec<(Vec<&'static str>, Then)> {
     vec![
         (vec!["--detach"], Client),
@@ -150,11 +150,11 @@ fn of_create() -> Vec<(Vec<&'static str>, Then)> {
     table
 }
 
-/// What comes before an update, and the update.
+/// The arguments for the initial create, those for the update, and the expected effect.
 fn of_update() -> Vec<(Vec<&'static str>, Vec<&'static str>, Then)> {
     let mut table: Vec<_> = common().into_iter().map(|(words, then)| (vec![], words, then)).collect();
     table.extend([
-        // The client takes it and sends nothing of it (28.2.2).
+        // The client accepts the flag but does not send it (28.2.2).
         (vec!["--mode", "replicated-job"], vec!["--max-concurrent", "2"], Client),
         (vec![], vec!["--args", "--name x"], Shows("/TaskTemplate/ContainerSpec/Args", json!(["--name", "x"]))),
         (
@@ -266,7 +266,7 @@ fn is_covered<'a>(verb: &str, table: impl Iterator<Item = &'a str>) {
     assert!(missing.is_empty(), "no row for {missing:?} of service {verb}");
 }
 
-/// `None` when what was done led to what it should.
+/// Describes the mismatch; `None` if the command had the expected effect.
 fn fault(lab: &Lab, service: &str, words: &[&str], then: &Then, done: anyhow::Result<String>) -> Option<String> {
     match (then, done) {
         (Refused(text), Err(error)) if error.to_string().contains(text) => None,
@@ -308,8 +308,8 @@ fn every_flag_is_kept_and_shown_or_refused_with_a_sentence() {
     for (before, words, then) in &table {
         let id = create(before).unwrap();
         let update = || lab.docker("m1", &[&["service", "update", "-d"], &words[..], &[&id]].concat());
-        // The client reads the service and names the version it read. When the managers noted something of it in between,
-        // such as its ports, it is to be read again.
+        // The client sends the service version that it read. If the managers updated the service in between, for
+        // example its ports, the update must be retried.
         let mut done = update();
         eventually("a request in sequence", || {
             if done.as_ref().is_err_and(|error| error.to_string().contains("update out of sequence")) {

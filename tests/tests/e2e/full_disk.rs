@@ -1,4 +1,5 @@
-//! A manager whose disk is full: what was acknowledged stays, tasks run on, and it takes part again once there is room.
+//! A manager whose disk is full: acknowledged writes persist, tasks keep running, and it participates again once there
+//! is space.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
@@ -33,7 +34,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Left mounted it would be found by the next look at the machine; there is nothing else to do.
+        // Nothing can be done about a failure here; the next check of the machine would find the leftover mount.
         let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
     }
 }
@@ -52,7 +53,7 @@ fn a_manager_whose_disk_was_full_goes_on_when_there_is_room() {
     let content = vec![b'x'; 400_000];
     let mut acknowledged = Vec::new();
     let mut refused = 0;
-    // The log has room that it reserved; then it needs more.
+    // The log uses up its preallocated space before it needs more.
     for n in 0..200 {
         let name = format!("c{n}");
         match lab.create_config("m1", &name, &content).is_ok() {

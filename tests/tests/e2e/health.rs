@@ -24,7 +24,7 @@ fn turns(lab: &Lab, node: &str, container: &str, status: &str) {
     });
 }
 
-/// Tells the server in a container what to answer to its probes.
+/// Sets the status that the server in a container returns to probes.
 fn tell(lab: &Lab, node: &str, container: &str, status: u16) {
     let path = format!("/health?status={status}");
     // The answer is the new status, so the exit code says nothing.
@@ -89,7 +89,7 @@ fn a_probe_that_takes_too_long_has_failed_and_leaves_no_process() {
     let seen = health(&lab, "m1", "alone").unwrap();
     assert_eq!(seen["Log"][0]["ExitCode"], -1);
     assert_eq!(seen["Log"][0]["Output"], "Health check exceeded timeout (300ms)");
-    // With the daemon gone nobody probes any more; a probe under way goes with it.
+    // Probing stops with the daemon, and a probe in flight ends too.
     lab.lab("kill m1").unwrap();
     eventually("only the containers' own processes are left", || {
         let live = |pid: &u64| {

@@ -57,7 +57,7 @@ fn images_are_pushed_saved_and_found_again() {
 #[test]
 #[ignore = "needs root"]
 fn a_service_runs_where_its_image_was_never_loaded() {
-    // Slow enough to end a node while it sends.
+    // Slow enough to kill a node in mid-transfer.
     let lab = Lab::up(1, 2, &["--daemon-arg=--image-rate=4MiB"]);
     let dir = tempfile::tempdir().unwrap();
     let layer = images::busybox_layer(dir.path());
@@ -119,7 +119,7 @@ fn an_image_is_built_on_another_node(lab: &Lab, base: &str, dir: &Path) {
     assert!(refused(lab, &["image", "inspect", "team/far:1"]).contains("No such image"));
     let listed = || lab.skep(NODE, &["image", "ls", "--cluster", "--format", "{{.Nodes}}", "team/far"]).unwrap();
     assert_eq!(listed(), "w2\n");
-    // Its image is found where it is.
+    // The image is fetched from the node that has it.
     docker(lab, &["service", "create", "-d", "--name", "far", "--mode", "global", "team/far:1"]);
     lab.wait_for_running(NODE, "far", 3);
     let pinned = docker(lab, &["service", "inspect", "-f", "{{.Spec.TaskTemplate.ContainerSpec.Image}}", "far"]);
@@ -145,7 +145,7 @@ fn a_registry_keeps_results_of_steps(lab: &Lab, host: &str, dir: &Path) {
     assert!(again.contains("Using cache") && !again.contains("Running in"), "{again}");
     assert_eq!(layers(), before);
     forget();
-    // What a registry has counts only for builds that name it.
+    // A registry's image serves as a cache only for builds that name it.
     assert!(build(&[]).contains("Running in"));
     assert!(build(&["--no-cache", "--cache-from", &image]).contains("Running in"));
     docker(lab, &["rmi", "-f", &image]);
@@ -219,7 +219,7 @@ fn archives_are_read_by_others(lab: &Lab, host: &str, dir: &Path) {
     assert!(other.contains("does not match the specified platform (linux/s390x)"), "{other}");
 }
 
-/// Serves `archive` to one client, which is sent there from another path.
+/// Serves `archive` to one client, after a redirect.
 fn serve(listener: &TcpListener, archive: &[u8]) {
     for _ in 0..2 {
         let (mut stream, _) = listener.accept().unwrap();

@@ -7,21 +7,21 @@ use skep_tests::load::Load;
 use skep_tests::{Lab, eventually};
 
 const IMAGE: &str = "skep/whoami:latest";
-/// What tasks answer.
+/// The tasks' response.
 const SECRET: &str = "quince-behind-the-second-shelf";
 
 fn refused(lab: &Lab, arguments: &[&str]) -> String {
     lab.docker("m1", arguments).unwrap_err().to_string()
 }
 
-/// Starts a service on the worker whose port is asked at the manager.
+/// Starts a service on the worker; tests reach its port through the manager.
 fn serve(lab: &Lab, name: &str) {
     let place = ["--constraint", "node.role==worker", "-p", "8080:80", IMAGE, "--name", SECRET];
     lab.docker("m1", &[&["service", "create", "-d", "--name", name][..], &place].concat()).unwrap();
     lab.wait_for_running("m1", name, 1);
 }
 
-/// What is on the wire between the nodes while the manager asks itself for a task of the worker.
+/// Captures the traffic between the nodes while the manager reaches the worker's task through its own published port.
 fn asked(lab: &Lab) -> Frames {
     let capture = Capture::start(&lab.namespace("bridge"));
     eventually("the published port leads to the task", || {
@@ -32,7 +32,7 @@ fn asked(lab: &Lab) -> Frames {
     capture.stop()
 }
 
-/// Waits until the worker, which asks no manager for it, lists these networks of the whole cluster.
+/// Waits until the worker lists these cluster networks, which it does without querying a manager.
 fn worker_lists(lab: &Lab, wanted: &[&str]) {
     eventually("the worker knows the routing mesh", || {
         let listed = lab.docker("w1", "network ls -f scope=swarm --format {{.Name}}")?;
@@ -95,7 +95,7 @@ fn the_routing_mesh_is_removed_and_made_again_with_options_of_its_own() {
     let warnings = lab.docker("w1", "info --format '{{json .Warnings}}'").unwrap();
     assert!(warnings.contains("not encrypted on these networks: outside"), "{warnings}");
 
-    // A restart finds the link as it is, before the managers are heard.
+    // A restarted daemon adopts the existing link before it receives anything from the managers.
     let load = Load::start(&[format!("{}:8080", lab.address("m1"))], 2);
     load.wait_for(100);
     lab.lab("kill w1").unwrap();

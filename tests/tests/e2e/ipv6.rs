@@ -1,5 +1,4 @@
-//! Networks of two families: the addresses that the cluster gives and shows, traffic by them, and nodes that reach each
-//! other by IPv6.
+//! Dual-stack networks: address allocation and display, traffic in both families, and nodes that communicate over IPv6.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -16,7 +15,7 @@ const REPLICAS: usize = 3;
 /// Addresses of the two nodes on the lab's link.
 const M1: &str = "fd42::1";
 const W1: &str = "fd42::2";
-/// Somebody on the same link who is no node.
+/// A host on the same link that is not a node.
 const CLIENT: &str = "fd42::100";
 
 fn json(lab: &Lab, node: &str, arguments: &[&str]) -> Value {
@@ -189,7 +188,7 @@ fn traffic(lab: &Lab, vip: IpAddr, tasks: &[IpAddr]) {
             Ok(())
         });
     }
-    // Tasks of both nodes see who asks, by their own addresses and by the service's.
+    // Tasks on both nodes see the client's address, whether reached directly or through the VIP.
     let near = endpoint(lab, "m1", "near", "dual")["GlobalIPv6Address"].as_str().unwrap().to_owned();
     let mut hosts = BTreeSet::new();
     for address in tasks.iter().chain([&vip, &vip, &vip, &vip, &vip, &vip, &vip, &vip]) {
@@ -249,7 +248,7 @@ fn a_service_joins_a_network_of_two_families(lab: &Lab) {
     lab.docker("m1", "service rm late").unwrap();
 }
 
-/// Asks a port of a node by IPv6 from outside of the cluster; the answer names who asked.
+/// Requests a node's port over IPv6 from outside the cluster; the response contains the client's address.
 fn asked_by_ipv6(lab: &Lab, node: &str, port: u16) -> anyhow::Result<()> {
     let url = format!("http://[{node}]:{port}/");
     let said = outside(lab, &["busybox", "timeout", "5", "busybox", "wget", "-qO-", &url])?;
@@ -270,7 +269,7 @@ fn published(lab: &Lab) {
     let old = ["service", "create", "-d", "--name", "old", "-p", "8081:80", "--network", "plain", WHOAMI];
     lab.docker("m1", &old).unwrap();
     lab.wait_for_running("m1", "old", 1);
-    // As often as there are tasks, and more: each is asked, through each node.
+    // Send more requests than there are tasks, to reach every task through every node.
     for (node, port) in [(M1, 8080), (W1, 8080), (M1, 8081), (W1, 8081)] {
         for _ in 0..2 * REPLICAS {
             let what = "a published port answers by IPv6 and tells the client's address";
@@ -278,7 +277,7 @@ fn published(lab: &Lab) {
         }
     }
     lab.docker("m1", "service rm old").unwrap();
-    // A node is a client, too, also of a task of its own by way of another node.
+    // A node can be a client too, even of one of its own tasks through another node.
     let mut hosts = BTreeSet::new();
     eventually("a node reaches every task by another node's port", || {
         let url = format!("http://[{M1}]:8080/");
@@ -288,7 +287,7 @@ fn published(lab: &Lab) {
         Ok(())
     });
 
-    // Nor is a container whose network has no IPv6 out of reach.
+    // A container on an IPv4-only network is reachable too.
     lab.docker("m1", &format!("run -d --name only4 -p 8093:80 -p 127.0.0.1:8094:80 {WHOAMI}")).unwrap();
     eventually("a container's port answers by IPv6 on a network without it", || asked_by_ipv6(lab, M1, 8093));
     let said = lab.lab("exec m1 -- busybox wget -qO- 'http://[::1]:8093/'").unwrap();

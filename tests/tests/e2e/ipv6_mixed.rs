@@ -1,4 +1,4 @@
-//! A cluster in which one node has no IPv6: what the API tells of it, and where names and ports lead.
+//! A cluster in which one node has no IPv6: how the API reports it, and where names and ports lead.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ fn json(lab: &Lab, arguments: &[&str]) -> Value {
     shown[0].clone()
 }
 
-/// The label of the daemon that tells of IPv6.
+/// The engine label that reports IPv6 support.
 fn label(lab: &Lab, node: &str) -> anyhow::Result<String> {
     let format = "{{index .Description.Engine.Labels \"io.skep.ipv6\"}}";
     Ok(lab.docker("m1", &["node", "inspect", "-f", format, node])?.trim().to_owned())
@@ -43,7 +43,7 @@ fn a_node_without_ipv6_is_told_of_and_left_out_of_what_is_asked_over_it() {
     lab.wait_for_running("m1", "web", 2);
     let only = addresses_are_those_that_tasks_have(&lab);
 
-    // By name, by virtual address and by port: the task on m1 alone.
+    // The name, the VIP and the port all lead only to the task on m1.
     lab.docker("m1", "run -d --name near --network dual busybox:test sleep 600").unwrap();
     eventually("the tasks' name has one address of IPv6 and two of IPv4", || {
         let said = lab.docker("m1", "exec near nslookup tasks.web 127.0.0.11")?;
@@ -70,14 +70,14 @@ fn a_node_without_ipv6_is_told_of_and_left_out_of_what_is_asked_over_it() {
     let text = String::from_utf8_lossy(&text.stdout).into_owned();
     assert!(text.contains("w1: IPv6: this node has no IPv6, and others have"), "{text}");
 
-    // Services that need it are kept where it is.
+    // A constraint keeps services that need IPv6 on nodes that have it.
     let create = ["service", "create", "-d", "--name", "six", "--constraint", "engine.labels.io.skep.ipv6==true"];
     lab.docker("m1", &[&create[..], &["--replicas", "2", "--network", "dual", WHOAMI]].concat()).unwrap();
     lab.wait_for_running("m1", "six", 2);
     assert!(lab.running("m1", "six").iter().all(|line| line.contains("m1")), "{:?}", lab.running("m1", "six"));
 }
 
-/// The one IPv6 address that a task has, as all that shows it says.
+/// Returns the only IPv6 task address, and checks that all views agree on it.
 fn addresses_are_those_that_tasks_have(lab: &Lab) -> String {
     let network = json(lab, &["network", "inspect", "--verbose", "dual"]);
     let tasks = network["Services"]["web"]["Tasks"].as_array().unwrap();

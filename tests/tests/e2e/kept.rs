@@ -1,4 +1,4 @@
-//! What a mistake or a change must not cost: the service that runs, requests under way, the data of a volume.
+//! Mistakes and changes must not lose the running service, requests in flight or volume data.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -44,7 +44,8 @@ fn a_request_under_way_outlives_its_service(lab: &Lab) {
     let more = ["-p", "8081:80", "--stop-grace-period", "20s", "--constraint", "node.hostname==w1", IMAGE];
     create(lab, "slow", &more);
     eventually("the port answers", || lab.http("m1", 8081, "/").map(drop));
-    // It comes in on the node that does not run the task, which takes the connection before the service goes.
+    // The request enters through the node without the task. The task accepts the connection before the service is
+    // removed.
     let address: SocketAddr = format!("{}:8081", lab.address("m1")).parse().unwrap();
     let mut request = TcpStream::connect(address).unwrap();
     request.set_read_timeout(Some(Duration::from_secs(30))).unwrap();

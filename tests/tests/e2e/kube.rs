@@ -145,7 +145,8 @@ fn a_pod_runs_in_its_order_is_probed_and_is_taken_over_by_the_next_daemon() {
     assert_eq!(exec(&shell, &["cat", "/shared/order"]).unwrap(), "one\ntwo\nthree\n");
     assert_eq!(exec(&shell, &["cat", "/etc/site/greeting"]).unwrap(), "hello");
     assert_eq!(lab.docker("m1", &["logs", &shell]).unwrap(), "sesame\n");
-    // One network, one host name; the port of the Service leads to another one of the pod, by each of its names.
+    // The containers share a network and a host name. Under each of its names, the Service's port maps to a different
+    // pod port.
     assert!(exec(&shell, &["wget", "-qO-", "http://127.0.0.1:8080/"]).unwrap().contains("Hostname:"));
     let own = names.iter().find(|name| name.matches('.').count() == 2).expect("the first container has Swarm's name");
     let host_of = |name: &str| lab.docker("m1", &["inspect", "--format", "{{.Config.Hostname}}", name]).unwrap();
@@ -157,7 +158,7 @@ fn a_pod_runs_in_its_order_is_probed_and_is_taken_over_by_the_next_daemon() {
     }
     assert!(exec(&shell, &["nslookup", "nobody.default.svc.cluster.local"]).is_err());
 
-    // What is not ready gets nothing new, and is not ended.
+    // A pod that is not ready gets no new connections, but keeps running.
     let answers = || lab.http("m1", 30080, "/").is_ok();
     eventually("the published port answers", || {
         ensure!(answers());
@@ -183,7 +184,7 @@ fn a_pod_runs_in_its_order_is_probed_and_is_taken_over_by_the_next_daemon() {
     });
     assert_eq!(containers(&lab, "m1", "k_site"), names, "nothing was started anew");
 
-    // A client of Docker's changes what it knows, and loses nothing of the rest.
+    // A Docker client updates the fields that it knows and preserves the rest.
     lab.docker("m1", "service update --detach --label-add by=docker k_site").unwrap();
     let again = apply(&lab, &path);
     assert!(!again.is_empty());
@@ -254,7 +255,8 @@ fn members_of_a_stateful_set_keep_their_name_and_their_volume() {
         assert_eq!(ask(slot, &["hostname"]).unwrap().trim(), name);
         assert_eq!(ask(slot, &["cat", "/data/first"]).unwrap().trim(), name);
     }
-    // Each member by its own names, from the other one; the headless Service is all of them; the other one is one address.
+    // Each member is reachable from the other by its own names. The headless Service resolves to all members, the other
+    // Service to one address.
     for name in ["db-1.db", "db-1.db.default.svc.cluster.local"] {
         let answer = ask(1, &["wget", "-qO-", &format!("http://{name}/")]);
         let answer = answer.unwrap_or_else(|e| e.to_string());

@@ -33,7 +33,7 @@ fn clients_of_kubernetes_drive_the_cluster() {
     wait_until_empty(&lab);
 }
 
-/// Services go after the objects that they were made from.
+/// Services are removed some time after the objects that they were built from.
 fn wait_until_empty(lab: &Lab) {
     eventually("no service is left", || {
         let services = lab.docker("m1", "service ls -q")?;

@@ -42,7 +42,7 @@ fn steps() -> Vec<Step<'static>> {
     steps
 }
 
-/// Whether lines are those of the page: `…` alone stands for any lines, and in a word for any characters.
+/// Whether the output matches the page: `…` alone matches any lines, and within a word any characters.
 fn is_like(page: &[&str], lines: &[&str]) -> bool {
     match page {
         [] => lines.is_empty(),

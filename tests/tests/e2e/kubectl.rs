@@ -13,7 +13,7 @@ pub fn kubectl_program() -> PathBuf {
 
 pub struct Kubectl<'a> {
     lab: &'a Lab,
-    /// Where it runs.
+    /// The node on which kubectl runs.
     node: String,
     program: PathBuf,
     pub config: PathBuf,
@@ -103,7 +103,7 @@ fn a_tutorial_works_with_stock_kubectl() {
     eventually("the Service answers on the node", || lab.http("m1", port()?, "/").map(drop));
     assert_eq!(kubectl.names("app=web"), first, "a Service replaces no pods");
 
-    // Either side scales, and neither takes it back.
+    // Both kubectl and docker can scale, and neither undoes the other's change.
     run("scale deploy/web -n shop --replicas 2");
     lab.wait_for_running("m1", "shop_web", 2);
     lab.docker("m1", "service scale -d shop_web=3").unwrap();
@@ -207,7 +207,7 @@ pub fn a_deployment_is_edited(lab: &Lab, kubectl: &Kubectl<'_>) {
     assert_eq!(run("auth can-i create pods").trim(), "yes");
 }
 
-/// Fails until somebody makes the file `ok` on its node.
+/// Fails until the file `ok` exists on its node.
 const CRASHES: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -259,7 +259,7 @@ fn a_restarted_pod_keeps_its_name(lab: &Lab, kubectl: &Kubectl<'_>) {
     run("delete deploy crashes -n shop");
 }
 
-/// Commands of a kubectl on `node` that wait while `fault` takes the leader away, and see what comes after it.
+/// Checks that waiting kubectl commands on `node` survive when `fault` removes the leader, and see later changes.
 pub fn follows_through(lab: &Lab, node: &str, fault: impl FnOnce()) {
     let kubectl = Kubectl::new(lab, node, "admin");
     let manifest = lab.root(node).join("waits.yaml");
@@ -281,7 +281,7 @@ pub fn follows_through(lab: &Lab, node: &str, fault: impl FnOnce()) {
         });
         let rollout = rollout.join().expect("no panic").expect("it ends well");
         assert!(rollout.contains("successfully rolled out"), "{rollout}");
-        // kubectl notices that nobody reads when it prints the next event.
+        // kubectl notices the closed pipe only when it prints the next event.
         eventually("another event", || kubectl.run("scale deploy/waits --replicas 0").map(drop));
         let watch = watch.join().expect("no panic").expect("it ends well");
         assert!(watch.contains("2/2"), "{watch}");

@@ -1,4 +1,4 @@
-//! What the nodes of a lab have of a network: addresses of both families, the port of plain networks, a data path of their own.
+//! Networking of lab nodes: dual-stack addresses, the port of plain networks, and a separate data path.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
@@ -17,7 +17,7 @@ fn ip(namespace: &Path, arguments: &str) {
     assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// A task on `w1`, and a container on `m1` that asks it by name.
+/// Starts a task on `w1`, and a container on `m1` that reaches it by name.
 fn ask_across(lab: &Lab, network: &str) {
     let create = ["service", "create", "-d", "--name", "web", "--constraint", "node.hostname==w1", "-p", "8080:80"];
     lab.docker("m1", &[&create[..], &["--network", network, WHOAMI]].concat()).unwrap();
@@ -26,7 +26,7 @@ fn ask_across(lab: &Lab, network: &str) {
     eventually("the other node's task answers", || ask(lab));
 }
 
-/// Asks the service from the container.
+/// Sends a request from the container to the service.
 fn ask(lab: &Lab) -> anyhow::Result<()> {
     let ask = "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 3 web 80";
     let said = lab.docker("m1", &["exec", "near", "sh", "-c", ask])?;
@@ -63,14 +63,14 @@ fn nodes_have_both_families_and_the_port_that_plain_networks_were_given() {
         ensure!(text.contains("port 5789/udp"), "{text}");
         Ok(())
     });
-    // A node that is booted again has what it had.
+    // A rebooted node keeps its network configuration.
     lab.lab("power-off w1").unwrap();
     lab.lab("start w1").unwrap();
     let shown = lab.lab("exec w1 -- ip -6 addr show dev eth0").unwrap();
     assert!(shown.contains(&lab.address6("w1")), "{shown}");
 }
 
-/// What a reboot of the machine leaves of a lab is its files.
+/// Only a lab's files survive a reboot of the machine.
 #[test]
 #[ignore = "needs root"]
 fn a_lab_comes_back_with_what_it_ran() {
@@ -130,7 +130,7 @@ fn the_data_path_is_an_interface_where_one_is_named() {
     let mut peers: Vec<&str> = shown["Peers"].as_array().unwrap().iter().filter_map(|p| p["IP"].as_str()).collect();
     peers.sort_unstable();
     assert_eq!(peers, ["10.66.0.1", "10.66.0.2"]);
-    // Nothing of it goes by the other one.
+    // No task traffic uses the other interface.
     ip(&bridge, "link set data down");
     assert!(ask(&lab).is_err());
     ip(&bridge, "link set data up");

@@ -14,7 +14,7 @@ use skep_tests::{Lab, TIMEOUT, eventually};
 struct Receiver(BufReader<TcpStream>);
 
 impl Receiver {
-    /// Waits for a connection on which lines arrive; that of the check before a start has none.
+    /// Waits for a connection that carries lines; the connectivity check before a container starts sends none.
     fn accept(listener: &TcpListener) -> Self {
         loop {
             let (stream, _) = listener.accept().unwrap();
@@ -55,7 +55,7 @@ fn lines_reach_a_syslog_server_once_though_it_and_the_daemon_restart() {
     load_busybox(&lab);
     let listener = TcpListener::bind((lab.gateway(), 0)).unwrap();
     let address = listener.local_addr().unwrap();
-    // Two seconds after it is asked to, the container writes without a daemon.
+    // The container writes two seconds after the trigger, while the daemon is down.
     let script = "while [ ! -e /go ]; do sleep 0.1; done; sleep 2; seq 301 400; sleep 1000";
     let options = format!("--log-driver syslog --log-opt syslog-address=tcp://{address} --log-opt tag={{{{.Name}}}}");
     lab.docker("m1", &format!("run -d --name box --init {options} busybox:test sh -c '{script}'")).unwrap();

@@ -1,5 +1,6 @@
-//! Manifests as users bring them, `tests/manifests`, on a cluster: what they name runs, answers, and goes again. The images
-//! are stand-ins under the names that the files use: real Redis, MariaDB, nginx, WordPress and Adminer.
+//! Deploys the real-world manifests in `tests/manifests` and checks that their services run, respond and can be
+//! removed. The images are stand-ins under the names that the files use: real Redis, MariaDB, nginx, WordPress and
+//! Adminer.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs::DirBuilder;
@@ -9,7 +10,7 @@ use skep_tests::answers::{exec_shows, http_shows, no_trace, tcp_says};
 use skep_tests::stand_ins::Archive;
 use skep_tests::{Lab, host};
 
-/// The names in the files.
+/// The image names that the manifests use.
 const IMAGES: [&str; 8] = [
     "redis:latest",
     "mysql:latest",
@@ -20,10 +21,10 @@ const IMAGES: [&str; 8] = [
     "adminer:latest",
     "rabbitmq:management",
 ];
-/// What the two files with `build` build.
+/// The image for the two manifests that have a `build` section.
 const BUILT: &str = "example/counter:1";
 
-/// A manifest in a directory with what it names.
+/// A manifest in a directory with the files that it refers to.
 struct Case {
     name: &'static str,
     dir: tempfile::TempDir,
@@ -45,13 +46,13 @@ impl Case {
         self
     }
 
-    /// A file that is laid over the manifest.
+    /// Adds an override file.
     fn over(mut self, text: &str) -> Self {
         self.files.push(self.dir.path().join("over.yml"));
         self.with("over.yml", text)
     }
 
-    /// The name of the stack: that of the file, in the letters that are allowed.
+    /// The stack name: the file name, restricted to valid characters.
     fn stack(&self) -> String {
         self.name.replace('.', "-")
     }
@@ -60,7 +61,7 @@ impl Case {
         self.files.iter().flat_map(|file| [flag, file.to_str().unwrap()]).collect()
     }
 
-    /// By skep: applied, waited for, asked, applied again, removed.
+    /// Applies the stack with skep, waits for it, checks its responses, applies it again and removes it.
     fn by_skep(&self, lab: &Lab, answers: impl Fn(&str)) {
         let stack = self.stack();
         let apply = [&["apply", "--timeout", "60s", "--stack", &stack][..], &self.flags("-f")].concat();
@@ -79,7 +80,7 @@ impl Case {
         no_trace(lab, &stack);
     }
 
-    /// By the stock client, as far as it takes the file.
+    /// Deploys with the stock client, as far as it supports the file.
     fn by_docker(&self, lab: &Lab, answers: impl Fn(&str)) {
         let stack = self.stack();
         let deploy = ["stack", "deploy", "--detach=true", "--resolve-image", "never"];
@@ -101,7 +102,7 @@ impl Case {
 fn manifests_of_users_run_answer_and_go() {
     let lab = Lab::up(2, 1, &[]);
     Archive::of(&[&IMAGES[..], &[BUILT]].concat()).unwrap().load(&lab);
-    // Those that publish the same port, one after another; beside them the others.
+    // Cases that publish the same port run sequentially; the others run in parallel.
     std::thread::scope(|scope| {
         scope.spawn(|| {
             a_database_with_its_page(&lab);
@@ -134,8 +135,8 @@ fn a_database_with_its_page(lab: &Lab) {
 /// `wordpress.yml`.
 fn a_blog(lab: &Lab) {
     let case = Case::new("wordpress", &[("mysql", 1), ("wordpress", 1)]);
-    // Not by the stock client: that makes its network a bridge of one host, which no service can be on, in Docker neither.
-    // WordPress asks its database before it shows this.
+    // The stock client is skipped: it creates the network as a local bridge, which services cannot use, even in Docker.
+    // WordPress queries its database before it shows this page.
     case.by_skep(lab, |_| http_shows(lab, 8080, "/wp-admin/install.php", "five-minute WordPress installation"));
 }
 
@@ -145,7 +146,7 @@ fn a_page_that_was_built(lab: &Lab) {
     let refused =
         lab.skep("m1", &[&["apply", "--stack", "x"][..], &alone.flags("-f")].concat()).unwrap_err().to_string();
     assert!(refused.contains("web: ") && refused.contains("/Dockerfile to build from does not exist"), "{refused}");
-    // Where the sources are not, the image that was built elsewhere runs.
+    // Without the sources, the prebuilt image runs.
     let case = Case::new("web-redis", &[("redis", 1), ("web", 1)])
         .over(&format!("version: '3'\nservices: {{web: {{image: '{BUILT}'}}}}\n"));
     let answers = |stack: &str| {
@@ -176,7 +177,7 @@ fn a_proxy_with_a_page_that_was_built(lab: &Lab) {
 /// `replication-controller.yml`.
 fn replicas_of_kubernetes(lab: &Lab) {
     let case = Case::new("replication-controller", &[("nginx", 3)]);
-    // No Service names them: each is asked where it is.
+    // No Service selects the replicas, so each is queried directly.
     case.by_skep(lab, |stack| {
         for replica in 0..3 {
             exec_shows(
@@ -190,7 +191,7 @@ fn replicas_of_kubernetes(lab: &Lab) {
     });
 }
 
-/// `middleware-3.8.yml`, whose data lie at places of the node.
+/// `middleware-3.8.yml`, which keeps its data in host directories.
 fn middleware_with_data_in_places(lab: &Lab) {
     let places = Places::new(&["/srv/data/redis_data", "/srv/data/mysql_data", "/srv/data/rabbitmq_data"]);
     let case = Case::new("middleware-3.8", &[("redis", 1), ("mysql", 1), ("rabbitmq", 1)]);
@@ -211,7 +212,7 @@ fn middleware_with_data_in_places(lab: &Lab) {
     drop(places);
 }
 
-/// Directories of the host, made for the test and gone with it.
+/// Host directories that are created for the test and removed on drop.
 struct Places(Vec<PathBuf>);
 
 impl Places {
@@ -230,7 +231,7 @@ impl Places {
 
 impl Drop for Places {
     fn drop(&mut self) {
-        // Innermost first; what cannot be removed is told by the next run.
+        // Innermost first. The next run reports anything that could not be removed.
         self.0.iter().rev().for_each(|path| drop(std::fs::remove_dir_all(path)));
     }
 }

@@ -9,7 +9,7 @@ fn images_volumes_networks_and_containers_are_taken_from_a_daemon_on_the_host() 
     images::load_busybox(&lab);
     let theirs = |words: &str| lab.docker("w1", words).unwrap();
     let ours = |words: &str| lab.docker("m1", words).unwrap();
-    // It was made for each node, so these are two images of one name.
+    // The image was built separately for each node, so two different images share the name.
     ours("rmi busybox:test");
     theirs("tag busybox:test other:1");
     theirs("network create back");

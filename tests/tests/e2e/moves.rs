@@ -1,4 +1,4 @@
-//! Nodes whose host gets another address while they run: what is under way between their tasks goes on.
+//! Nodes whose host address changes at run time: open connections between their tasks survive.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ fn goes_on(lab: &Lab, node: &str, client: &str) {
 /// A server on `server`, and a client on `other` with a connection to it that never ends.
 fn connect(lab: &Lab, network: &str, server: &str, other: &str) {
     run(lab, server, &format!("server-{network}"), network, &["nc", "-ll", "-p", "7", "-e", "cat"]);
-    // One connection, once the server answers: a client that made another would hide that the first was cut.
+    // Connect only once after the server is up: reconnecting would hide a broken connection.
     let say = format!(
         "until nc -w 2 server-{network} 7 < /dev/null; do sleep 0.1; done; \
          while echo still; do sleep 0.1; done | nc server-{network} 7 > /back"
@@ -108,7 +108,7 @@ fn a_worker_with_another_address_keeps_its_connections() {
     let info = lab.docker("w1", "info -f '{{.Swarm.LocalNodeState}} {{.Swarm.NodeAddr}}'").unwrap();
     assert_eq!(info.trim(), format!("active {new}"));
 
-    // The daemon is started with the address that it had to give up: the host has it no more.
+    // The daemon restarts with its old address, which the host no longer has.
     lab.lab("kill w1").unwrap();
     lab.lab("start w1").unwrap();
     eventually("the node is back", || {
@@ -126,7 +126,7 @@ fn a_worker_with_another_address_keeps_its_connections() {
 fn a_data_path_over_ipv6_moves_by_itself() {
     let lab = Lab::up(1, 1, &["--no-cluster"]);
     images::load_busybox(&lab);
-    // Known by IPv4; what passes between tasks goes over IPv6.
+    // Nodes advertise IPv4 addresses; task traffic uses IPv6.
     let init = ["swarm", "init", "--advertise-addr", &lab.address("m1"), "--data-path-addr", &lab.address6("m1")];
     lab.docker("m1", &init).unwrap();
     let token = lab.docker("m1", "swarm join-token -q worker").unwrap();
@@ -139,7 +139,7 @@ fn a_data_path_over_ipv6_moves_by_itself() {
     for network in ["sealed", "open"] {
         connect(&lab, network, "w1", "m1");
     }
-    // Either end in turn: that of the server, and that of the clients, which is the only manager's.
+    // Move each end in turn: the server's node, then the clients' node, which is the only manager.
     for (node, number) in [("w1", "222"), ("m1", "212")] {
         let old = lab.address6(node);
         let new = format!("{}::{number}", old.rsplit_once("::").unwrap().0);
@@ -159,7 +159,7 @@ fn managers_with_another_address_are_found_by_the_others() {
     lab.docker("m1", &format!("service create -d --name web --mode global {WHOAMI}")).unwrap();
     lab.wait_for_running("m1", "web", 4);
     let before = lab.running("m1", "web");
-    // One that follows and, as lab up makes it, the leader.
+    // A follower, then m1, which is the leader after `lab up`.
     for (node, other, number) in [("m2", "m3", 212), ("m1", "m3", 211)] {
         let (old, new) = (lab.address(node), other_address(&lab, node, number));
         change_address(&lab, node, &old, &new, 24);

@@ -8,7 +8,7 @@ use skep_tests::{Lab, eventually, images};
 
 const IMAGE: &str = "skep/whoami:latest";
 
-/// A container that asks.
+/// A client container.
 struct Asker<'a>(&'a Lab);
 
 impl Asker<'_> {
@@ -17,7 +17,7 @@ impl Asker<'_> {
         String::from_utf8_lossy(&said.stdout).into_owned() + &String::from_utf8_lossy(&said.stderr)
     }
 
-    /// Addresses of a name, as its server tells them.
+    /// The addresses that the container's DNS server returns for a name.
     fn resolve(&self, name: &str) -> BTreeSet<String> {
         let text = self.run(&["nslookup", name, "127.0.0.11"]);
         // The first one is the server's own.
@@ -71,7 +71,7 @@ fn names_lead_to_tasks_that_are_there_and_to_no_others() {
     ] {
         count(name, wanted);
     }
-    // A container by its own name, and its name by its address.
+    // Forward and reverse lookups of each container.
     let tasks = lab.running("m1", "web");
     let own: Vec<(String, String, String)> = tasks
         .iter()
@@ -86,7 +86,7 @@ fn names_lead_to_tasks_that_are_there_and_to_no_others() {
         .collect();
     let named = asker.run(&["nslookup", &own[0].2, "127.0.0.11"]);
     assert!(named.contains(&format!("{}.app_back", own[0].0)), "{named}");
-    // Nobody outside is asked for what only the cluster can have: the answer is there at once.
+    // Names that can exist only in the cluster are not forwarded upstream, so the answer is immediate.
     for name in ["nobody", "nobody.app_back", "tasks.no_body"] {
         let said = asker.run(&["nslookup", name, "127.0.0.11"]);
         assert!(said.contains("NXDOMAIN"), "{name}: {said}");
@@ -95,7 +95,7 @@ fn names_lead_to_tasks_that_are_there_and_to_no_others() {
         assert_eq!(asker.resolve(name), BTreeSet::new());
     }
 
-    // One dies.
+    // Kill one task.
     let (task, node, address) =
         own.iter().find(|(_, node, _)| node == "w1").expect("two nodes share four tasks").clone();
     let container = container_of(&lab, &task);

@@ -61,7 +61,7 @@ pub fn all_tasks_run_the_image_that_was_made_last(lab: &Lab, layer: &Path, dir: 
     skep(&["service", "update", "--image", IMAGE, "app"]);
     shop.wait_for("app", &two);
 
-    // A client that sends what its user has typed.
+    // A client that sends the image name as typed, without a digest.
     let spec = r#"{"Name": "raw", "Mode": {"Global": {}}, "TaskTemplate": {"ContainerSpec": {"Image": "shop/app:1"}}}"#;
     lab.api("m1", "POST", "/services/create", spec).unwrap();
     shop.wait_for("raw", &two);

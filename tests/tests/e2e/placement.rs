@@ -1,4 +1,4 @@
-//! Where tasks go, why they go nowhere, and how they move.
+//! Task placement, the reasons reported for unschedulable tasks, and rescheduling.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,7 @@ fn tasks_are_spread_over_zones_before_nodes(lab: &Lab) {
     let shown = lab.docker("m1", "service inspect --format '{{json .Spec.TaskTemplate.Placement}}' zones");
     assert!(!shown.unwrap().contains("Preferences"));
     remove(lab, "zones");
-    // What no node has makes no difference.
+    // A preference on a label that no node has makes no difference.
     create(lab, "ids", &["--placement-pref", "spread=node.id"]);
     lab.wait_for_running("m1", "ids", 1);
     remove(lab, "ids");

@@ -1,4 +1,4 @@
-//! What containers may do, asked for with the stock docker CLI and seen from inside them.
+//! Container privileges, requested with the stock docker CLI and checked from inside.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
@@ -114,7 +114,7 @@ fn tasks(lab: &Lab) {
         ensure!(wanted.iter().all(|words| told.contains(words)), "{told}");
         Ok(())
     });
-    // As root it has what was added, and cannot do what was dropped.
+    // As root it has the added capabilities and lacks the dropped ones.
     lab.docker("m1", "service update -d --user 0 --args 'sleep 1000000' given").unwrap();
     eventually("the capabilities are those asked for", || {
         let task = lab.running("m1", "given").first().cloned().unwrap_or_default();
@@ -127,7 +127,7 @@ fn tasks(lab: &Lab) {
         ensure!(inside("busybox chown 1 /tmp").is_err(), "chown is allowed");
         Ok(())
     });
-    // One that the node would have to give up is refused, and says so.
+    // A sysctl that would affect the whole node is rejected, with the reason.
     let create =
         ["service", "create", "-d", "--no-resolve-image", "--name", "bad", "--sysctl", "kernel.core_pattern=x"];
     lab.docker("m1", &[&create[..], &["busybox:test", "true"]].concat()).unwrap();

@@ -31,7 +31,7 @@ fn prometheus() -> Option<PathBuf> {
     Some(program)
 }
 
-/// Ends it with the test.
+/// Kills the process on drop.
 struct Running(Child);
 
 impl Drop for Running {

@@ -1,4 +1,5 @@
-//! `docker run -p` in its forms, with the stock client: what is open afterwards, what is shown, and Docker's words where it fails.
+//! The forms of `docker run -p` with the stock client: which ports open, how they are shown, and Docker's error
+//! messages.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use skep_tests::Lab;
@@ -11,7 +12,7 @@ fn run(lab: &Lab, name: &str, ports: &[&str]) -> anyhow::Result<String> {
     lab.docker("m1", &words)
 }
 
-/// What `docker port` says, in order.
+/// The sorted output of `docker port`.
 fn open(lab: &Lab, name: &str) -> Vec<String> {
     let mut lines: Vec<String> =
         lab.docker("m1", &format!("port {name}")).unwrap().lines().map(str::to_owned).collect();
@@ -43,7 +44,7 @@ fn ports_are_published_in_all_of_dockers_forms() {
     let said = lab.lab(&format!("exec m1 -- busybox wget -qO- http://{at}/")).unwrap();
     assert!(said.contains("Hostname: "), "{said}");
 
-    // One of a range: the first that is free. It is shown as asked for, and as it is.
+    // A range yields its first free port. Both the requested and the actual binding are shown.
     for (name, number) in [("first", 8001), ("second", 8002)] {
         run(&lab, name, &["0.0.0.0:8000-8002:80"]).unwrap();
         assert_eq!(open(&lab, name), [format!("80/tcp -> 0.0.0.0:{number}")]);
@@ -52,12 +53,12 @@ fn ports_are_published_in_all_of_dockers_forms() {
     assert_eq!(shown["80/tcp"][0]["HostPort"], "8000-8002", "{shown}");
     assert!(lab.http("m1", 8002, "/").unwrap().contains("Hostname: "));
     refused("third", "0.0.0.0:8000-8002:80", "Bind for 0.0.0.0:8000-8002 failed: all ports are allocated");
-    // It keeps what it has when the daemon starts again.
+    // The container keeps its port across a daemon restart.
     lab.lab("kill m1").unwrap();
     lab.lab("start m1").unwrap();
     skep_tests::eventually("the daemon is back", || lab.docker("m1", "ps").map(drop));
     assert_eq!(open(&lab, "second"), ["80/tcp -> 0.0.0.0:8002"]);
-    // As many of the container's as of the host's: the client makes pairs of them.
+    // The client pairs up host and container ranges of equal length.
     run(&lab, "pairs", &["0.0.0.0:8010-8011:80-81"]).unwrap();
     assert_eq!(open(&lab, "pairs"), ["80/tcp -> 0.0.0.0:8010", "81/tcp -> 0.0.0.0:8011"]);
 }

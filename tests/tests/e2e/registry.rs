@@ -1,4 +1,4 @@
-//! A program that is not ours, from a registry that asks who is there.
+//! A third-party image from a registry that requires authentication.
 
 use anyhow::ensure;
 use skep_tests::registry::{LAB_SUBNETS, PASSWORD, Registry, USER, image_of, nginx_layer};
@@ -16,7 +16,7 @@ fn nginx_is_pulled_by_every_node_with_the_client_s_credentials_and_answers_every
     let host = format!("{}:{}", lab.gateway(), registry.port());
     let image = format!("{host}/nginx:1");
 
-    // Who is not known gets nothing, and the task says why.
+    // An anonymous pull fails, and the task reports why.
     lab.docker("m1", &format!("service create -d --name stranger --restart-condition none {image}")).unwrap();
     eventually("the task of a stranger is rejected with a sentence", || {
         let story = lab.docker("m1", "service ps --no-trunc stranger")?;
@@ -39,7 +39,8 @@ fn nginx_is_pulled_by_every_node_with_the_client_s_credentials_and_answers_every
         let images = lab.docker(&node, "images --format {{.Repository}}").unwrap();
         assert!(images.contains(&format!("{host}/nginx")), "{node} has pulled it: {images}");
     }
-    // Two documents for the digest of the service. One node pulled the image, and the others have it from there.
+    // Two manifest requests resolve the service's digest. One node pulled the image, and the others fetched it from
+    // that node.
     assert_eq!((registry.sent("/nginx/manifests/"), registry.sent("/nginx/blobs/")), (2, 3));
     let pinned = image_of(&lab.docker("m1", "service inspect web").unwrap()).unwrap();
     assert!(pinned.starts_with(&format!("{image}@sha256:")), "{pinned}");

@@ -12,7 +12,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use skep_tests::terminal::Terminal;
 use skep_tests::{Lab, Programs, docker_program, eventually, images};
 
-/// An authority for certificates in files, as Docker's clients take them: `ca.pem`, `cert.pem`, `key.pem`.
+/// A CA that writes the files that Docker clients expect: `ca.pem`, `cert.pem`, `key.pem`.
 struct Authority(Issuer<'static, KeyPair>, String);
 
 impl Authority {
@@ -120,7 +120,7 @@ fn clients_with_a_certificate_use_the_api_over_tcp_and_others_do_not() {
         complaint(&run(program, &format!("-H {host} ps")));
     }
 
-    // One that says nothing is closed.
+    // The daemon closes a connection that sends nothing.
     let mut silent = TcpStream::connect((lab.address("m1"), 2376)).unwrap();
     silent.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     assert_eq!(silent.read(&mut [0; 1]).unwrap(), 0);
@@ -140,7 +140,7 @@ fn streams_work_over_tls_in_both_directions() {
             |words: &str| client(&program, &home, &format!("--tlsverify -H tcp://{}:2376 {words}", lab.address("m1")));
         let run = |words: &str| printed(&command(words).output().unwrap());
         run("run -d --name box busybox:test sh -c 'echo first; sleep 1000'");
-        // The process ends when its input does, and only then it answers.
+        // The process responds and exits only after its input reaches EOF.
         for words in ["exec -i box sh -c 'wc -c; echo end'", "run --rm -i busybox:test sh -c 'wc -c; echo end'"] {
             let output = command(words).stdin(std::fs::File::open(&input).unwrap()).output().unwrap();
             assert_eq!(printed(&output), format!("{}\nend", 3 << 20), "{words}");

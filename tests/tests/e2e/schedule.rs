@@ -1,4 +1,4 @@
-//! Jobs that run when their schedule says so.
+//! Scheduled jobs.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,7 +10,7 @@ use skep_tests::{Lab, eventually};
 const IMAGE: &str = "skep/whoami:latest";
 /// Ends with success after a moment.
 const ENDS: [&str; 4] = ["--crash-after", "0.1", "--exit-code", "0"];
-/// Seconds that a lab takes at least to be told of a job and to be started anew.
+/// Minimum lead time in seconds for creating a job and restarting the lab.
 const AHEAD: u64 = 12;
 
 fn tasks(lab: &Lab, service: &str) -> anyhow::Result<Vec<String>> {
@@ -36,7 +36,7 @@ fn a_job_runs_once_when_it_is_due_though_its_manager_was_killed() {
         (service["JobStatus"]["JobIteration"]["Index"].as_u64().unwrap_or_default(), at)
     };
 
-    // Docker's client waits for a job unless told otherwise; for this one there is nothing to wait for.
+    // Docker's client waits for a job by default, but a scheduled job has nothing to wait for.
     let label = format!("skep.schedule={times}");
     let create = ["service", "create", "--name", "night", "--mode", "replicated-job", "--label", &label, IMAGE];
     lab.docker("m1", &[&create[..], &ENDS].concat()).unwrap();
@@ -63,7 +63,7 @@ fn a_job_runs_once_when_it_is_due_though_its_manager_was_killed() {
     lab.lab("kill m1").unwrap();
     lab.lab("start m1").unwrap();
 
-    // Due in some seconds more than a minute at most, which is less than the patience of one wait.
+    // The job is due in little over a minute at most, which is within the timeout of one wait.
     for service in ["night", "st_j"] {
         eventually("it ran", || {
             let tasks = tasks(&lab, service)?;
@@ -74,7 +74,7 @@ fn a_job_runs_once_when_it_is_due_though_its_manager_was_killed() {
     let (iteration, first) = shown(&lab.inspect("m1", "service", "night").unwrap());
     assert!(iteration > 0 && !first.starts_with("0001"), "{first}");
 
-    // Another spec is no run; who asks for one gets one, and the first stays as history.
+    // A spec update does not start a run. An explicit request does, and the first run stays in the history.
     lab.docker("m1", "service update --label-add a=b night").unwrap();
     assert_eq!(shown(&lab.inspect("m1", "service", "night").unwrap()), (iteration, first));
     lab.skep("m1", &apply).unwrap();

@@ -24,7 +24,7 @@ fn container(lab: &Lab, service: &str) -> anyhow::Result<String> {
     Ok(id.trim().to_owned())
 }
 
-/// Output of a command in that container, asked for at `node`.
+/// Output of a command in that container, run through the API of `node`.
 fn inside(lab: &Lab, node: &str, container: &str, command: &[&str]) -> anyhow::Result<String> {
     lab.docker(node, &[&["exec", container], command].concat())
 }
@@ -38,7 +38,7 @@ fn reads(lab: &Lab, service: &str, path: &str, content: &str) {
     });
 }
 
-/// Files below `dir`, on its own file system, that hold `needle`. File systems in memory are others.
+/// Files below `dir` that contain `needle`. The search stays on one file system, so it skips in-memory mounts.
 fn on_disk(dir: &Path, needle: &str) -> Vec<PathBuf> {
     let device = std::fs::metadata(dir).unwrap().dev();
     let (mut found, mut open) = (Vec::new(), vec![dir.to_owned()]);
@@ -147,7 +147,8 @@ fn secrets_and_configs_are_files_of_the_tasks_that_use_them_and_are_nowhere_else
 
     daemons_without_managers_keep_the_files_of_containers(&lab, &id);
 
-    // The config is a template that names the secret by its target: without it, the task is refused with a sentence.
+    // The config is a template that refers to the secret by its target: without it, the task is rejected with an
+    // explanation.
     create(&["service", "update", "-d", "--secret-rm", "key", "--secret-add", "source=key2,target=key", "web"]);
     eventually("the task is rejected", || {
         let told = lab.docker("m1", "service ps --no-trunc web")?;
@@ -183,7 +184,7 @@ fn daemons_without_managers_keep_the_files_of_containers(lab: &Lab, id: &str) {
     });
 }
 
-/// A file as people have them: first of a format before 3.8, then of 3.8, where configs may be templates.
+/// A typical stack file: first in a format before 3.8, then in 3.8, where configs may be templates.
 fn stack(dir: &Path, version: u32, worker: bool) -> String {
     let worker = if worker {
         "  worker:\n    image: busybox:test\n    stop_grace_period: 0s\n    command: sleep 1000000\n    networks: [back]\n    deploy: {mode: global}\n"
@@ -254,7 +255,7 @@ fn a_stack_with_secrets_and_configs_is_deployed_changed_and_pruned() {
     reads(&lab, "st_web", "/etc/app.conf", "first");
     let before = lab.running("m1", "st_web");
 
-    // The same again changes nothing; another content of the config's file replaces the tasks.
+    // Redeploying changes nothing; new content in the config's file replaces the tasks.
     deploy(1, true, &[]);
     lab.wait_for_running("m1", "st_web", 2);
     assert_eq!(lab.running("m1", "st_web"), before);

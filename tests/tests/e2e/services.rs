@@ -77,7 +77,7 @@ fn every_node_answers_with_the_client_s_own_address(lab: &Lab) {
     });
 }
 
-/// A plain program cannot ask by name here, so a task of another image does: busybox, loaded on every node.
+/// A plain program cannot resolve names here, so the client is a task of the busybox image, loaded on every node.
 fn tasks_reach_each_other_by_name(lab: &Lab) {
     skep_tests::images::load_busybox(lab);
     let create =
@@ -119,7 +119,7 @@ fn both_clients_print_the_same(lab: &Lab) {
         "network ls --filter driver=overlay --format {{.ID}}/{{.Name}}/{{.Driver}}/{{.Scope}}",
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        // Again, because a state may change between the two.
+        // Retried, because a state may change between the two calls.
         eventually(line, || {
             let (by_skep, by_docker) = (sorted(lab.skep("m1", &words)), sorted(lab.docker("m1", &words)));
             ensure!(by_skep == by_docker && !by_skep.is_empty(), "{by_skep:#?}\n{by_docker:#?}");
@@ -136,12 +136,12 @@ fn exec_reaches_other_nodes(lab: &Lab) {
     let task = line.split(' ').next().unwrap();
     let container =
         lab.docker("m1", &["inspect", "--format", "{{.Status.ContainerStatus.ContainerID}}", task]).unwrap();
-    // The image holds one program, which tells how it is called when it is called wrongly.
+    // The image's only program prints its usage on a bad argument.
     let output = lab.docker_output("m1", &["exec", container.trim(), "/whoami", "whoami", "--what"]);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() != Some(0) && said.contains("usage: whoami"), "{said}");
 
-    // What one manager prepares, another starts: clients may be behind a balancer.
+    // An exec created on one manager can be started on another: clients may be behind a load balancer.
     let body = r#"{"AttachStderr":true,"Cmd":["/whoami","whoami","--what"]}"#;
     let made = lab.api("m1", "POST", &format!("/containers/{}/exec", container.trim()), body).unwrap();
     let exec = made.split('"').find(|part| part.len() == 64).expect("an exec id").to_owned();

@@ -1,4 +1,4 @@
-//! What plain containers share with each other, and profiles and names of their own, with the stock client.
+//! Sharing between plain containers, and custom profiles and names, with the stock client.
 
 use skep_tests::{Lab, images};
 

@@ -8,8 +8,8 @@ use serde_json::Value;
 use skep_tests::images::load_busybox;
 use skep_tests::{Lab, eventually};
 
-/// A sidecar that ends again and again, one whose probe wants it ended once, a main container that runs well and ends, and one
-/// that stays.
+/// A sidecar that exits repeatedly, one that its probe restarts once, a main container that exits successfully, and one
+/// that keeps running.
 const SITE: &str = "
 apiVersion: v1
 kind: Secret
@@ -72,7 +72,7 @@ fn file(lab: &Lab, name: &str, text: &str) -> PathBuf {
     path
 }
 
-/// How often a container of the site has begun.
+/// How many times a container of the site has started.
 fn runs(lab: &Lab, name: &str) -> usize {
     let text = std::fs::read_to_string(lab.root("m1").join("seen").join(name)).unwrap_or_default();
     text.lines().count()
@@ -115,7 +115,7 @@ fn containers_are_started_again_in_their_task_which_goes_on() {
     let words = std::fs::read_to_string(lab.root("m1").join("seen/brief")).unwrap();
     assert!(words.lines().all(|word| word == "sesame"), "each run has its secret: {words}");
 
-    // Another daemon goes on with it.
+    // Restarts continue under a new daemon.
     let before = runs(&lab, "brief");
     lab.lab("kill m1").unwrap();
     lab.lab("start m1").unwrap();

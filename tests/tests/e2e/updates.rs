@@ -1,4 +1,4 @@
-//! Rolling updates: nobody's request is lost, and each setting does what it says.
+//! Rolling updates: no request is lost, and each setting takes effect.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ fn setting(name: &str, usual: u64) -> u64 {
     std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(usual)
 }
 
-/// Waits until the update is in `state`; gives its message.
+/// Waits until the update is in `state`; returns its message.
 fn update_is(lab: &Lab, node: &str, name: &str, state: &str) -> String {
     let mut message = String::new();
     eventually(&format!("the update of {name} is {state}"), || {
@@ -156,7 +156,7 @@ fn an_update_that_fails_is_paused_continued_or_rolled_back_as_it_was_told() {
     let left = lab.running("m1", "web").into_iter().filter(|task| first.contains(task)).count();
     assert_eq!(left, 3);
 
-    // By hand: back to what it was.
+    // A manual rollback.
     let said = docker(&["service", "rollback", "web"]);
     assert!(said.contains("rollback: manually requested rollback"), "{said}");
     assert_eq!(update_is(&lab, "m1", "web", "rollback_completed"), "rollback completed");
@@ -168,7 +168,7 @@ fn an_update_that_fails_is_paused_continued_or_rolled_back_as_it_was_told() {
         "those that were right stay"
     );
 
-    // An image that cannot be had: rolled back by itself.
+    // An unavailable image triggers an automatic rollback.
     let update = [
         "service",
         "update",
@@ -180,14 +180,15 @@ fn an_update_that_fails_is_paused_continued_or_rolled_back_as_it_was_told() {
         "web",
     ];
     let said = docker(&update);
-    // No task was replaced, so it may be over before the client, which asks five times a second, has seen why.
+    // No task was replaced, so the rollback may finish before the client, which polls five times a second, sees its
+    // reason.
     assert!(said.contains("rollback: ") || said.contains("converged"), "{said}");
     assert_eq!(update_is(&lab, "m1", "web", "rollback_completed"), "rollback completed");
     lab.wait_for_running("m1", "web", 4);
     assert_eq!(lab.inspect("m1", "service", "web").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"][0], "V=0");
     assert_eq!(lab.running("m1", "web").iter().filter(|task| first.contains(task)).count(), 3);
 
-    // A share of failures that is accepted does not stop it.
+    // Failures within the allowed ratio do not stop the update.
     docker(&[
         "service",
         "update",
@@ -252,10 +253,10 @@ fn an_update_to_something_unhealthy_is_rolled_back_and_no_request_is_lost() {
     let load = Load::start(&entries, 4);
     docker(&["service", "update", "-d", "--args", "--healthy-after 3600", "web"]);
     update_is(&lab, "m1", "web", "rollback_completed");
-    // The same again by force, which is a good one: every task is another one then.
+    // A forced update to the same healthy spec replaces every task.
     docker(&["service", "update", "-d", "--force", "--update-monitor", "100ms", "web"]);
     update_is(&lab, "m1", "web", "completed");
-    // Fewer tasks, and a node that is emptied.
+    // Scale down, then drain a node.
     docker(&["service", "scale", "-d", "web=2"]);
     lab.wait_for_running("m1", "web", 2);
     docker(&["node", "update", "--availability", "drain", "w1"]);

@@ -1,7 +1,7 @@
-//! Server-side apply (apimachinery, "Server-Side Apply"): who set which field, in `metadata.managedFields`.
+//! Server-side apply (apimachinery, "Server-Side Apply"): field ownership in `metadata.managedFields`.
 //!
-//! Fields have owners from the first apply of an object on. What the annotation of `kubectl apply` says then belongs to the
-//! one who applies, and everything else to `before-first-apply`, as in Kubernetes for objects from before.
+//! Ownership is tracked from an object's first apply. At that point the fields in the `kubectl apply` annotation go to
+//! the applying manager and all others to `before-first-apply`, as Kubernetes does for pre-existing objects.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ type Paths = BTreeSet<Vec<String>>;
 
 struct Owner {
     name: String,
-    /// By an apply, which removes what it no longer names.
+    /// Whether the fields were set by an apply. The next apply removes the fields that it omits.
     applies: bool,
     paths: Paths,
 }
@@ -65,15 +65,15 @@ pub fn apply(live: Option<&Value>, config: &Value, manager: &str, force: bool) -
     let before = owners.iter().position(is_own).map(|at| owners.remove(at).paths).unwrap_or_default();
     let is_free =
         |path: &&Vec<String>| !has_below(&wanted, path) && !owners.iter().any(|owner| has_below(&owner.paths, path));
-    // An item of a list that was ours goes as a whole, with what others set in it.
+    // A list item that this manager owned is removed whole, including fields that others set in it.
     before.difference(&wanted).filter(is_free).for_each(|path| remove(&mut object, path));
     owners.insert(0, Owner { name: manager.to_owned(), applies: true, paths: wanted });
     write_owners(&mut object, &owners);
     Ok(object)
 }
 
-/// After any other write: what it changed belongs to its writer. An object that nobody applied has no owners and stays
-/// small.
+/// Assigns the fields changed by a write other than an apply to its manager. An object that was never applied has no
+/// owners and stays small.
 pub fn track(old: &Value, new: &mut Value, manager: &str) {
     let mut owners = owners(old);
     if owners.is_empty() {
@@ -89,7 +89,7 @@ pub fn track(old: &Value, new: &mut Value, manager: &str) {
     write_owners(new, &owners);
 }
 
-/// Whether the field, or one in it, is among these. What was an empty list may have items.
+/// Whether `paths` contains the field or a descendant of it. A list that was empty may have gained items.
 fn has_below(paths: &Paths, path: &[String]) -> bool {
     paths.range(path.to_vec()..).next().is_some_and(|next| next.starts_with(path))
 }
@@ -132,7 +132,7 @@ fn leaves(value: &Value, name: &str, path: &mut Vec<String>, into: &mut Paths) {
     }
 }
 
-/// What somebody can own of an object: not its identity, nor what the server writes.
+/// The fields that a manager can own: all but the object's identity and the fields that the server writes.
 fn owned(object: &Value) -> Paths {
     let mut object = object.clone();
     if let Some(fields) = object.as_object_mut() {

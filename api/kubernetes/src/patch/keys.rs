@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
-/// The fields that tell the items of a list apart; none for a list that is one value. The first counts for a strategic
-/// merge patch, all of them for a server-side apply.
+/// The fields that identify a list's items; none for an atomic list. A strategic merge patch uses the first,
+/// server-side apply uses all of them.
 pub fn keys(list: &str, item: &Value) -> &'static [&'static str] {
     match list {
         "containers" | "initContainers" | "ephemeralContainers" | "env" | "volumes" | "imagePullSecrets" => &["name"],
@@ -27,7 +27,7 @@ pub fn is_atomic(map: &str) -> bool {
     ["selector", "labelSelector", "nodeSelector", "fieldRef", "secretKeyRef", "configMapKeyRef"].contains(&map)
 }
 
-/// The value of a key; a port without a protocol is one of TCP.
+/// The value of a key; a port's protocol defaults to TCP.
 pub fn key_value<'a>(item: &'a Value, key: &str) -> Option<&'a Value> {
     static TCP: LazyLock<Value> = LazyLock::new(|| json!("TCP"));
     item.get(key).or_else(|| (key == "protocol").then(|| &*TCP))

@@ -20,7 +20,6 @@ pub fn merge(target: &mut Value, patch: &Value) {
     }
 }
 
-/// Whose rules a merge follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rules {
     /// A strategic merge patch, with its directives (`$patch` and others).

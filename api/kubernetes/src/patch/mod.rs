@@ -1,5 +1,5 @@
-//! The four kinds of patch: JSON patch and merge patch as their RFCs say, the strategic one, which knows the keys of lists,
-//! and server-side apply, which also knows who set what.
+//! The four kinds of patch: JSON patch and merge patch per their RFCs, strategic merge patch, which merges lists by
+//! key, and server-side apply, which also tracks field ownership.
 
 mod apply;
 mod keys;

@@ -144,7 +144,7 @@ proptest! {
         let fields = |object: &Value| {
             let mut containers = object["spec"]["template"]["spec"]["containers"].as_array().cloned().unwrap_or_default();
             containers.sort_by_key(|container| container["name"].to_string());
-            // An empty list is nothing that one could own an item of.
+            // An empty list has no items to own.
             for container in &mut containers {
                 let mut env = container["env"].as_array().cloned().unwrap_or_default();
                 env.sort_by_key(|one| one["name"].to_string());

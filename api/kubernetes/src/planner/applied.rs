@@ -1,4 +1,4 @@
-//! What a service was made from, in a label of it.
+//! The service label that records which version of a manifest the service was built from.
 
 use sha2::{Digest, Sha256};
 use skep_docker_json::requests;
@@ -7,7 +7,7 @@ use skep_proto::model::{Service, ServiceSpec};
 /// The label with [`Applied`].
 pub const LABEL: &str = "io.skep.applied";
 
-/// The generation of the workload's document, and a digest of the specification that came out.
+/// The generation of the workload's document, and a digest of the resulting spec.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {
     pub generation: u64,
@@ -15,7 +15,7 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// That of a service; zeros for a service of docker.
+    /// Reads a service's label; zeros for a Docker service.
     pub fn of(service: &Service) -> Self {
         Self::read(&service.spec)
     }
@@ -26,7 +26,7 @@ impl Applied {
         Self { generation: generation.parse().unwrap_or_default(), digest: digest.to_owned() }
     }
 
-    /// The specification as the manifests say it, without this label.
+    /// `spec` is the spec built from the manifests, without this label.
     pub fn new(generation: u64, spec: &ServiceSpec) -> Self {
         let mut hash = Sha256::new();
         hash.update(requests::service_spec(spec).to_string());

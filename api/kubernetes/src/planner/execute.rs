@@ -13,7 +13,7 @@ use crate::view::World;
 /// Documents that are removed at a time: a namespace may have thousands.
 const TOGETHER: usize = 64;
 
-/// Makes the changes; false when some are left to try again.
+/// Applies the plan; returns false if some steps need a retry.
 pub async fn execute(backend: &Backend, control: &dyn ControlPlane, plan: Plan) -> bool {
     let mut is_done = true;
     let (removals, steps): (Vec<Step>, Vec<Step>) =
@@ -26,7 +26,7 @@ pub async fn execute(backend: &Backend, control: &dyn ControlPlane, plan: Plan) 
         let document = document_of(&step);
         match run(backend, control, step).await {
             Ok(()) => {}
-            // Somebody else was faster: the next plan sees what is left.
+            // A concurrent write won: the next plan covers the remainder.
             Err(ControlError::OutOfSequence | ControlError::NotFound { .. } | ControlError::NameConflict(_)) => {
                 is_done = false;
             }
@@ -49,7 +49,7 @@ async fn run(backend: &Backend, control: &dyn ControlPlane, step: Step) -> Resul
         Step::CreateNetwork(spec) => control.create_network(spec).await.map(drop),
         Step::CreateSecret(spec) => control.create_secret(spec).await.map(drop),
         Step::CreateConfig(spec) => control.create_config(spec).await.map(drop),
-        // Where an image cannot be found, the pods say so.
+        // A missing image is reported in the pods' status.
         Step::CreateService(mut spec) => {
             backend.pin_images(&mut spec, None, Resolve::Changed).await;
             control.create_service(spec).await.map(drop)

@@ -1,4 +1,4 @@
-//! What a plan of one namespace depends on.
+//! The inputs for planning one namespace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::view::revision::{self, REVISION};
 
 /// Resource of the documents that say why a workload has no service.
 pub const PROBLEMS: &str = "problems.skep";
-/// Helm's releases, of which no pod makes use.
+/// The Secret type of Helm releases, which no pod uses.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 pub struct Inputs<'a> {
     pub world: &'a World,
     pub namespace: &'a str,
-    /// Documents of the namespace that make services, and those that these use.
+    /// The namespace's documents that produce services, and the documents that they refer to.
     pub manifests: Vec<(Arc<Document>, Value)>,
     /// Earlier templates of workloads.
     pub revisions: Vec<(Arc<Document>, Value)>,
@@ -70,8 +70,8 @@ impl<'a> Inputs<'a> {
         }
     }
 
-    /// The manifests as a stack. `other` takes the place of the object with its name, or comes to them; the result has its
-    /// position.
+    /// Reads the manifests as a stack. `other` replaces the object of the same kind and name, or is appended; its
+    /// position is returned too.
     pub fn read(&self, other: Option<&Value>) -> (Read, usize) {
         let key = |object: &Value| (object["kind"].clone(), object["metadata"]["name"].clone());
         let is_replaced = |object: &Value| other.is_some_and(|other| key(object) == key(other));
@@ -100,8 +100,8 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// An object without what says nothing about its service: annotations would become labels of the service, and each apply a
-/// change of it.
+/// Strips the fields that do not affect the service. Annotations would become service labels, so every apply would
+/// update the service.
 fn prepared(object: &Value) -> Value {
     let mut object = object.clone();
     if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {

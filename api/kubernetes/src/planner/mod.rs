@@ -1,11 +1,11 @@
-//! The planner: makes the services, networks, secrets and configs that the manifests of a namespace describe.
+//! The planner: creates the services, networks, secrets and configs that the manifests of a namespace describe.
 //!
-//! [`plan`](plan::plan) is pure. [`run`] plans each namespace whose documents or services changed, and only where this
-//! manager leads; others look again a little later, which covers a change of leader. It runs in this crate and not in the
-//! manager, because reading manifests is the work of a face.
+//! [`plan`](plan::plan) is pure. [`run`] plans each namespace whose documents or services changed, but only on the
+//! leader; other managers check again shortly after, which covers a change of leader. It runs in this crate and not in
+//! the manager, because parsing manifests belongs to the API layer.
 //!
-//! What docker changes at a service stays: the planner changes a service only when the manifests say something else than
-//! the last time ([`Applied`]).
+//! Changes made to a service through Docker are preserved: the planner updates a service only when its manifests differ
+//! from those last applied ([`Applied`]).
 
 mod applied;
 mod execute;
@@ -44,11 +44,11 @@ use crate::view::origin::Origin;
 /// How long a namespace must be quiet: clients write a ConfigMap and the workload that uses it one after the other, and one
 /// rollout is enough.
 const QUIET: Duration = Duration::from_millis(150);
-/// Until it is planned although changes continue.
+/// Maximum delay before planning a namespace that keeps changing.
 const MAX_DELAY: Duration = Duration::from_secs(2);
-/// Until a manager looks again that does not lead, or whose change was refused.
+/// Retry interval for a manager that is not the leader, or whose change was refused.
 const RETRY: Duration = Duration::from_secs(2);
-/// Rounds in a row. Each needs what the one before made.
+/// Maximum consecutive rounds. Each depends on objects that the previous one created.
 const MAX_ROUNDS: usize = 8;
 
 /// Plans until the manager stops.
@@ -120,7 +120,7 @@ async fn settle(
         if is_leader != Some(true) {
             return false;
         }
-        // Together: one namespace with much to do does not hold up the others.
+        // Concurrently, so that a busy namespace does not delay the others.
         let running: Vec<_> = plans.into_iter().map(|plan| execute::execute(backend, control, plan)).collect();
         if join_all(running).await.contains(&false) {
             return false;
@@ -130,8 +130,8 @@ async fn settle(
     false
 }
 
-/// For each namespace with documents, or with services that were made from some, a number that changes whenever its plan
-/// can be another one.
+/// A fingerprint for each namespace that has documents, or services built from documents. It changes whenever the
+/// namespace's plan may change.
 fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let (mut hashers, mut planned): (BTreeMap<String, DefaultHasher>, BTreeSet<String>) = Default::default();
     let mut add = |namespace: &str, id: u128, version: u64| {
@@ -162,7 +162,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     hashers.into_iter().filter(|(namespace, _)| planned.contains(namespace)).map(finish).collect()
 }
 
-/// What the planner made for services, with its namespace: the last one to use it may be gone.
+/// The objects that the planner created for services, with their namespaces: the last service to use one may be gone.
 fn leftovers(world: &World) -> Vec<(String, u128)> {
     let of = |annotations: &Annotations, label: &str, id: u128| {
         let stack = annotations.labels.get(STACK_LABEL).filter(|_| annotations.labels.contains_key(label))?;

@@ -9,8 +9,8 @@ use crate::kinds::{self, Kind};
 use crate::view::origin::{Origin, service_names};
 
 impl Inputs<'_> {
-    /// The name in the stack of a workload whose own name belongs to another one. `document` is `None` for a workload that
-    /// is not stored yet.
+    /// The name in the stack of a workload whose plain name is taken. `document` is `None` for a workload that is not
+    /// stored yet.
     pub fn name_with_kind(&self, document: Option<&Document>, object: &Value) -> Option<String> {
         let (kind, name) = (workload(object)?, object["metadata"]["name"].as_str()?);
         let [own, with_kind] = service_names(kind.kind, self.namespace, name);
@@ -20,10 +20,10 @@ impl Inputs<'_> {
         }
         let is_free = self.world.0.service_named(&own).is_none_or(|service| match Origin::of(&service).document {
             Some(owner) => self.manifests.iter().all(|(document, _)| document.id != owner),
-            // A service of docker becomes that of the workload, if it can.
+            // The workload adopts a Docker service if the mode matches.
             None => fits(kind, service.spec.mode),
         });
-        // The workload that was created first has its own name.
+        // The oldest workload gets the plain name.
         let is_first = self.manifests.iter().all(|(other, manifest)| {
             let order = |document: &Document| (document.meta.created_at, document.id);
             let is_alike =
@@ -40,7 +40,7 @@ fn workload(object: &Value) -> Option<&'static Kind> {
     object["kind"].as_str().and_then(kinds::named).filter(|kind| kind.is_workload())
 }
 
-/// Whether a service of this mode can be that of a workload.
+/// Whether a service of this mode can back a workload of this kind.
 fn fits(kind: &Kind, mode: ServiceMode) -> bool {
     match mode {
         ServiceMode::Replicated { .. } => !matches!(kind.kind, "DaemonSet" | "Job" | "CronJob"),

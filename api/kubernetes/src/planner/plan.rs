@@ -20,10 +20,10 @@ use crate::view::revision;
 
 /// Label of networks that the planner made.
 pub const NETWORK_LABEL: &str = "io.skep.planned";
-/// What pods of `skep apply` have as their name, which is no DNS label.
+/// The pod name that `skep apply` uses, which is not a DNS label.
 const TASK_NAME: &str = "{{.Task.Name}}";
 
-/// A change, complete enough to be made without another look.
+/// A change that can be executed without reading the state again.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
     Put(Document),
@@ -34,7 +34,7 @@ pub enum Step {
     CreateService(ServiceSpec),
     UpdateService(ServiceId, Version, ServiceSpec),
     RemoveService(ServiceId),
-    /// Refused while tasks stop that use it.
+    /// Refused while tasks on the network are still stopping.
     RemoveNetwork(NetworkId),
     RemoveSecret(SecretId),
     RemoveConfig(ConfigId),
@@ -46,7 +46,7 @@ pub struct Plan {
     pub steps: Vec<Step>,
 }
 
-/// Compares a namespace with its manifests. What others need comes first: the next plan then has what uses it.
+/// Compares a namespace with its manifests. Dependencies are created first; their dependents follow in the next plan.
 pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let mut plan = Plan { namespace: inputs.namespace.to_owned(), steps: Vec::new() };
     if is_ending(inputs) {
@@ -105,7 +105,7 @@ fn is_ending(inputs: &Inputs<'_>) -> bool {
     record.is_some_and(|record| record["metadata"].get("deletionTimestamp").is_some())
 }
 
-/// Pods have a name that is a DNS label, and know it by it.
+/// Gives pods a name that is a DNS label, and exposes the same name inside them.
 fn name_pods(spec: &mut ServiceSpec, name: &str, object: &Value) {
     let pod = format!("{}-{{{{.Task.ShortID}}}}", pod_prefix(name));
     let is_named = ["StatefulSet", "Pod"].iter().any(|kind| object["kind"] == *kind);
@@ -119,7 +119,7 @@ fn name_pods(spec: &mut ServiceSpec, name: &str, object: &Value) {
 }
 
 impl Plan {
-    /// Makes or changes the service of a workload; false when it is as it should be.
+    /// Creates or updates a workload's service; returns false if it is up to date.
     fn service(&mut self, inputs: &Inputs<'_>, document: &Document, object: &Value, mut spec: ServiceSpec) -> bool {
         let generation = object["metadata"]["generation"].as_u64().unwrap_or(1);
         let wanted = Applied::new(generation, &spec);
@@ -145,7 +145,7 @@ impl Plan {
             return true;
         }
         if is_of_another {
-            // Made anew in the next round, as a workload that was deleted and created again.
+            // The next round recreates it, as for a workload that was deleted and created again.
             self.steps.push(Step::RemoveService(present.id));
             return true;
         }
@@ -157,7 +157,7 @@ impl Plan {
         if applied.generation == generation {
             keep_changes(&mut spec, &present);
         } else if has_revisions && has_same_template(&spec, &present) {
-            // `kubectl scale` replaces no pod because a tag stands for another image by now.
+            // `kubectl scale` must not replace pods just because a tag now points to another image.
             keep_digests(&mut spec, &present);
         }
         if object["spec"]["paused"] == true {
@@ -172,7 +172,7 @@ impl Plan {
         true
     }
 
-    /// Notes why a workload has no service, or that nothing is in its way any more.
+    /// Records why a workload has no service, or clears that record.
     fn problem(&mut self, inputs: &Inputs<'_>, document: &Document, object: &Value, message: Option<&str>) {
         let kind = object["kind"].as_str().unwrap_or_default();
         let path = problem_path(kind, document);
@@ -206,7 +206,7 @@ impl Plan {
         }
     }
 
-    /// Removes services without a document, and what was made for them.
+    /// Removes services without a document, and the objects created for them.
     fn removals(&mut self, inputs: &Inputs<'_>) {
         let ids = inputs.ids();
         for (service, origin) in &inputs.services {
@@ -222,14 +222,14 @@ impl Plan {
                 self.steps.push(Step::RemoveDocument(document.id, document.meta.version));
             }
         }
-        // What the steps above make is used in the next round only.
+        // Objects created by the steps above stay unused until the next round.
         if self.steps.is_empty() {
             self.steps.extend(files::unused(inputs));
             self.steps.extend(unused_networks(inputs));
         }
     }
 
-    /// Removes everything of a namespace, and at last its record.
+    /// Removes everything in a namespace, and finally its record.
     fn end(&mut self, inputs: &Inputs<'_>) {
         let documents = inputs.manifests.iter().chain(&inputs.revisions).map(|(document, _)| document);
         for document in documents.chain(&inputs.others) {
@@ -265,7 +265,7 @@ fn unused_networks(inputs: &Inputs<'_>) -> Vec<Step> {
     networks.map(|network| Step::RemoveNetwork(network.id)).collect()
 }
 
-/// `docker service rollback` returned from this specification: it stays until the manifest changes.
+/// Whether `docker service rollback` reverted this spec. The rollback holds until the manifest changes.
 fn is_rolled_back(present: &Service, wanted: &Applied) -> bool {
     let is_rollback = present.update_status.as_ref().is_some_and(|update| {
         matches!(
@@ -276,7 +276,7 @@ fn is_rolled_back(present: &Service, wanted: &Applied) -> bool {
     is_rollback && present.previous.as_ref().is_some_and(|previous| Applied::read(&previous.spec) == *wanted)
 }
 
-/// The workload itself did not change since the last plan, so what differs there was changed by docker.
+/// The workload is unchanged since the last plan, so any difference was made through Docker and is kept.
 fn keep_changes(spec: &mut ServiceSpec, present: &Service) {
     if let (ServiceMode::Replicated { replicas }, ServiceMode::Replicated { replicas: now }) =
         (&mut spec.mode, present.spec.mode)
@@ -291,7 +291,7 @@ fn keep_changes(spec: &mut ServiceSpec, present: &Service) {
     keep_platforms(spec, present);
 }
 
-/// A pinned image has brought its platforms with it. Without them, the pods would be others.
+/// Keeps the platforms that were set when the image was pinned. Dropping them would replace the pods.
 fn keep_platforms(spec: &mut ServiceSpec, present: &Service) {
     if spec.task.placement.platforms.is_empty() {
         spec.task.placement.platforms.clone_from(&present.spec.task.placement.platforms);

@@ -14,8 +14,8 @@ use crate::view::revision;
 /// Earlier templates that are kept by default.
 const HISTORY: u64 = 10;
 
-/// The copy of a workload's template that is missing, or whose number is not the newest. `known` are the workload's, oldest
-/// first.
+/// The revision to store if the workload's template has none, or has one without the newest number. `known` holds the
+/// workload's revisions, oldest first.
 pub fn missing(workload: &Document, object: &Value, known: &[(Arc<Document>, Value)]) -> Option<Document> {
     let of = revision::kind_of(object["kind"].as_str().and_then(kinds::named)?)?;
     let last = known.last().map_or(0, |(_, revision)| revision::number(revision));

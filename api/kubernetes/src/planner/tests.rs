@@ -193,7 +193,7 @@ enum Act {
     Start(String),
     Crash(String),
     Settle,
-    /// The watchers' manager is gone: they miss the change before, and watch from their version at another one.
+    /// The watchers' manager fails: they miss the previous change and resume from their version on another manager.
     Failover,
 }
 

@@ -1,4 +1,4 @@
-//! Finds what is wrong with an object from a client: keys that nobody knows, and values of another type.
+//! Validates a client's object: finds unknown keys and values of the wrong type.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use super::{Message, Shape, message};
 pub struct Findings {
     /// Paths of unknown keys, which clients decide about (`fieldValidation`).
     pub unknown: Vec<String>,
-    /// Paths of values that cannot be, with the reason.
+    /// Paths of invalid values, with the reason.
     pub wrong: Vec<(String, String)>,
 }
 

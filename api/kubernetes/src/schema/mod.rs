@@ -25,7 +25,6 @@ pub mod protobuf;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;
 
-/// The shape of a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shape {
     List(Box<Self>),

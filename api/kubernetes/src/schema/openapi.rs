@@ -58,13 +58,13 @@ pub fn document(group: &str, version: &str) -> Option<Value> {
 fn add(name: &str, schemas: &mut Map<String, Value>) {
     let public = public_name(name);
     let Some(message) = message(name).filter(|_| !schemas.contains_key(&public)) else { return };
-    // Before those below, which may refer to it.
+    // Insert a placeholder first, since nested messages may refer back to this one.
     schemas.insert(public.clone(), Value::Null);
     let mut properties = Map::new();
     for (field, shape) in &message.names {
         let mut schema = of_shape(shape, schemas);
         if let Some(text) = description(&format!("{name}.{field}")) {
-            // Beside a reference nothing counts.
+            // Siblings of `$ref` are ignored.
             if schema.get("$ref").is_some() {
                 schema = json!({"allOf": [schema]});
             }

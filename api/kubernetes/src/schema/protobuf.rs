@@ -8,9 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::{Shape, message};
 
-/// Every body begins with it; then comes an envelope: what it is, and the object.
+/// The prefix of every body. It is followed by an envelope with the type and the object.
 pub const MAGIC: &[u8] = b"k8s\0";
-/// Nesting that is read.
 const MAX_DEPTH: usize = 32;
 
 enum Wire<'a> {

@@ -125,7 +125,7 @@ impl Container {
     }
 }
 
-/// Whether a terminal is asked for, and standard input, output and error.
+/// The requested TTY flag, and the flags for stdin, stdout and stderr.
 fn asked(query: &Query) -> (bool, [bool; 3]) {
     let is_tty = query.is_true("tty");
     let output = query.text("stdout").is_empty() || query.is_true("stdout");

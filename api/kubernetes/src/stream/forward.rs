@@ -23,7 +23,7 @@ async fn dial(container: &Container, port: u16) -> Result<TokioIo<Upgraded>, Ref
     container.hijack(&format!("/containers/{}/dial?port={port}", container.id), None).await
 }
 
-/// Two streams for each connection: one for what went wrong, then one with the data.
+/// Each connection has two streams: an error stream, then a data stream.
 pub async fn by_streams(mut streams: mpsc::Receiver<Stream>, container: Container) {
     let mut errors: HashMap<String, Output> = HashMap::new();
     let mut connections = tokio::task::JoinSet::new();
@@ -81,7 +81,7 @@ async fn carry(connection: TokioIo<Upgraded>, mut input: mpsc::Receiver<Vec<u8>>
     }
 }
 
-/// Two channels for each port of the query, the second for what went wrong, each begun by the port in two bytes.
+/// Each port in the query has two channels, for data and for errors. Each starts with the port number in two bytes.
 pub async fn by_channels(mut socket: Socket, container: Container, ports: &[u16]) {
     let (output, mut outgoing) = mpsc::channel::<(u8, Bytes)>(QUEUE);
     let mut writers: Vec<WriteHalf<TokioIo<Upgraded>>> = Vec::new();

@@ -17,7 +17,7 @@ pub const STDERR: u8 = 2;
 pub const RESULT: u8 = 3;
 pub const RESIZE: u8 = 4;
 
-/// Chunks that wait for a slow side.
+/// Chunks buffered for a slow reader.
 pub const QUEUE: usize = 16;
 /// Bytes of one read.
 const READ: usize = 32 << 10;
@@ -40,7 +40,7 @@ impl Input {
     }
 }
 
-/// Runs until the process ends or the client is gone. The last message is how it ended.
+/// Runs until the process exits or the client disconnects. The last message is the exit status.
 pub async fn run(process: Process, mut input: mpsc::Receiver<Input>, output: mpsc::Sender<(u8, Bytes)>) {
     let Process { container, exec, is_tty, connection, .. } = process;
     let (mut reader, mut writer) = tokio::io::split(connection);
@@ -55,7 +55,7 @@ pub async fn run(process: Process, mut input: mpsc::Receiver<Input>, output: mps
                     let target =
                         session.as_ref().map_or_else(|| format!("/containers/{}", of.id), |id| format!("/exec/{id}"));
                     let path = format!("{target}/resize?h={height}&w={width}");
-                    // A process that has just ended has no size.
+                    // Resizing fails if the process has just exited.
                     let _ = of.send(Method::POST, &path, None).await;
                 }
             }

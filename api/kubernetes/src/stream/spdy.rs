@@ -23,14 +23,14 @@ const MAX_STREAMS: usize = 1000;
 /// Largest block of headers in bytes, unpacked.
 const MAX_HEADERS: usize = 64 << 10;
 
-/// A stream that the client opened. It ends when `input` gives nothing more.
+/// A stream that the client opened. It ends when `input` closes.
 pub struct Stream {
     pub headers: HashMap<String, String>,
     pub input: mpsc::Receiver<Vec<u8>>,
     pub output: Output,
 }
 
-/// The way back.
+/// The sending half of a stream.
 #[derive(Clone)]
 pub struct Output {
     id: u32,
@@ -59,7 +59,7 @@ fn control(kind: u8, data: &[u8]) -> Vec<u8> {
     frame([0x80, 3, 0, kind], 0, data)
 }
 
-/// Serves a connection; gives the streams that its client opens.
+/// Serves a connection; returns the streams that its client opens.
 pub fn serve(io: impl AsyncRead + AsyncWrite + Send + 'static) -> mpsc::Receiver<Stream> {
     let (reader, mut writer) = tokio::io::split(io);
     let (frames, mut outgoing) = mpsc::channel::<Vec<u8>>(FRAMES);
@@ -123,7 +123,7 @@ async fn read(
                 streams.send(Stream { headers: found, input, output }).await.map_err(|_| gone())?;
             }
             (true, 3) => drop(inputs.remove(&number(0))),
-            // An odd ping is the client's, and wants an answer.
+            // Pings with odd ids come from the client and must be echoed.
             (true, 6) if number(0) % 2 == 1 => drop(frames.send(control(6, &data)).await),
             (true, 7) => return Ok(()),
             _ => {}
@@ -230,7 +230,7 @@ fn take_text(rest: &mut &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(head).into_owned())
 }
 
-/// What both sides know before the first header (SPDY/3.1, section 2.6.10.1): words with their lengths, then text.
+/// The preset dictionary for header compression (SPDY/3.1, section 2.6.10.1): length-prefixed words, then text.
 fn dictionary() -> Vec<u8> {
     let words = "options head post put delete trace accept accept-charset accept-encoding accept-language accept-ranges age \
         allow authorization cache-control connection content-base content-encoding content-language content-length \

@@ -63,7 +63,7 @@ pub async fn run(mut socket: Socket, process: Process) {
                     return;
                 },
                 None => {
-                    // The result is in the last message; the client wants to see a clean end, too.
+                    // The last message carries the result, but the client also expects a close frame.
                     let end = CloseFrame { code: CloseCode::Normal, reason: "".into() };
                     let _ = socket.close(Some(end)).await;
                     return;
@@ -73,7 +73,7 @@ pub async fn run(mut socket: Socket, process: Process) {
     }
 }
 
-/// Carries the bytes of another connection in messages, cut anyhow.
+/// Tunnels another connection's bytes in messages, split at arbitrary boundaries.
 pub async fn tunnel(socket: Socket, far: DuplexStream) {
     let (mut sink, mut messages) = socket.split();
     let (mut reader, mut writer) = tokio::io::split(far);

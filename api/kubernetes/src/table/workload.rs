@@ -1,4 +1,4 @@
-//! Rows of pods and of what controls them.
+//! Table rows for pods and their controllers.
 
 use serde_json::{Value, json};
 use skep_proto::model::Timestamp;

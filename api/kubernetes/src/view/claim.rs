@@ -7,7 +7,7 @@ use super::World;
 use super::meta::{self, time, uid};
 use crate::kinds::known;
 
-/// Label of a StatefulSet's claim as it is shown in its pods, before the member's number is known.
+/// JSON pointer to a StatefulSet's claim templates.
 const TEMPLATES: &str = "/spec/volumeClaimTemplates";
 
 impl World {
@@ -58,7 +58,7 @@ fn bound(mut claim: Value) -> Value {
     claim
 }
 
-/// Shows the claims of a StatefulSet's pod: what its containers mount and no volume of the template is.
+/// Adds a claim to a StatefulSet's pod for each mount that has no volume in the template.
 pub fn mount(spec: &mut Value, pod: &str) {
     let name = |value: &Value| value["name"].as_str().unwrap_or_default().to_owned();
     let mut volumes = spec["volumes"].as_array().cloned().unwrap_or_default();

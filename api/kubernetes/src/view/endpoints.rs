@@ -97,7 +97,7 @@ fn ports(service: &Value, pod: Option<&Value>) -> Vec<Value> {
             Value::Null => port["port"].clone(),
             number => number.clone(),
         };
-        // kubectl reads the name without looking whether it is there.
+        // kubectl dereferences the name without checking that it is set.
         let name = port["name"].as_str().unwrap_or_default();
         let protocol = port["protocol"].as_str().unwrap_or("TCP");
         Some(json!({"name": name, "port": target, "protocol": protocol}))

@@ -1,4 +1,4 @@
-//! Events: what the states of tasks tell. Nothing is stored; the same state gives the same events.
+//! Events, derived from task states. Nothing is stored; the same state yields the same events.
 
 use serde_json::{Value, json};
 use skep_proto::model::{ServiceMode, Task, TaskState, Timestamp};
@@ -10,7 +10,7 @@ use super::origin::Origin;
 use crate::kinds::known;
 use crate::planner::PROBLEMS;
 
-/// Tasks of a service whose events are shown, the newest.
+/// Events are shown for at most this many of a service's newest tasks.
 const MAX_TASKS: usize = 1000;
 
 impl World {

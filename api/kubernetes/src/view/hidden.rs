@@ -1,4 +1,4 @@
-//! What viewers do not see: the values of variables.
+//! Redacts the values of environment variables for viewers.
 
 use serde_json::{Value, json};
 

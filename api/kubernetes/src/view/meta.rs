@@ -15,7 +15,7 @@ pub fn time(at: Timestamp) -> String {
     jiff::Timestamp::from_second(seconds).map(|time| time.to_string()).unwrap_or_default()
 }
 
-/// The object of a document, with what the store knows of it.
+/// A document's object, with the store's metadata.
 pub fn stored(document: &Document) -> Value {
     let mut object = content(document);
     let meta = &mut object["metadata"];
@@ -27,7 +27,7 @@ pub fn stored(document: &Document) -> Value {
 
 /// The object of a document as it is stored.
 pub fn content(document: &Document) -> Value {
-    // The face wrote it. Anything else shows as an object without a spec.
+    // This crate wrote the content. Anything else is shown as an object without a spec.
     serde_json::from_slice(&document.content.0).unwrap_or_else(|_| json!({"metadata": {"name": document.name()}}))
 }
 

@@ -134,11 +134,11 @@ pub fn key(object: &Value) -> Key {
     (text("namespace"), text("name"))
 }
 
-/// What every object has, whatever it is made from.
+/// Adds the fields common to all objects.
 pub fn finished(kind: &Kind, mut object: Value) -> Value {
     object["apiVersion"] = json!(kind.api_version());
     object["kind"] = json!(kind.kind);
-    // Counted for every document, and shown where Kubernetes counts, too.
+    // Every document has a generation, but it is shown only for kinds that have one in Kubernetes.
     if let Some(metadata) = object["metadata"].as_object_mut().filter(|_| !kind.is_workload()) {
         metadata.remove("generation");
     }

@@ -1,7 +1,7 @@
-//! Which object a service is: the one that it was made from, or the one that shows a service of docker.
+//! Maps a service to its object: the workload that it was built from, or the one that represents a Docker service.
 //!
-//! A workload `web` in the namespace `shop` is the service `shop_web` of the stack `shop`, and a Job `web` beside it
-//! `shop_web_job`. Services without a stack are in the namespace `default`.
+//! A workload `web` in the namespace `shop` is the service `shop_web` of the stack `shop`, and a Job also named `web`
+//! is `shop_web_job`. Services without a stack are in the namespace `default`.
 
 use skep_manifest::kube::OBJECT_LABEL;
 use skep_manifest::stack::STACK_LABEL;
@@ -12,7 +12,7 @@ use skep_proto::template::task::SHORT_ID;
 use super::meta::dns_label;
 
 pub const DEFAULT: &str = "default";
-/// Characters of a workload's name in the names of its pods: host names have 63, and 11 tell the pods apart.
+/// Maximum length of the workload's name in a pod name: host names allow 63 characters, and the suffix takes 11.
 const POD_PREFIX: usize = 52;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Origin {
         Self::read(&annotations.name, &annotations.labels, by_mode)
     }
 
-    /// That of the task's service, which may be gone.
+    /// The origin of the task's service, which may have been removed.
     pub fn of_task(task: &Task) -> Self {
         Self::read(&task.service_name, &task.service_labels, "Deployment")
     }

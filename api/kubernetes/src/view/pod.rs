@@ -1,8 +1,8 @@
-//! Pods: the tasks of services. A pod whose containers are restarted is several tasks, one after the other
-//! ([`Task::restart`]); it is shown with the newest one.
+//! Pods: the tasks of services. A pod whose containers restart is a sequence of tasks ([`Task::restart`]), of which the
+//! newest is shown.
 //!
-//! Shown are tasks that live, those that have ended by themselves and are not replaced, and all attempts of a job. What a
-//! user removed or an update replaced is gone, as in Kubernetes.
+//! The view includes live tasks, tasks that exited by themselves and were not replaced, and all attempts of a job.
+//! Tasks that a user removed or an update replaced are omitted, as in Kubernetes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -43,7 +43,7 @@ impl Place<'_> {
             TaskState::Complete | TaskState::Failed | TaskState::Rejected if task.desired > TaskState::Running => false,
             TaskState::Complete | TaskState::Failed | TaskState::Rejected => {
                 let is_newest = !others().any(|other| other.meta.created_at > task.meta.created_at);
-                // A failed attempt of an update stands beside the old pod, until somebody returns to that.
+                // A failed update attempt is shown next to the old pod until the update is rolled back.
                 let is_alone = !others().any(|other| !other.status.state.is_terminal());
                 is_newest && (is_alone || self.spec_version == Some(task.spec_version))
             }
@@ -75,7 +75,7 @@ pub struct PodTask {
 }
 
 impl PodTask {
-    /// The container's id and number; the first main one without a name.
+    /// The container's id and index. An empty name selects the first main container.
     pub fn container(&self, name: &str) -> Option<(ContainerId, usize)> {
         let containers = &self.task.spec.containers;
         let is_it =
@@ -91,7 +91,7 @@ impl World {
         self.each_pod(&self.pod_names(namespace), None).collect()
     }
 
-    /// The pods with these names, after this one. Each is made when it is reached: ten thousand take much memory.
+    /// The named pods that follow `after`. They are built lazily, because ten thousand take a lot of memory.
     pub fn each_pod<'a>(&'a self, names: &'a PodNames, after: Option<&Key>) -> impl Iterator<Item = Value> + use<'a> {
         let mut shapes = Shapes::default();
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.clone()));
@@ -109,7 +109,7 @@ impl World {
                 places.entry((service, place(&task))).or_default().push(task);
             }
         }
-        // Several tasks may have one name for a moment, as of a StatefulSet: the newest counts.
+        // Several tasks may briefly share a name, as in a StatefulSet: the newest wins.
         let mut named: BTreeMap<Key, (Timestamp, TaskId)> = BTreeMap::new();
         for ((service, _), tasks) in &places {
             let place = self.place_of(*service, tasks.iter().collect());
@@ -213,7 +213,7 @@ impl World {
     fn new_shape(&self, task: &Task, origin: &Origin) -> Value {
         let service = task.service.and_then(|id| self.0.service(id));
         let mut pod = self.template(task, origin, service.as_deref());
-        // What runs is what the task says, also during an update.
+        // The task's spec is authoritative for what runs, even during an update.
         for container in pod["spec"]["containers"].as_array_mut().into_iter().flatten() {
             let name = container["name"].as_str().unwrap_or_default();
             let written = container["image"].as_str().unwrap_or_default();
@@ -323,7 +323,7 @@ impl World {
             return (reference(kind, &origin.name, service.map_or(0, |service| service.id.0)), None);
         };
         let of_task = self.revision_of(task, origin).or_else(|| {
-            // A service that an earlier release made does not say.
+            // A service created by an earlier release does not record its template.
             Some(self.revisions(kind, &origin.namespace, &origin.name).pop()?.0)
         });
         let replica_set =

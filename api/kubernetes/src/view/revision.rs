@@ -26,7 +26,7 @@ pub fn kind_of(workload: &Kind) -> Option<&'static Kind> {
     }
 }
 
-/// Tells templates apart, in the letters that Kubernetes uses: no vowels, so no words.
+/// Hashes a template into the alphabet that Kubernetes uses, which has no vowels and so cannot spell words.
 pub fn hash(template: &Value) -> String {
     // FNV-1a: the hash must be the same in all releases.
     let bytes = without_empty(template).to_string().into_bytes();
@@ -42,7 +42,7 @@ pub fn hash(template: &Value) -> String {
     (0..10).map(digit).collect()
 }
 
-/// Typed clients add members that say nothing, such as `resources: {}`.
+/// Removes the empty fields that typed clients add, such as `resources: {}`.
 pub fn without_empty(value: &Value) -> Value {
     let is_empty = |value: &Value| match value {
         Value::Null => true,
@@ -138,7 +138,7 @@ impl World {
             let tasks = self.0.tasks_of(service.id);
             let newest = self.revisions(deployment, owner.namespace(), owner.name()).pop()?.0;
             let is_newest = newest.id == document.id;
-            // Tasks that an earlier release made do not say: they count for the newest.
+            // Tasks created by an earlier release lack the label and count towards the newest revision.
             let of_task = |task: &Task| task.service_labels.get(TEMPLATE_LABEL).map_or(is_newest, |of| of == hash);
             let own: Vec<Task> = tasks.into_iter().filter(of_task).collect();
             let counts = Counts::of(&service, &own, service.iteration());

@@ -54,7 +54,7 @@ impl World {
         for task in self.0.tasks_of(service.id) {
             runs.entry(task.spec_version).or_default().push(task);
         }
-        // What a user stopped or an update replaced.
+        // Tasks that a user stopped or an update replaced.
         let is_gone =
             |task: &Task| matches!(task.status.state, TaskState::Shutdown | TaskState::Remove | TaskState::Orphaned);
         runs.retain(|_, tasks| !tasks.iter().all(is_gone));

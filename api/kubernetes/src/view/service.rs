@@ -38,7 +38,7 @@ impl World {
                 && self.document(kind, &origin.namespace, &origin.name).is_none()
         };
         let mut by_docker: Vec<(Arc<Service>, Origin)> = services.filter(is_wanted).collect();
-        // A Job and a Deployment may have one name. The Service is that of the one that stays.
+        // A Job and a Deployment may share a name. The Service belongs to the long-running one.
         by_docker.sort_by_key(|(service, _)| (service.spec.mode.is_job(), service.id));
         let mut names = BTreeSet::new();
         by_docker.retain(|(_, origin)| names.insert((origin.namespace.clone(), origin.name.clone())));
@@ -102,7 +102,7 @@ fn address(service: &Service) -> Option<String> {
         .map(|ip| ip.to_string())
 }
 
-/// What a Service says that a service of docker has by itself.
+/// The Service that is implicit in a Docker service.
 fn of_docker(service: &Service, origin: &Origin) -> Value {
     let mut has_published = false;
     let ports = service.endpoint.ports.iter().map(|port| {

@@ -11,11 +11,10 @@ use super::run::run_name;
 /// Tasks of a service by what they mean for a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// That the spec asks for.
     pub desired: u64,
-    /// Neither ended nor told to stop.
+    /// Tasks that have neither ended nor been asked to stop.
     pub live: u64,
-    /// Of them, those of the current template.
+    /// Live tasks with the current template.
     pub updated: u64,
     pub ready: u64,
     pub ready_updated: u64,

@@ -33,7 +33,7 @@ pub fn of_task(name: &str, service: &str, task: &TaskSpec) -> Value {
     json!({"metadata": {"labels": labels}, "spec": spec})
 }
 
-/// Adds what every pod of Kubernetes has: programs in Go read these members without looking whether they are there.
+/// Adds the fields that every Kubernetes pod has: Go clients dereference them without checking.
 pub fn complete(spec: &mut Value) {
     for (key, value) in [
         ("restartPolicy", json!("Always")),

@@ -1,4 +1,4 @@
-//! Workloads: those that are stored, with what docker changed since, and services of docker as Deployments and their like.
+//! Workloads: stored ones, including later changes made through Docker, and Docker services shown as workloads.
 
 use serde_json::{Value, json};
 use skep_proto::model::{ContainerSpec, Document, Service, ServiceMode, schedule};

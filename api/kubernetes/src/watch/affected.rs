@@ -80,7 +80,7 @@ impl Affected {
         }
     }
 
-    /// What is shown of a workload's tasks.
+    /// Marks the objects that are derived from a workload's tasks.
     fn workload(&mut self, kind: &Kind, origin: &Origin, worlds: Worlds<'_>) {
         match (kind.kind, origin.kind) {
             (watched, of) if watched == of => drop(self.keys.insert((origin.namespace.clone(), origin.name.clone()))),
@@ -155,7 +155,7 @@ impl Affected {
                 let origin = Origin { kind: "Deployment", namespace, name, document: None };
                 self.workload(kind, &origin, worlds);
             }
-            // The number of the newest one is the Deployment's, and the others have no replicas.
+            // The Deployment shows the newest ReplicaSet's revision number, and the others have no replicas.
             "Deployment" | "ReplicaSet" if of.kind == "ReplicaSet" => {
                 if let Some((_, owner)) = revision::owner(&meta::content(document)) {
                     let origin = Origin { kind: "Deployment", namespace, name: owner.to_owned(), document: None };
@@ -166,7 +166,7 @@ impl Affected {
         }
     }
 
-    /// The pods of a workload whose document changed, when they look different for that.
+    /// Marks a workload's pods if the change to its document affects them.
     fn template(&mut self, versions: &[Option<std::sync::Arc<Document>>; 2], document: &Document, worlds: Worlds<'_>) {
         let object = meta::content(document);
         let owner = revision::owner(&object).map(|(_, name)| name.to_owned());

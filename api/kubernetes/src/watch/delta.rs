@@ -39,7 +39,7 @@ pub fn between(kind: &'static Kind, old: &World, new: &World, changed: Option<&C
     let mut entries = Vec::new();
     for (key, object) in before {
         let now = after.remove(&key);
-        // What tasks do changes the version of a workload more often than the workload.
+        // Task changes often bump a workload's version without changing its content.
         if now.as_ref().is_none_or(|now| !is_same(now, &object)) {
             entries.push(Entry { key, before: Some(Object::new(object)), after: now.map(Object::new) });
         }

@@ -13,7 +13,7 @@ use super::delta::{self, Entry};
 use crate::kinds::Kind;
 use crate::view::World;
 
-/// Steps that a watcher may be behind. One that is slower ends, and its client lists again.
+/// Maximum lag of a watcher, in steps. A slower watcher is closed, and its client lists again.
 const QUEUE: usize = 1024;
 /// Steps that are remembered for watchers that begin at an earlier version.
 const RECENT: usize = 1024;
@@ -40,7 +40,7 @@ struct Feed {
     since: u64,
 }
 
-/// A place in a feed: the version it is at, and the steps after it.
+/// A subscription to a feed: its current version and the following steps.
 pub struct Joined {
     pub state: Arc<dyn ClusterState>,
     pub steps: broadcast::Receiver<Arc<Step>>,

@@ -16,11 +16,11 @@ const MAX_KEPT: usize = 256;
 #[derive(Default)]
 pub struct History(Mutex<Versions>);
 
-/// With the time at which a client was told last.
+/// Each version has the time at which it was last sent to a client.
 type Versions = BTreeMap<u64, (Instant, Arc<dyn ClusterState>)>;
 
 impl History {
-    /// Keeps a version that a client is told of.
+    /// Retains a version that is sent to a client.
     pub fn keep(&self, state: &Arc<dyn ClusterState>) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();

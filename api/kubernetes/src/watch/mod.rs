@@ -41,17 +41,16 @@ use crate::view::{Key, World};
 use delta::{Entry, Object};
 use feed::{Joined, Step};
 
-/// Between two bookmarks, so that a quiet watcher does not fall behind.
+/// Interval between bookmarks, which keep an idle watcher from falling behind.
 const BOOKMARK: Duration = Duration::from_secs(30);
 /// The longest watch, when the client names no other.
 const MAX_WATCH: Duration = Duration::from_secs(3600);
-/// How long to wait for a version that another manager has already told about.
+/// How long to wait for a version that the client has already received from another manager.
 const CATCH_UP: Duration = Duration::from_secs(3);
 
-/// The time of day. That of the state is the time of its last change.
+/// The wall clock. The state's own time is only the time of its last change.
 type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// What watches share.
 #[derive(Clone)]
 pub struct Shared {
     pub history: Arc<History>,
@@ -126,14 +125,14 @@ pub async fn watch(
     Ok(response)
 }
 
-/// Work that may take long with many objects, away from the threads that serve clients.
+/// Runs work that may be slow with many objects off the threads that serve clients.
 pub async fn computed<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
     let stopped = |_| Refusal::new(503, "ServiceUnavailable", "the manager stops");
     tokio::task::spawn_blocking(compute).await.map_err(stopped)
 }
 
 impl Watcher {
-    /// What there is, as events.
+    /// The existing objects, as events.
     async fn list(&self, state: &Arc<dyn ClusterState>) -> Result<Vec<Bytes>, Refusal> {
         let (kind, namespace, selector) = (self.kind, self.namespace.clone(), self.selector.clone());
         let world = World(Arc::clone(state));
@@ -153,7 +152,7 @@ impl Watcher {
         self.namespace.as_ref().is_none_or(|namespace| *namespace == key.0) && self.selector.matches(&object.value)
     }
 
-    /// What a change is for this watcher.
+    /// The events that a change produces for this watcher.
     fn events(&self, Entry { key, before, after }: &Entry) -> Vec<Bytes> {
         let wanted = |object: &'_ Option<Object>| object.as_ref().is_some_and(|object| self.is_wanted(key, object));
         let uid = |object: &Option<Object>| object.as_ref().map(|object| object.value["metadata"]["uid"].clone());
@@ -254,7 +253,7 @@ pub mod tests {
             Self { watcher, state: Arc::clone(&world.0), objects }
         }
 
-        /// `is_elsewhere`: the manager was another one meanwhile, and this one does not say what changed.
+        /// `is_elsewhere` simulates a failover to another manager, which does not report what changed.
         pub fn follow(&mut self, world: &World, is_elsewhere: bool) {
             let changed = (!is_elsewhere).then(|| Changed::Some(changes(&self.state, &world.0)));
             let old = World(Arc::clone(&self.state));
@@ -274,7 +273,7 @@ pub mod tests {
             }
         }
 
-        /// What a new list has, and what the client knows, without versions: a change of these alone is no event.
+        /// A fresh list and the client's cache, both without versions: a change of version alone produces no event.
         pub fn compare(&self, world: &World) -> [Vec<Value>; 2] {
             let listed = world.matching(self.watcher.kind, None, &self.watcher.selector);
             let mut both = [listed, self.objects.values().cloned().collect()];
@@ -285,7 +284,7 @@ pub mod tests {
         }
     }
 
-    /// What the manager would say that changed.
+    /// The changes that the manager would report.
     fn changes(old: &Arc<dyn ClusterState>, new: &Arc<dyn ClusterState>) -> BTreeSet<ObjectId> {
         let objects = |state: &Arc<dyn ClusterState>| {
             let mut all: BTreeMap<ObjectId, u64> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Whether an object can be stored: its form, its name, and what skep makes of it.
+//! Admission: checks an object's schema, its name, and whether skep can use it.
 
 use serde_json::Value;
 use skep_manifest::kube::objects::{Finding, Read};
@@ -15,7 +15,7 @@ use crate::view::World;
 /// # Errors
 /// 400 for values of a wrong type, and for unknown keys when the client wants that.
 pub fn check_form(kind: &Kind, object: &Value, validation: Validation) -> Result<Vec<String>, Refusal> {
-    // Nobody's status is stored.
+    // A status is never stored.
     let mut object = object.clone();
     if let Some(map) = object.as_object_mut() {
         map.remove("status");
@@ -98,7 +98,7 @@ pub fn admit(
         own.map(|warning| format!("{}: {}", warning.field, warning.message)).collect()
     };
     let mut found = warnings((read, position));
-    // Each is told once, not at every change of the object.
+    // Each warning is reported once, not on every change of the object.
     if let Some(old) = old.filter(|_| !found.is_empty()) {
         let known = warnings(inputs.read(Some(old)));
         found.retain(|warning| !known.contains(warning));
@@ -106,7 +106,7 @@ pub fn admit(
     Ok(found)
 }
 
-/// Fields that the defaults set, of which a warning would tell the user nothing.
+/// Fields set by defaulting, for which a warning would not help the user.
 const DEFAULTS: [&str; 3] = ["spec.revisionHistoryLimit", "spec.progressDeadlineSeconds", "spec.sessionAffinity"];
 
 /// Fields that cannot change, as JSON pointers.

@@ -12,7 +12,6 @@ use crate::request::{Target, WriteOptions};
 use crate::view::revision::REVISION;
 use crate::view::workload::JOB_LABEL;
 
-/// What a client wants of an object.
 pub enum Change {
     /// `POST`: the object does not exist yet.
     Create(Value),
@@ -58,7 +57,7 @@ pub fn name_of(target: &Target, change: &Change) -> Result<String, Refusal> {
     Ok(prefix + &random_end())
 }
 
-/// What tells names apart, without vowels, so without words.
+/// A random name suffix. It has no vowels, so it cannot spell words.
 pub fn random_end() -> String {
     let letters = b"bcdfghjklmnpqrstvwxz2456789";
     let mut rng = rand::rng();
@@ -107,7 +106,7 @@ pub fn changed(
     })
 }
 
-/// An object without a kind is one of the path's: dynamic clients leave it out.
+/// The kind defaults to the one in the path, because dynamic clients omit it.
 fn typed(kind: &Kind, object: &Value) -> Result<Value, Refusal> {
     let mut object = object.clone();
     if !object.is_object() {
@@ -127,7 +126,7 @@ fn typed(kind: &Kind, object: &Value) -> Result<Value, Refusal> {
     Ok(object)
 }
 
-/// The versions of a workload count its tasks, too. Only those of its document are in an editor's way.
+/// A workload's version also advances with its tasks, but only a change to its document is a conflict.
 pub fn check_version(
     kind: &Kind,
     name: &str,
@@ -162,7 +161,7 @@ fn conflict(kind: &Kind, name: &str, conflicts: &[patch::Conflict]) -> Refusal {
     refusal
 }
 
-/// Removes what the server knows by itself, so that it is not stored.
+/// Removes server-computed fields so that they are not stored.
 pub fn clean(kind: &Kind, object: &mut Value) {
     if let Some(map) = object.as_object_mut() {
         map.remove("status");
@@ -218,7 +217,7 @@ pub fn set_generation(before: Option<&Value>, live: Option<&Value>, object: &mut
         object
     };
     let last = before.and_then(|before| before["metadata"]["generation"].as_u64()).unwrap_or(0);
-    // What docker changed is part of what the client read.
+    // The object that the client read includes changes made through Docker.
     let is_same = before.is_some_and(|before| spec(before) == spec(object)) && live.is_some();
     object["metadata"]["generation"] = json!(if is_same { last } else { last + 1 });
 }

@@ -1,5 +1,4 @@
-//! Values that clients read without looking whether they are there (the defaults of the public API types). They are part of
-//! the stored object.
+//! Defaults of the public API types, which clients assume to be set. They are part of the stored object.
 
 use serde_json::{Value, json};
 

@@ -17,7 +17,8 @@ use crate::view::namespace::is_permanent;
 use crate::view::origin::Origin;
 use crate::view::{World, meta as shown};
 
-/// Removes an object; `options` are the request's `DeleteOptions`. Returns the object while it still ends, else a `Status`.
+/// Removes an object; `options` are the request's `DeleteOptions`. Returns the object if it is still terminating,
+/// otherwise a `Status`.
 pub async fn delete(
     control: &dyn ControlPlane,
     target: &Target,
@@ -125,7 +126,7 @@ pub async fn evict(control: &dyn ControlPlane, target: &Target, is_dry_run: bool
 
 async fn stop_pod(control: &dyn ControlPlane, world: &World, namespace: &str, name: &str) -> Result<(), Refusal> {
     let pod = world.pod_task(namespace, name).ok_or_else(|| Refusal::not_found(known("Pod"), name))?;
-    // Its record is how the job knows what is done.
+    // The job counts completions by its task records.
     if pod.task.status.state == TaskState::Complete && Origin::of_task(&pod.task).kind == "Job" {
         return Err(Refusal::forbidden(format!("pod {name} has completed, and goes with its Job: delete that")));
     }
@@ -153,7 +154,7 @@ async fn end_namespace(control: &dyn ControlPlane, world: &World, name: &str) ->
     Ok(())
 }
 
-/// With `--cascade=orphan` the service stays, as one of docker.
+/// With `--cascade=orphan` the service remains as a plain Docker service.
 async fn leave_service(control: &dyn ControlPlane, world: &World, document: &Document) -> Result<(), Refusal> {
     let Some(service) = world.service_of(document) else { return Ok(()) };
     let mut spec = service.spec.clone();

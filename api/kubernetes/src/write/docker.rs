@@ -1,5 +1,5 @@
-//! Changes of a service that docker or `skep apply` made, where it is shown as a workload. Replicas, images and restarts
-//! change the service itself. `kubectl apply` of a whole manifest makes it one of Kubernetes.
+//! Writes to a workload that represents a service created by Docker or `skep apply`. Replicas, images and restarts
+//! update the service directly. `kubectl apply` of a whole manifest converts it to a Kubernetes workload.
 
 use serde_json::{Value, json};
 use skep_backend::control::ServiceUpdate;
@@ -63,7 +63,7 @@ pub async fn write(
     Ok(Some(Written { object, is_new: false, warnings: Vec::new() }))
 }
 
-/// The first part of the template that differs in anything else.
+/// The first part of the template with a change other than an image or a restart.
 fn other_change(live: &Value, object: &Value) -> Option<String> {
     let plain = |object: &Value| {
         let mut template = object["spec"]["template"].clone();

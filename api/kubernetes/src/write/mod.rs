@@ -1,5 +1,5 @@
-//! Writes: create, update, patch, apply and delete. Each reads the object, changes it, and stores it at the version that it
-//! read; when another client was faster, it begins again.
+//! Writes: create, update, patch, apply and delete. Each reads the object, changes it, and stores it at the version
+//! that it read, retrying on conflict.
 
 mod admission;
 mod change;
@@ -33,7 +33,7 @@ use crate::view::revision::REVISION;
 use crate::view::{World, finished, meta};
 use change::{changed, check_version, clean, name_of, set_generation};
 
-/// Attempts while others change the object.
+/// Maximum attempts on conflict.
 const TRIES: usize = 5;
 
 /// The object as it is after a write.
@@ -170,7 +170,7 @@ async fn attempt(
         Err(ControlError::OutOfSequence | ControlError::NameConflict(_)) => return Err(Outcome::Outrun),
         Err(error) => return Err(Refusal::from(error).into()),
     };
-    // The planner sees only the last of several quick changes, and users return to any of them.
+    // The planner sees only the last of several quick changes, but users may roll back to any of them.
     let known = World(control.state()).revisions(kind, namespace, &name);
     if let Some(revision) = missing_revision(&stored, &object, &known) {
         // The planner makes it if this fails.
@@ -192,7 +192,7 @@ fn has_no_finalizers(object: &Value) -> bool {
     object["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty)
 }
 
-/// An event of a client: it is answered, and nobody else sees it.
+/// Acknowledges a client's Event without storing it.
 fn event(target: &Target, change: &Change) -> Result<Written, Refusal> {
     let (Change::Create(object) | Change::Replace(object) | Change::Patch(object, _)) = change;
     let warnings = admission::check_form(target.kind, object, Validation::Warn)?;

@@ -1,5 +1,5 @@
-//! What operators may change of a workload: replicas, images, restarts, pauses, and the way back to an earlier template. With
-//! anything else they could start a container of their choice, which is for admins.
+//! The workload changes that operators may make: replicas, images, restarts, pauses and rollbacks. Any other change
+//! would let them start an arbitrary container, which only admins may do.
 
 use serde_json::Value;
 
