@@ -101,7 +101,7 @@ fn a_promoted_worker_manages_and_a_demoted_manager_works_on_and_no_container_not
 
 #[test]
 #[ignore = "needs root"]
-fn a_change_of_role_goes_on_after_a_kill_at_any_time_and_a_node_leaves_and_is_removed() {
+fn a_change_of_role_continues_after_a_kill_at_any_time_and_a_node_leaves_and_is_removed() {
     let lab = Lab::up(1, 1, &[]);
     for pause_ms in [0, 150, 400, 900] {
         for (verb, wanted) in [("promote", MANAGES), ("demote", &["Ready="] as &[&str])] {
@@ -294,7 +294,7 @@ fn a_locked_manager_needs_its_key_after_a_restart_and_its_containers_do_not() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_manager_that_lost_the_others_goes_on_alone_and_refuses_them() {
+fn a_manager_that_lost_the_others_continues_alone_and_refuses_them() {
     let lab = Lab::up(3, 1, &[]);
     lab.docker("m1", &format!("service create -d --name web --mode global {IMAGE}")).unwrap();
     lab.wait_for_running("m1", "web", 4);
@@ -468,8 +468,8 @@ fn a_backup_makes_the_same_cluster_on_a_fresh_root() {
     assert!(
         restore(&path("wrong")).unwrap_err().to_string().contains("cannot decrypt the backup: the passphrase is wrong")
     );
-    let told = restore(&path("passphrase")).unwrap();
-    assert!(told.contains(&cluster) && told.contains("m1 ("), "{told}");
+    let printed = restore(&path("passphrase")).unwrap();
+    assert!(printed.contains(&cluster) && printed.contains("m1 ("), "{printed}");
     assert!(restore(&path("passphrase")).unwrap_err().to_string().contains("belongs to a node already"));
 
     lab.lab("start m1").unwrap();

@@ -108,7 +108,7 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     assert!(said.contains("- remove service demo_other") && said.contains("-> demo_conf-2"), "{said}");
     assert!(project.skep(&["stack", "rollback", "demo", "99"]).unwrap_err().to_string().contains("no revision 99"));
 
-    a_failed_update_is_told_with_its_log(&project);
+    a_failed_update_is_reported_with_its_log(&project);
     a_service_waits_in_the_cluster(&project);
     files_of_one_stack_leave_each_other_alone(&project);
     folders_that_are_bound_are_made(&project);
@@ -121,7 +121,7 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     a_stack_of_the_stock_client_is_the_same_and_is_taken_over(&lab);
 }
 
-fn a_failed_update_is_told_with_its_log(project: &Project<'_>) {
+fn a_failed_update_is_reported_with_its_log(project: &Project<'_>) {
     let text = |command: &str| {
         format!(
             "services:\n  bad:\n    image: busybox:test\n    command: {command}\n    deploy: {{restart_policy: {{delay: 0s}}, update_config: {{failure_action: pause, monitor: 2s}}}}\n"

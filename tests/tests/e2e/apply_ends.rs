@@ -58,7 +58,7 @@ fn one(name: &str, rest: &str) -> String {
 
 #[test]
 #[ignore = "needs root"]
-fn an_apply_shows_how_far_it_is_and_ends_with_a_code_that_tells_how() {
+fn an_apply_shows_progress_and_reports_the_outcome_in_its_exit_code() {
     let lab = Lab::up(1, 0, &[]);
     load_busybox(&lab);
     let files = Files { lab: &lab, dir: tempfile::tempdir().unwrap() };
@@ -66,10 +66,10 @@ fn an_apply_shows_how_far_it_is_and_ends_with_a_code_that_tells_how() {
     who_does_not_want_to_wait_does_not(&files);
     ctrl_c_while_things_are_made_leaves_whole_objects(&files);
     ctrl_c_while_waiting_leaves_the_rest_to_the_cluster(&files);
-    a_time_out_tells_of_the_failing_task(&files);
+    a_timeout_reports_the_failing_task(&files);
     a_rolled_back_update_is_a_failure(&files);
     what_is_given_up_is_not_waited_for(&files);
-    everything_that_is_missing_is_told_at_once(&files);
+    everything_that_is_missing_is_reported_at_once(&files);
     what_has_no_service_yet_can_be_removed(&files);
 }
 
@@ -166,7 +166,7 @@ fn ctrl_c_while_waiting_leaves_the_rest_to_the_cluster(files: &Files<'_>) {
     files.remove("left");
 }
 
-fn a_time_out_tells_of_the_failing_task(files: &Files<'_>) {
+fn a_timeout_reports_the_failing_task(files: &Files<'_>) {
     let text = one("bad", "command: [sh, -c, 'echo no such table; exit 7']\n    deploy: {restart_policy: {delay: 1s}}");
     let (code, _, err) = texts(&files.apply("late", &text, &["--timeout", "10s"]));
     assert_eq!(code, Some(1), "{err}");
@@ -204,8 +204,8 @@ fn what_is_given_up_is_not_waited_for(files: &Files<'_>) {
     // Far longer than it takes.
     let (code, _, err) = texts(&files.apply("over", &text, &["--timeout", "100s"]));
     assert_eq!(code, Some(1), "{err}");
-    let told = "over_job: 0/1 tasks completed, exited with 64: no such option";
-    assert!(err.lines().any(|line| line == told), "{err}");
+    let expected_line = "over_job: 0/1 tasks completed, exited with 64: no such option";
+    assert!(err.lines().any(|line| line == expected_line), "{err}");
     assert!(err.contains("its restart policy allows no further attempt") && !err.contains("not done after"), "{err}");
     files.remove("over");
     let create = ["service", "create", "--name", "once", "--mode", "replicated-job", "--restart-condition", "none"];
@@ -215,7 +215,7 @@ fn what_is_given_up_is_not_waited_for(files: &Files<'_>) {
     files.lab.skep("m1", "service rm once").unwrap();
 }
 
-fn everything_that_is_missing_is_told_at_once(files: &Files<'_>) {
+fn everything_that_is_missing_is_reported_at_once(files: &Files<'_>) {
     let text = "services:\n  web: {image: x, secrets: [a, b], networks: [n, o]}\nsecrets:\n  a: {external: true}\n  b: {external: true}\nnetworks:\n  n: {external: true}\n  o: {external: true}\n";
     for flag in ["--dry-run", "-d"] {
         let (code, _, err) = texts(&files.apply("none", text, &[flag]));

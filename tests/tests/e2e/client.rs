@@ -39,7 +39,7 @@ fn containers_are_run_looked_at_and_removed_with_docker_s_verbs() {
     exit_codes_and_streams_are_the_container_s(&lab);
     a_terminal_has_its_size_and_is_left_with_the_detach_keys(&lab);
     exec_has_a_terminal_and_the_command_s_exit_code(&lab);
-    verbs_change_several_containers_and_tell_each_failure(&lab);
+    verbs_change_several_containers_and_report_each_failure(&lab);
     objects_are_listed_and_inspected_in_formats(&lab);
     logs_are_followed_counted_and_stamped(&lab);
     output_that_nobody_reads_ends_without_a_word(&lab);
@@ -109,7 +109,7 @@ fn exec_has_a_terminal_and_the_command_s_exit_code(lab: &Lab) {
     assert_eq!(terminal.end().code(), Some(9));
 }
 
-fn verbs_change_several_containers_and_tell_each_failure(lab: &Lab) {
+fn verbs_change_several_containers_and_report_each_failure(lab: &Lab) {
     let stop = output(lab, &["stop", "-t", "0", "nobody", "box"]);
     assert_eq!((stop.status.code(), stdout(&stop)), (Some(1), "box\n".into()));
     assert!(stderr(&stop).contains("No such container: nobody"), "{}", stderr(&stop));

@@ -89,7 +89,7 @@ fn running_containers(lab: &Lab) {
     eventually("its place is free again", || {
         lab.docker("w1", &format!("run --rm --network over --ip 10.77.0.50 {BUSYBOX} true")).map(drop)
     });
-    eventually("the conversation was heard to its end", || {
+    eventually("every line was echoed", || {
         let said = lab.docker("m1", "exec beside cat /said")?;
         ensure!(said == (1..=12).map(|n| format!("{n}\n")).collect::<String>(), "{said:?}");
         Ok(())

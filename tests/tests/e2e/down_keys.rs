@@ -19,20 +19,20 @@ fn connect(lab: &Lab, from: &str) {
     run(lab, "w1", &server, "nc -ll -p 7 > /said");
     let say = "sh -c 'while echo still; do sleep 0.1; done'";
     run(lab, from, "client", &format!("while ! nc {server} 7 -e {say}; do sleep 0.2; done"));
-    eventually("the client is heard", || {
-        ensure!(heard(lab, from) > 0);
+    eventually("lines arrive from the client", || {
+        ensure!(lines_received(lab, from) > 0);
         Ok(())
     });
 }
 
-fn heard(lab: &Lab, from: &str) -> usize {
+fn lines_received(lab: &Lab, from: &str) -> usize {
     lab.docker("w1", &format!("exec server-{from} cat /said")).unwrap().lines().count()
 }
 
-fn goes_on(lab: &Lab, from: &str, when: &str) {
-    let before = heard(lab, from);
+fn wait_for_traffic(lab: &Lab, from: &str, when: &str) {
+    let before = lines_received(lab, from);
     eventually(when, || {
-        ensure!(heard(lab, from) > before + 10);
+        ensure!(lines_received(lab, from) > before + 10);
         Ok(())
     });
 }
@@ -65,7 +65,7 @@ fn stop_daemon(lab: &Lab) {
 }
 
 /// Waits until the nodes use new keys and have deleted the old ones.
-fn have_gone_over(lab: &Lab, before: &[(&str, String)]) {
+fn wait_for_new_keys(lab: &Lab, before: &[(&str, String)]) {
     for (node, old) in before {
         eventually("the node uses its other key, and has forgotten the former", || {
             let (current, all) = keys(lab, node);
@@ -92,23 +92,23 @@ fn new_keys_wait_for_a_node_whose_daemon_is_down_until_it_is_back_or_removed() {
     rotate(&lab);
     // Longer than a change of keys takes.
     for _ in 0..5 {
-        goes_on(&lab, "w2", "the connection goes on while the daemon is down");
+        wait_for_traffic(&lab, "w2", "the connection works while the daemon is down");
     }
     assert_eq!([current("m1"), current("w1")], before, "the former keys are in use");
     lab.lab("start w2").unwrap();
-    have_gone_over(&lab, &before);
-    goes_on(&lab, "w2", "the connection goes on with the new keys");
+    wait_for_new_keys(&lab, &before);
+    wait_for_traffic(&lab, "w2", "the connection works with the new keys");
 
     stop_daemon(&lab);
     let before = [current("m1"), current("w1")];
     rotate(&lab);
-    goes_on(&lab, "w2", "the connection goes on while the daemon is down again");
+    wait_for_traffic(&lab, "w2", "the connection works while the daemon is down again");
     lab.docker("m1", "node rm --force w2").unwrap();
-    have_gone_over(&lab, &before);
-    eventually("a node that was removed is not heard any more", || {
-        let before = heard(&lab, "w2");
-        goes_on(&lab, "m1", "others are heard");
-        ensure!(heard(&lab, "w2") == before);
+    wait_for_new_keys(&lab, &before);
+    eventually("nothing arrives from a removed node", || {
+        let before = lines_received(&lab, "w2");
+        wait_for_traffic(&lab, "m1", "lines arrive from other nodes");
+        ensure!(lines_received(&lab, "w2") == before);
         Ok(())
     });
 }

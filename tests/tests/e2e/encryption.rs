@@ -55,7 +55,7 @@ fn net_process(lab: &Lab, node: &str) -> anyhow::Result<u64> {
 
 #[test]
 #[ignore = "needs root"]
-fn traffic_between_nodes_is_encrypted_and_goes_on_whatever_becomes_of_daemons_and_keys() {
+fn traffic_between_nodes_is_encrypted_and_survives_restarts_and_key_rotation() {
     let lab = Lab::up(1, 2, &[]);
     skep_tests::images::load_busybox(&lab);
     lab.docker("m1", "network create -d overlay --attachable sealed").unwrap();
@@ -113,20 +113,20 @@ fn a_node_says_how_it_encrypts(lab: &Lab) {
 /// nodes' keys.
 fn no_request_is_lost(lab: &Lab) {
     let load = Load::start(&[format!("{}:8080", lab.address("m1")), format!("{}:8080", lab.address("w2"))], 4);
-    let goes_on = |what: &str| {
+    let wait_for_traffic = |what: &str| {
         let before = load.answered();
         eventually(what, || {
             ensure!(load.answered() > before + 100);
             Ok(())
         });
     };
-    goes_on("before");
+    wait_for_traffic("before");
     // The second one is the only manager.
     for node in ["w1", "m1"] {
         lab.lab(&format!("kill {node}")).unwrap();
-        goes_on(&format!("without the daemon of {node}"));
+        wait_for_traffic(&format!("without the daemon of {node}"));
         lab.lab(&format!("start {node}")).unwrap();
-        goes_on("with the daemon back");
+        wait_for_traffic("with the daemon back");
     }
     for node in ["w1", "m1"] {
         let old = net_process(lab, node).unwrap();
@@ -135,7 +135,7 @@ fn no_request_is_lost(lab: &Lab) {
             ensure!(net_process(lab, node)? != old);
             Ok(())
         });
-        goes_on("with another skep net");
+        wait_for_traffic("with another skep net");
     }
 
     let before = keys(lab);
@@ -146,7 +146,7 @@ fn no_request_is_lost(lab: &Lab) {
         ensure!(now.len() == 3 && now.is_disjoint(&before), "{now:?}");
         Ok(())
     });
-    goes_on("with new keys");
+    wait_for_traffic("with new keys");
     let (answered, failures) = load.finish();
     assert!(failures.is_empty(), "{} of {answered} requests failed: {failures:#?}", failures.len());
     for node in lab.nodes() {

@@ -34,14 +34,14 @@ fn events_of_the_cluster_come_from_every_manager_and_those_of_containers_from_th
     lab.docker("m2", "service scale -d two=2").unwrap();
     lab.docker("m2", "service rm two").unwrap();
     for manager in ["m1", "m2"] {
-        eventually("both managers tell of the service", || {
-            let told = past(&lab, manager, &["service=two", "scope=swarm"]);
-            let seen: BTreeSet<&str> = actions(&told).into_iter().collect();
-            ensure!(seen == BTreeSet::from(["create", "remove", "update"]), "{told:?}");
+        eventually("both managers report the service", || {
+            let events = past(&lab, manager, &["service=two", "scope=swarm"]);
+            let seen: BTreeSet<&str> = actions(&events).into_iter().collect();
+            ensure!(seen == BTreeSet::from(["create", "remove", "update"]), "{events:?}");
             Ok(())
         });
-        let told = past(&lab, manager, &["service=two", "event=update"]);
-        let scaled = told.iter().find(|e| e["Actor"]["Attributes"]["replicas.new"] == "2").unwrap();
+        let events = past(&lab, manager, &["service=two", "event=update"]);
+        let scaled = events.iter().find(|e| e["Actor"]["Attributes"]["replicas.new"] == "2").unwrap();
         assert_eq!((&scaled["Type"], &scaled["Actor"]["Attributes"]["replicas.old"]), (&"service".into(), &"1".into()));
         assert_eq!(actions(&past(&lab, manager, &["network=net", "event=create"])), ["create"]);
         let stored = std::fs::read_to_string(lab.daemon_root(manager).join("raft/events")).unwrap();
@@ -56,15 +56,15 @@ fn events_of_the_cluster_come_from_every_manager_and_those_of_containers_from_th
         assert_eq!((&tasks[1]["status"], &tasks[1]["id"]), (&tasks[1]["Action"], &tasks[1]["Actor"]["ID"]));
     }
     lab.docker("m1", "node update --availability drain m2").unwrap();
-    eventually("the drain is told", || {
-        let told = past(&lab, "m2", &["type=node", "node=m2"]);
+    eventually("the drain is reported", || {
+        let events = past(&lab, "m2", &["type=node", "node=m2"]);
         let is_drain = |e: &&Value| e["Actor"]["Attributes"]["availability.new"] == "drain";
-        ensure!(told.iter().any(|e| is_drain(&e)), "{told:?}");
+        ensure!(events.iter().any(|e| is_drain(&e)), "{events:?}");
         Ok(())
     });
     eventually("and the end of the task there", || {
-        let told = past(&lab, "m2", &["type=container", "event=die"]);
-        ensure!(told.iter().any(|e| e["Actor"]["Attributes"]["exitCode"].is_string()), "{told:?}");
+        let events = past(&lab, "m2", &["type=container", "event=die"]);
+        ensure!(events.iter().any(|e| e["Actor"]["Attributes"]["exitCode"].is_string()), "{events:?}");
         Ok(())
     });
     let said =
@@ -88,9 +88,9 @@ fn a_plain_container_is_followed_to_its_end(lab: &Lab) {
     lab.docker("m1", "rename one other").unwrap();
     lab.docker("m1", "stop other").unwrap();
     lab.docker("m1", "rm other").unwrap();
-    eventually("all of it was told, in order", || {
-        let told = past(lab, "m1", &["label=of=test"]);
-        ensure!(actions(&told) == ["create", "start", "rename", "kill", "die", "stop", "destroy"], "{told:?}");
+    eventually("all events are reported, in order", || {
+        let events = past(lab, "m1", &["label=of=test"]);
+        ensure!(actions(&events) == ["create", "start", "rename", "kill", "die", "stop", "destroy"], "{events:?}");
         Ok(())
     });
     assert_eq!(actions(&past(lab, "m1", &["volume=vol"])), ["create", "destroy"]);

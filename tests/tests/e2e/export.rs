@@ -84,7 +84,7 @@ secrets: {key: {file: ./key}}
 
 #[test]
 #[ignore = "needs root"]
-fn a_stack_of_compose_goes_on_as_manifests() {
+fn a_compose_stack_is_taken_over_by_its_exported_manifests() {
     let lab = Lab::up(1, 0, &["--daemon-arg=--node-generic-resource=gpu=2"]);
     load_busybox(&lab);
     let dir = tempfile::tempdir().unwrap();

@@ -122,7 +122,7 @@ fn a_lost_worker_s_tasks_run_elsewhere_and_are_not_doubled_when_it_returns() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_cluster_whose_daemons_were_all_killed_goes_on_as_it_was() {
+fn a_cluster_whose_daemons_were_all_killed_recovers_unchanged() {
     let lab = Lab::up(3, 1, &[]);
     lab.docker("m1", "network create -d overlay net").unwrap();
     let create = format!("service create -d --name web --replicas 4 --network net -p 8080:80 {IMAGE}");

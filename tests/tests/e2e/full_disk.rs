@@ -41,7 +41,7 @@ impl Drop for SmallDisk {
 
 #[test]
 #[ignore = "needs root"]
-fn a_manager_whose_disk_was_full_goes_on_when_there_is_room() {
+fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     let disk = SmallDisk::new();
     let lab = Lab::up_below(disk.path(), 1, 0, &[]);
     let create = "service create -d --name web --replicas 2 -p 8080:80 skep/whoami:latest";

@@ -25,7 +25,7 @@ fn turns(lab: &Lab, node: &str, container: &str, status: &str) {
 }
 
 /// Sets the status that the server in a container returns to probes.
-fn tell(lab: &Lab, node: &str, container: &str, status: u16) {
+fn set_health(lab: &Lab, node: &str, container: &str, status: u16) {
     let path = format!("/health?status={status}");
     // The answer is the new status, so the exit code says nothing.
     lab.docker_output(node, &format!("exec {container} /whoami whoami probe --path {path}"));
@@ -55,7 +55,7 @@ fn a_plain_containers_health_is_probed_shown_and_kept_over_a_restart_of_the_daem
         serde_json::json!(["CMD-SHELL", "whoami probe"])
     );
 
-    tell(&lab, "m1", "sick", 503);
+    set_health(&lab, "m1", "sick", 503);
     turns(&lab, "m1", "sick", "unhealthy");
     let seen = health(&lab, "m1", "sick").unwrap();
     let last = seen["Log"].as_array().and_then(|log| log.last()).cloned().unwrap_or_default();
@@ -67,7 +67,7 @@ fn a_plain_containers_health_is_probed_shown_and_kept_over_a_restart_of_the_daem
     lab.lab("start m1").unwrap();
     eventually("the daemon answers", || lab.docker("m1", "version").map(drop));
     assert_eq!(health(&lab, "m1", "sick").unwrap()["Status"], "unhealthy", "it is known at once");
-    tell(&lab, "m1", "sick", 200);
+    set_health(&lab, "m1", "sick", 200);
     turns(&lab, "m1", "sick", "healthy");
     docker(&["stop", "sick"]);
     assert_eq!(health(&lab, "m1", "sick").unwrap()["Status"], "unhealthy", "what has ended is not healthy");
@@ -182,7 +182,7 @@ fn a_task_gets_traffic_only_once_it_is_healthy_and_an_unhealthy_one_is_replaced(
     }
     assert!(lab.running("m1", "web").is_empty());
 
-    tell(&lab, &node, &container, 200);
+    set_health(&lab, &node, &container, 200);
     lab.wait_for_running("m1", "web", 1);
     eventually("the mesh leads to the task", || lab.http("w1", 8080, "/").map(drop));
     eventually("the virtual address leads to the task", || fetch().map(drop));
@@ -192,7 +192,7 @@ fn a_task_gets_traffic_only_once_it_is_healthy_and_an_unhealthy_one_is_replaced(
     });
 
     let first = lab.running("m1", "web");
-    tell(&lab, &node, &container, 503);
+    set_health(&lab, &node, &container, 503);
     eventually("the unhealthy task has failed and another one has its place", || {
         let story = lab.docker("m1", "service ps --no-trunc --format '{{.CurrentState}} {{.Error}}' web")?;
         ensure!(story.lines().any(|l| l.starts_with("Failed") && l.contains("task: unhealthy container")), "{story}");

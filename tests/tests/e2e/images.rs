@@ -48,7 +48,7 @@ fn images_are_pushed_saved_and_found_again() {
     shared_layers_and_folders_are_true(&lab);
     let info = docker(&lab, &["info"]);
     assert!(info.contains("Registry Mirrors:\n  http://127.0.0.1:9/"), "{info}");
-    events_tell_of_it(&lab, &host);
+    image_events_are_reported(&lab, &host);
     docker(&lab, &["image", "prune", "-af"]);
     assert_eq!(docker(&lab, &["images", "--format", "{{.Repository}}"]), "skep/whoami\n");
 }
@@ -293,9 +293,9 @@ fn shared_layers_and_folders_are_true(lab: &Lab) {
     assert!(Path::new(folder.trim()).join("bin/busybox").exists(), "{folder}");
 }
 
-fn events_tell_of_it(lab: &Lab, host: &str) {
+fn image_events_are_reported(lab: &Lab, host: &str) {
     let format = "{{.Action}} {{.Actor.ID}} {{.Actor.Attributes.name}}";
-    let told = docker(lab, &["events", "--since", "24h", "--until", "0s", "-f", "type=image", "--format", format]);
+    let events = docker(lab, &["events", "--since", "24h", "--until", "0s", "-f", "type=image", "--format", format]);
     let (id, repository) = (id_of(lab, IMAGE), format!("{host}/team/app"));
     let id = id.trim();
     for event in [
@@ -304,6 +304,6 @@ fn events_tell_of_it(lab: &Lab, host: &str) {
         format!("load {id} {id}"),
         format!("import {id} {id}"),
     ] {
-        assert!(told.lines().any(|line| line == event), "{event} is not in\n{told}");
+        assert!(events.lines().any(|line| line == event), "{event} is not in\n{events}");
     }
 }

@@ -69,7 +69,7 @@ fn tasks_and_containers_have_addresses_of_both_families_and_reach_each_other_by_
     lab.wait_for_running("m1", "web", REPLICAS);
     let (vip, tasks) = a_service_has_both(&lab, &subnet);
     containers_have_what_they_asked_for(&lab);
-    who_is_on_a_network_is_told(&lab, &tasks);
+    network_members_are_listed(&lab, &tasks);
     traffic(&lab, vip, &tasks);
     a_restart_changes_nothing(&lab, vip);
     a_service_joins_a_network_of_two_families(&lab);
@@ -163,16 +163,16 @@ fn containers_have_what_they_asked_for(lab: &Lab) {
     assert!(parsed(&chosen["GlobalIPv6Address"]).is_ipv6(), "{chosen:#}");
 }
 
-fn who_is_on_a_network_is_told(lab: &Lab, tasks: &[IpAddr]) {
+fn network_members_are_listed(lab: &Lab, tasks: &[IpAddr]) {
     let shown = json(lab, "m1", &["network", "inspect", "--verbose", "dual"]);
     let peers: BTreeSet<&str> = shown["Peers"].as_array().unwrap().iter().filter_map(|p| p["IP"].as_str()).collect();
     let nodes = [lab.address("m1"), lab.address("w1")];
     assert_eq!(peers, nodes.iter().map(String::as_str).collect(), "{shown:#}");
     let web = &shown["Services"]["web"];
     assert_eq!(web["Ports"][0], "Target: 80, Publish: 8080");
-    let told: BTreeSet<IpAddr> =
+    let reported: BTreeSet<IpAddr> =
         web["Tasks"].as_array().unwrap().iter().map(|t| parsed(&t["Info"]["Endpoint IPv6"])).collect();
-    assert_eq!(told, tasks.iter().copied().collect());
+    assert_eq!(reported, tasks.iter().copied().collect());
     assert_eq!(shown["Services"][""]["Tasks"][0]["Name"], "near");
 }
 
@@ -272,7 +272,7 @@ fn published(lab: &Lab) {
     // Send more requests than there are tasks, to reach every task through every node.
     for (node, port) in [(M1, 8080), (W1, 8080), (M1, 8081), (W1, 8081)] {
         for _ in 0..2 * REPLICAS {
-            let what = "a published port answers by IPv6 and tells the client's address";
+            let what = "a published port answers by IPv6 and reports the client's address";
             eventually(what, || asked_by_ipv6(lab, node, port));
         }
     }
@@ -323,7 +323,7 @@ fn published(lab: &Lab) {
     let wanted = [("0.0.0.0", "8090"), ("0.0.0.0", "8092"), ("::", "8090"), ("fd42::1", "8091")];
     assert_eq!(open, wanted.into());
     for port in [8090, 8091] {
-        let what = "a container's port answers by IPv6 and tells the client's address";
+        let what = "a container's port answers by IPv6 and reports the client's address";
         eventually(what, || asked_by_ipv6(lab, M1, port));
     }
     assert!(asked_by_ipv6(lab, M1, 8092).is_err(), "it is published on IPv4 alone");

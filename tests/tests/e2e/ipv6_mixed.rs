@@ -23,7 +23,7 @@ fn label(lab: &Lab, node: &str) -> anyhow::Result<String> {
 
 #[test]
 #[ignore = "needs root"]
-fn a_node_without_ipv6_is_told_of_and_left_out_of_what_is_asked_over_it() {
+fn a_node_without_ipv6_is_reported_and_excluded_from_ipv6_traffic() {
     let lab = Lab::up(1, 1, &[]);
     let own = lab.address6("m1");
     images::load_busybox(&lab);
@@ -31,9 +31,9 @@ fn a_node_without_ipv6_is_told_of_and_left_out_of_what_is_asked_over_it() {
     lab.lab("kill w1").unwrap();
     lab.lab("exec w1 -- sysctl -qw net.ipv6.conf.all.disable_ipv6=1").unwrap();
     lab.lab("start w1").unwrap();
-    eventually("the managers hear that it has no IPv6", || {
-        let told = label(&lab, "w1")?;
-        ensure!(told == "false", "{told}");
+    eventually("the managers learn that it has no IPv6", || {
+        let reported = label(&lab, "w1")?;
+        ensure!(reported == "false", "{reported}");
         Ok(())
     });
 

@@ -22,7 +22,7 @@ fn ps(lab: &Lab, service: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "needs root"]
-fn jobs_complete_run_again_and_say_how_far_they_are() {
+fn jobs_complete_run_again_and_report_progress() {
     let lab = Lab::up(1, 1, &[]);
     the_stock_client_waits_for_a_job_and_runs_it_again(&lab);
     a_job_that_fails_is_tried_again_until_its_attempts_are_used_up(&lab);

@@ -134,5 +134,5 @@ fn the_data_path_is_an_interface_where_one_is_named() {
     ip(&bridge, "link set data down");
     assert!(ask(&lab).is_err());
     ip(&bridge, "link set data up");
-    eventually("it goes on", || ask(&lab));
+    eventually("traffic resumes", || ask(&lab));
 }

@@ -36,9 +36,9 @@ fn lines(lab: &Lab, node: &str, client: &str) -> anyhow::Result<usize> {
 }
 
 /// Waits until more lines come back.
-fn goes_on(lab: &Lab, node: &str, client: &str) {
+fn wait_for_traffic(lab: &Lab, node: &str, client: &str) {
     let before = lines(lab, node, client).unwrap();
-    eventually(&format!("the connection of {client} goes on"), || {
+    eventually(&format!("the connection of {client} still works"), || {
         ensure!(lines(lab, node, client)? > before + 10);
         Ok(())
     });
@@ -78,7 +78,7 @@ fn a_worker_with_another_address_keeps_its_connections() {
     lab.docker("m1", &open).unwrap();
     for network in ["sealed", "open"] {
         connect(&lab, network, "w1", "w2");
-        goes_on(&lab, "w2", &format!("client-{network}"));
+        wait_for_traffic(&lab, "w2", &format!("client-{network}"));
     }
     let place = ["--constraint", "node.hostname==w1", "--network", "sealed", "--network", "open"];
     let web = ["service", "create", "-d", "--name", "web", "-p", "8080:80"];
@@ -91,7 +91,7 @@ fn a_worker_with_another_address_keeps_its_connections() {
     change_address(&lab, "w1", &old, &new, 24);
     let gone = Instant::now();
     for network in ["sealed", "open"] {
-        goes_on(&lab, "w2", &format!("client-{network}"));
+        wait_for_traffic(&lab, "w2", &format!("client-{network}"));
         let client = format!("client-{network}");
         eventually("new connections are made, by name", || {
             lab.docker("w2", &format!("exec {client} wget -qO- http://web/")).map(drop)
@@ -117,7 +117,7 @@ fn a_worker_with_another_address_keeps_its_connections() {
         Ok(())
     });
     for network in ["sealed", "open"] {
-        goes_on(&lab, "w2", &format!("client-{network}"));
+        wait_for_traffic(&lab, "w2", &format!("client-{network}"));
     }
 }
 
@@ -145,7 +145,7 @@ fn a_data_path_over_ipv6_moves_by_itself() {
         let new = format!("{}::{number}", old.rsplit_once("::").unwrap().0);
         change_address(&lab, node, &old, &new, 64);
         for network in ["sealed", "open"] {
-            goes_on(&lab, "m1", &format!("client-{network}"));
+            wait_for_traffic(&lab, "m1", &format!("client-{network}"));
         }
         let known = known_as(&lab, "m1", node).unwrap();
         assert_eq!(known, format!("ready {}", lab.address(node)), "it is known as before");

@@ -52,8 +52,8 @@ fn preferences_constraints_and_resources_place_tasks_and_say_why_they_cannot() {
     }
     tasks_are_spread_over_zones_before_nodes(&lab);
     constraints_hold_for_every_property_of_a_node(&lab);
-    each_task_is_told_which_resources_it_has(&lab);
-    tasks_move_when_they_are_told_to(&lab);
+    each_task_sees_its_assigned_resources(&lab);
+    tasks_move_on_request(&lab);
 }
 
 fn tasks_are_spread_over_zones_before_nodes(lab: &Lab) {
@@ -109,7 +109,7 @@ fn constraints_hold_for_every_property_of_a_node(lab: &Lab) {
     remove(lab, "max");
 }
 
-fn each_task_is_told_which_resources_it_has(lab: &Lab) {
+fn each_task_sees_its_assigned_resources(lab: &Lab) {
     let shown = lab.inspect("m1", "node", "w1").unwrap();
     let generic = serde_json::json!([
         {"NamedResourceSpec": {"Kind": "gpu", "Value": "a"}},
@@ -135,7 +135,7 @@ fn each_task_is_told_which_resources_it_has(lab: &Lab) {
     remove(lab, "gpus");
 }
 
-fn tasks_move_when_they_are_told_to(lab: &Lab) {
+fn tasks_move_on_request(lab: &Lab) {
     lab.skep("m1", "node drain w2 --wait").unwrap();
     create(lab, "web", &["--replicas", "6", "--update-order", "start-first"]);
     wait_for_spread(lab, "web", &[("m1", 3), ("w1", 3)]);

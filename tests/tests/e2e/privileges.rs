@@ -101,9 +101,10 @@ fn tasks(lab: &Lab) {
     ];
     lab.docker("m1", &create).unwrap();
     lab.wait_for_running("m1", "given", 1);
-    eventually("the task tells what it may do", || {
-        let told = lab.docker_output("m1", "service logs --raw given");
-        let told = format!("{}{}", String::from_utf8_lossy(&told.stdout), String::from_utf8_lossy(&told.stderr));
+    eventually("the task prints its privileges", || {
+        let printed = lab.docker_output("m1", "service logs --raw given");
+        let printed =
+            format!("{}{}", String::from_utf8_lossy(&printed.stdout), String::from_utf8_lossy(&printed.stderr));
         // A user that is not root has no effective capabilities.
         let wanted = [
             "CapEff:\t0000000000000000",
@@ -111,7 +112,7 @@ fn tasks(lab: &Lab) {
             "\n100\n777\n",
             "Read-only file system",
         ];
-        ensure!(wanted.iter().all(|words| told.contains(words)), "{told}");
+        ensure!(wanted.iter().all(|words| printed.contains(words)), "{printed}");
         Ok(())
     });
     // As root it has the added capabilities and lacks the dropped ones.
@@ -132,8 +133,8 @@ fn tasks(lab: &Lab) {
         ["service", "create", "-d", "--no-resolve-image", "--name", "bad", "--sysctl", "kernel.core_pattern=x"];
     lab.docker("m1", &[&create[..], &["busybox:test", "true"]].concat()).unwrap();
     eventually("the task is rejected", || {
-        let told = lab.docker("m1", "service ps --no-trunc bad")?;
-        ensure!(told.contains("kernel.core_pattern") && told.contains("Rejected"), "{told}");
+        let printed = lab.docker("m1", "service ps --no-trunc bad")?;
+        ensure!(printed.contains("kernel.core_pattern") && printed.contains("Rejected"), "{printed}");
         Ok(())
     });
 }
@@ -143,8 +144,8 @@ fn tasks_are_privileged_where_the_node_allows_it(lab: &Lab) {
     lab.skep("m1", create).unwrap();
     let waits_for = |words: &str| {
         eventually("the task says what its node does not allow", || {
-            let told = lab.docker("m1", "service ps --no-trunc all")?;
-            ensure!(told.contains(words), "{told}");
+            let printed = lab.docker("m1", "service ps --no-trunc all")?;
+            ensure!(printed.contains(words), "{printed}");
             Ok(())
         });
     };
@@ -156,8 +157,8 @@ fn tasks_are_privileged_where_the_node_allows_it(lab: &Lab) {
     let task = lab.running("m1", "all")[0].split(' ').next().unwrap().to_owned();
     let id = lab.docker("m1", &["inspect", "--format", "{{.Status.ContainerStatus.ContainerID}}", &task]).unwrap();
     let script = "busybox mount -t tmpfs x /tmp && ls -l /dev/given";
-    let told = lab.docker("m1", &["exec", id.trim(), "busybox", "sh", "-c", script]).unwrap();
-    assert!(told.starts_with('c'), "{told}");
+    let printed = lab.docker("m1", &["exec", id.trim(), "busybox", "sh", "-c", script]).unwrap();
+    assert!(printed.starts_with('c'), "{printed}");
     let denied = lab.skep("m1", "node policy m1 --deny device,privileged").unwrap();
     assert_eq!(denied, "no special permissions\n");
 }

@@ -151,9 +151,9 @@ fn secrets_and_configs_are_files_of_the_tasks_that_use_them_and_are_nowhere_else
     // explanation.
     create(&["service", "update", "-d", "--secret-rm", "key", "--secret-add", "source=key2,target=key", "web"]);
     eventually("the task is rejected", || {
-        let told = lab.docker("m1", "service ps --no-trunc web")?;
+        let printed = lab.docker("m1", "service ps --no-trunc web")?;
         let words = "expanding config made failed: secret: secret target short not found";
-        ensure!(told.contains("Rejected") && told.contains(words), "{told}");
+        ensure!(printed.contains("Rejected") && printed.contains(words), "{printed}");
         Ok(())
     });
     create(&["service", "update", "-d", "--secret-add", "source=key2,target=short", "web"]);

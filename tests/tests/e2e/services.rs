@@ -213,7 +213,7 @@ fn plain_containers_run_on_a_node_without_a_cluster() {
 
 #[test]
 #[ignore = "needs root"]
-fn what_cannot_be_is_refused_with_a_sentence() {
+fn invalid_requests_are_refused_with_an_explanation() {
     let lab = Lab::up(1, 1, &[]);
     let error = |node: &str, arguments: &[&str]| -> String {
         match lab.docker(node, arguments) {

@@ -92,7 +92,7 @@ fn tasks(lab: &Lab, service: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "needs root"]
-fn containers_are_started_again_in_their_task_which_goes_on() {
+fn containers_restart_without_replacing_their_task() {
     let lab = Lab::up(1, 0, &[]);
     load_busybox(&lab);
     let site = file(&lab, "site.yml", SITE);
@@ -139,7 +139,7 @@ fn a_job_is_done_when_its_main_containers_are() {
     let story = lab.docker("m1", "service ps k_once --format {{.CurrentState}}").unwrap();
     assert!(story.lines().count() == 1 && story.starts_with("Complete"), "{story}");
     for sidecar in ["proxy", "log"] {
-        eventually("no sidecar goes on", || {
+        eventually("no sidecar is still running", || {
             let state = inspect(&lab, "k_once", sidecar)?["State"]["Status"].clone();
             ensure!(state == "exited", "{sidecar}: {state}");
             Ok(())

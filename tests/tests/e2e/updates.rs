@@ -116,7 +116,7 @@ fn docker_fails(lab: &Lab, arguments: &[&str]) -> String {
 
 #[test]
 #[ignore = "needs root"]
-fn an_update_that_fails_is_paused_continued_or_rolled_back_as_it_was_told() {
+fn an_update_that_fails_is_paused_continued_or_rolled_back_as_configured() {
     let lab = Lab::up(1, 1, &[]);
     let docker = |arguments: &[&str]| lab.docker("m1", arguments).unwrap();
     docker(&[
@@ -277,7 +277,7 @@ fn an_update_to_something_unhealthy_is_rolled_back_and_no_request_is_lost() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_update_goes_on_when_the_leader_is_killed() {
+fn an_update_continues_when_the_leader_is_killed() {
     let lab = Lab::up(3, 0, &[]);
     lab.docker(
         "m1",

@@ -138,7 +138,7 @@ proptest! {
     }
 
     #[test]
-    fn who_applies_alone_gets_what_the_file_says(first in any_deployment(), second in any_deployment()) {
+    fn a_sole_field_manager_gets_exactly_its_configuration(first in any_deployment(), second in any_deployment()) {
         let live = apply(None, &first, "me", false).unwrap();
         let mut now = apply(Some(&live), &second, "me", false).unwrap();
         let fields = |object: &Value| {

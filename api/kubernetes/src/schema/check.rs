@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_keys_and_mistyped_values_are_told_with_their_paths() {
+    fn unknown_keys_and_mistyped_values_are_reported_with_their_paths() {
         let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a", "labels": {"x": "y"}},
             "spec": {"replica": 1, "replicas": "3", "template": {"spec": {"containers": [
                 {"name": "a", "ports": [{"containerPort": 80}], "resources": {"limits": {"cpu": 1}}, "immage": "x"}],

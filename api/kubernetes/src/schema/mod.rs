@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn every_description_is_of_a_field() {
+    fn every_description_belongs_to_a_field() {
         for path in DESCRIPTIONS.keys() {
             let is_message = message(path).is_some();
             let of_field =
