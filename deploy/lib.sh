@@ -52,8 +52,8 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_CODEGEN_UNITS
 # Builds the daemon and the static shim; with --release, optimised; with --profile dist, for others.
 build_skep() {
   find_programs "$@"
-  build_shim "$@"
-  cargo build --locked "$@" -p skep
+  export RUSTC_WORKSPACE_WRAPPER=$top/deploy/cargo/compile
+  cargo build --locked "$@" -p skep -p skep-shim
   [ $# -eq 0 ] || order_functions "$@"
 }
 
@@ -73,25 +73,21 @@ order_functions() {
   work=$(mktemp -d -p /var/tmp)
   "$target/debug/skep-first-calls" "$SKEP" "$work/order" deploy/first-calls/workload "$SKEP" "$work/lab" >"$work/log" 2>&1 ||
     { cat "$work/log"; fail 'the lab that shows the order of functions has failed: see above'; }
-  "${linked[@]}" -C "link-arg=-Wl,--symbol-ordering-file=$work/order,--no-warn-symbol-ordering" ||
+  # Identical functions are folded into one. Packed relocations, which each process reads at its start, need glibc 2.36.
+  local options=--symbol-ordering-file=$work/order,--no-warn-symbol-ordering,--icf=all
+  if printf '%s\n' 'glibc 2.36' "$(getconf GNU_LIBC_VERSION)" | sort -CV; then options+=,-z,pack-relative-relocs; fi
+  "${linked[@]}" -C "link-arg=-Wl,$options" ||
     cargo build --locked "$@" -p skep
   rm -r "$work"
 }
 
 # Builds and lints the same and all tests, in one run. Some libraries have more features in tests, and a daemon built by
-# itself would have those, and all crates above them, ours first, compiled a second time; `cargo clippy` reads all
-# libraries once more and throws away what it compiled. So clippy's driver, a compiler with more lints, is cargo's wrapper
-# for our crates, here and for what runs afterwards; CLIPPY_ARGS is how `cargo clippy` hands `-D warnings` to it.
+# itself would have those, and all crates above them, ours first, compiled a second time. CLIPPY_ARGS is how `cargo clippy`
+# passes `-D warnings` to its driver.
 build_tests() {
   find_programs
-  build_shim
-  export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS='-Dwarnings__CLIPPY_HACKERY__'
+  export RUSTC_WORKSPACE_WRAPPER=$top/deploy/cargo/lint CLIPPY_ARGS='-Dwarnings__CLIPPY_HACKERY__'
   cargo build --locked --workspace --all-targets
-}
-
-# Position-fixed and without a dynamic linker it costs a quarter of the memory.
-build_shim() {
-  RUSTFLAGS='-C target-feature=+crt-static -C relocation-model=static' cargo build --locked "$@" -p skep-shim --target "$host"
 }
 
 # Where build_skep puts them.
@@ -102,7 +98,7 @@ find_programs() {
     --release) profile=release ;;
     '--profile dist') profile=dist ;;
   esac
-  export SKEP_SHIM="$target/$host/$profile/skep-shim" SKEP="$target/$profile/skep"
+  export SKEP_SHIM="$target/$profile/skep-shim" SKEP="$target/$profile/skep"
 }
 
 # An earlier release as SKEP_RELEASE, where it has been kept: a folder named by its commit with programs.tar.zst, and

@@ -1,4 +1,4 @@
-//! Groups of managers with faults determined by a seed. Each file checks one invariant, in runs of its own.
+//! Groups of managers with faults determined by a seed. Each file checks one invariant.
 
 mod acknowledged_writes;
 mod election_safety;

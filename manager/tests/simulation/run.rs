@@ -16,7 +16,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kv::{Change, Codec, Kv, Trace, View};
@@ -96,10 +97,18 @@ impl Report {
     }
 }
 
+/// The runs of the first seeds. All invariants share them, because a run takes far longer than its checks.
+static SHARED: [OnceLock<Arc<Report>>; 4] = [const { OnceLock::new() }; 4];
+
+fn report_of(seed: u64) -> Arc<Report> {
+    let simulate = || Arc::new(run(seed));
+    let shared = usize::try_from(seed).ok().and_then(|seed| SHARED.get(seed));
+    shared.map_or_else(simulate, |shared| shared.get_or_init(simulate).clone())
+}
+
 /// Runs the seeds that the environment selects, and says how to repeat one that fails.
 ///
-/// `SKEP_SEED=n` runs one seed, `SKEP_SEEDS=n` the first n. By default each file runs two seeds of its own, ten in
-/// total.
+/// `SKEP_SEED=n` runs one seed, `SKEP_SEEDS=n` the first n. The default is those of [`SHARED`].
 pub fn check_seeds(test: &str, check: impl Fn(&Report)) {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let seeds: Vec<u64> = match number("SKEP_SEED") {
@@ -107,14 +116,16 @@ pub fn check_seeds(test: &str, check: impl Fn(&Report)) {
         None => match number("SKEP_SEEDS") {
             Some(count) => (0..count).collect(),
             None => {
-                let own = u64::from(crc32fast::hash(test.as_bytes()));
-                vec![own, own + 1]
+                // Each test begins with another seed, so that the runs are made in parallel.
+                static TESTS: AtomicU64 = AtomicU64::new(0);
+                let (first, count) = (TESTS.fetch_add(1, Ordering::Relaxed), SHARED.len() as u64);
+                (first..first + count).map(|seed| seed % count).collect()
             }
         },
     };
     for seed in seeds {
         let run = catch_unwind(AssertUnwindSafe(|| {
-            let report = run(seed);
+            let report = report_of(seed);
             check(&report);
             report
         }));

@@ -52,14 +52,18 @@ fn wakes(daemon: u64, root: &Path) -> anyhow::Result<(u64, String)> {
 /// Waits until every node of a lab has at most `most` wake-ups in a window.
 fn wait_until_quiet(lab: &mut Lab, most: u64) {
     let daemons: Vec<_> = lab.nodes().into_iter().map(|node| (lab.pid(&node), lab.root(&node), node)).collect();
-    for (pid, root, node) in daemons {
-        eventually(&format!("{node} sleeps"), || {
-            let (count, who) = wakes(pid, &root)?;
-            println!("{node}: {count} in {} s; {who}", WINDOW.as_secs());
-            ensure!(count <= most, "{count} wake-ups in {} s, {most} are expected: {who}", WINDOW.as_secs());
-            Ok(())
-        });
-    }
+    std::thread::scope(|scope| {
+        for (pid, root, node) in daemons {
+            scope.spawn(move || {
+                eventually(&format!("{node} sleeps"), || {
+                    let (count, who) = wakes(pid, &root)?;
+                    println!("{node}: {count} in {} s; {who}", WINDOW.as_secs());
+                    ensure!(count <= most, "{count} wake-ups in {} s, {most} are expected: {who}", WINDOW.as_secs());
+                    Ok(())
+                });
+            });
+        }
+    });
 }
 
 #[test]
@@ -70,8 +74,8 @@ fn the_only_manager_sleeps_when_nothing_happens() {
     lab.wait_for_running("m1", "web", 10);
     wait_until_quiet(&mut lab, ALONE);
     eventually("the kernel reports nothing", || {
-        let heard = lab.lab("exec m1 -- sh -c 'timeout 3 ip monitor link address route || true'")?;
-        ensure!(heard.is_empty(), "{heard}");
+        let reported = lab.lab("exec m1 -- sh -c 'timeout 3 ip monitor link address route || true'")?;
+        ensure!(reported.is_empty(), "{reported}");
         Ok(())
     });
 }

@@ -1,8 +1,5 @@
 //! Attacks in real network namespaces: recorded, modified, truncated, reflected and forged messages must not reach the
 //! inner network, and must not cause much work.
-#![expect(clippy::unwrap_used, reason = "a test")]
-
-mod world;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +10,8 @@ use std::time::{Duration, Instant};
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519::{PublicKey as Point, StaticSecret};
 use skep_wireguard::{Counters, PrivateKey, PublicKey, Tuning};
-use world::{PORT, Stream, World, eventually, inner, run, short, within};
+
+use crate::world::{PORT, Stream, World, echo, eventually, inner, run, short, within};
 
 /// The recorded messages, with the node that sent them.
 type Seen = Arc<Mutex<Vec<(usize, Vec<u8>)>>>;
@@ -85,7 +83,7 @@ fn recorded_and_modified_messages_do_not_reach_the_inner_network() {
     let world = World::new(2, Tuning::default(), false);
     let attacker = Attacker::new(&world);
     let (a, b) = (&world.nodes[0].netns, &world.nodes[1].netns);
-    world::echo(a, b, inner(1, false), &[100, 1300, 3000, 100, 1, 500]);
+    echo(a, b, inner(1, false), &[100, 1300, 3000, 100, 1, 500]);
     let recorded = attacker.seen.lock().unwrap().clone();
     assert!(recorded.iter().any(|(_, message)| message[0] == 1) && recorded.iter().any(|(_, message)| message[0] == 2));
 
@@ -134,7 +132,7 @@ fn recorded_and_modified_messages_do_not_reach_the_inner_network() {
         assert_eq!(after.malformed_peer + after.wrong_source, 0);
     }
     // The existing sessions continue to work.
-    world::echo(a, b, inner(1, false), &[100, 1300]);
+    echo(a, b, inner(1, false), &[100, 1300]);
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! Changes under load, in real network namespaces: of addresses, processes and configurations.
-#![expect(clippy::unwrap_used, reason = "a test")]
-
-mod world;
 
 use skep_wireguard::{Device, Error, Options, Tuning};
-use world::{Stream, World, eventually, inner, run, short, within};
+
+use crate::world::{Stream, World, eventually, inner, run, short, within};
 
 fn two_streams(world: &World) -> [Stream; 2] {
     let (a, b) = (&world.nodes[0].netns, &world.nodes[1].netns);

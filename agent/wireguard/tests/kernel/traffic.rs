@@ -1,10 +1,8 @@
 //! Traffic between devices in real network namespaces.
-#![expect(clippy::unwrap_used, reason = "a test")]
-
-mod world;
 
 use skep_wireguard::{OffloadLimit, TapOffload, Tuning};
-use world::{Stream, World, echo, inner, short};
+
+use crate::world::{Stream, World, echo, inner, short};
 
 /// Sizes that fit into one packet, sizes that need fragmentation, and almost the largest datagram.
 const SIZES: &[usize] = &[1, 100, 1300, 1372, 1373, 1400, 4000, 9000, 30_000, 65_000];

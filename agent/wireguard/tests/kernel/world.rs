@@ -1,5 +1,4 @@
 //! Test setup: network namespaces on a bridge, each with a WireGuard device, and a namespace for attackers.
-#![allow(dead_code, reason = "each test uses its part")]
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};

@@ -1,14 +1,12 @@
 //! Several threads per direction, in real network namespaces: packet order, losses, changes and shutdown under load.
-#![expect(clippy::unwrap_used, reason = "a test")]
-
-mod world;
 
 use std::net::UdpSocket;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use skep_wireguard::{Device, Tuning};
-use world::{Stream, World, eventually, inner, run, short, within};
+
+use crate::world::{Stream, World, eventually, inner, run, short, within};
 
 /// More threads than the device would choose on this machine.
 fn many_threads() -> Tuning {
