@@ -52,8 +52,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// When the daemon cannot start.
 pub fn run(flags: Flags) -> anyhow::Result<ExitCode> {
-    disable_huge_pages();
-    sys::limit_heaps();
+    memory::configure();
     let (remove, validate) = (flags.remove, flags.validate);
     let config = Config::load(flags)?;
     let filter = EnvFilter::try_new(&config.log).with_context(|| format!("--log {}", config.log))?;
@@ -170,14 +169,6 @@ fn serve_kubernetes(
         api.run(settings, stop).await;
         Ok(())
     }
-}
-
-/// Disables transparent huge pages for this process: the allocator's sparsely used areas would each cost 2 MB, which
-/// doubles the memory of a manager and triples that of a worker. Children inherit the setting; the shim resets it, so
-/// that containers use the machine's.
-fn disable_huge_pages() {
-    // It fails on a kernel without huge pages only.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Creates the daemon's directories and takes the lock: two daemons on one root would destroy each other's containers.

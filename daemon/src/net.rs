@@ -6,6 +6,9 @@ use std::process::ExitCode;
 use clap::Args;
 use skep_engine::runtime::detached_cgroup;
 use skep_network::netd::{self, NetdConfig};
+use tokio_util::sync::CancellationToken;
+
+use crate::memory;
 
 /// Flags that the daemon passes to `skep net`.
 #[derive(Debug, Args)]
@@ -23,6 +26,7 @@ pub struct NetFlags {
 /// # Errors
 /// When the directory or socket cannot be used.
 pub fn run(flags: NetFlags) -> anyhow::Result<ExitCode> {
+    memory::configure();
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
     if let Some(dir) = flags.cgroup
         && let Err(error) = detached_cgroup::add(&dir, std::process::id())
@@ -31,6 +35,8 @@ pub fn run(flags: NetFlags) -> anyhow::Result<ExitCode> {
     }
     // One thread suffices for the load, and saves memory.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // It ends with the runtime.
+    runtime.spawn(memory::trim(CancellationToken::new()));
     runtime.block_on(netd::run(NetdConfig::new(flags.dir)))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -4,13 +4,15 @@
 //! manager records those of the cluster's objects, and also keeps them on disk.
 
 mod file;
+mod recent;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use file::EventFile;
 use futures_util::stream::{BoxStream, StreamExt};
+use recent::Recent;
 use serde::{Deserialize, Serialize};
 use skep_proto::model::Timestamp;
 use tokio::sync::broadcast;
@@ -56,6 +58,20 @@ pub enum EventKind {
     Config,
 }
 
+impl Event {
+    /// One line of JSON, with its end.
+    fn to_line(&self) -> Vec<u8> {
+        let mut line = serde_json::to_vec(self).expect("all keys of an event are strings");
+        line.push(b'\n');
+        line
+    }
+
+    /// Skips lines that cannot be read.
+    fn from_lines(lines: &[u8]) -> impl Iterator<Item = Self> {
+        lines.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
+    }
+}
+
 impl EventKind {
     /// The kind's name in Docker's API.
     pub fn as_str(self) -> &'static str {
@@ -83,7 +99,7 @@ impl EventKind {
 /// Recent events, and a channel for new ones.
 #[derive(Debug)]
 pub struct EventLog {
-    past: Mutex<VecDeque<Event>>,
+    past: Mutex<Recent>,
     live: broadcast::Sender<Event>,
     /// `None` for a log in memory only.
     file: Option<Mutex<EventFile>>,
@@ -91,7 +107,7 @@ pub struct EventLog {
 
 impl Default for EventLog {
     fn default() -> Self {
-        Self { past: Mutex::default(), live: broadcast::channel(BEHIND).0, file: None }
+        Self { past: Mutex::new(Recent::new(KEPT)), live: broadcast::channel(BEHIND).0, file: None }
     }
 }
 
@@ -120,26 +136,24 @@ impl EventLog {
     /// When the file cannot be read or created.
     pub fn open(path: PathBuf) -> std::io::Result<Self> {
         let (file, events) = EventFile::open(path)?;
-        let past = events[events.len().saturating_sub(KEPT_ON_DISK)..].iter().cloned().collect();
+        let mut past = Recent::new(KEPT_ON_DISK);
+        events.iter().for_each(|event| past.push(event.at, &event.to_line()));
         Ok(Self { past: Mutex::new(past), file: Some(Mutex::new(file)), ..Self::default() })
     }
 
     pub fn publish(&self, event: Event) {
+        let line = event.to_line();
         // Sent under the lock, so that a feed that starts at the same time has each event once.
         let mut past = self.past();
         if let Some(file) = &self.file {
             // After a restart, a manager applies the end of its log again.
-            if past.iter().rev().take_while(|known| known.at >= event.at).any(|known| *known == event) {
+            if past.contains(event.at, &line) {
                 return;
             }
             // Without room on the disk, the event is in memory at least.
-            let _ = file.lock().unwrap_or_else(PoisonError::into_inner).add(&event);
+            let _ = file.lock().unwrap_or_else(PoisonError::into_inner).add(&line);
         }
-        let kept = if self.file.is_some() { KEPT_ON_DISK } else { KEPT };
-        if past.len() >= kept {
-            past.pop_front();
-        }
-        past.push_back(event.clone());
+        past.push(event.at, &line);
         // Without subscribers `send` fails, which is fine.
         let _ = self.live.send(event);
     }
@@ -147,7 +161,7 @@ impl EventLog {
     pub fn feed(&self) -> EventFeed {
         let past = self.past();
         let live = self.live.subscribe();
-        let remembered = past.iter().cloned().collect();
+        let remembered = past.clone();
         drop(past);
         let next = |mut live: broadcast::Receiver<Event>| async move {
             match live.recv().await {
@@ -156,11 +170,11 @@ impl EventLog {
                 Err(RecvError::Closed) => None,
             }
         };
-        EventFeed { past: remembered, live: futures_util::stream::unfold(live, next).boxed() }
+        EventFeed { past: remembered.into_events(), live: futures_util::stream::unfold(live, next).boxed() }
     }
 
-    fn past(&self) -> MutexGuard<'_, VecDeque<Event>> {
-        // A poisoned lock is harmless: each change is a single push or pop.
+    fn past(&self) -> MutexGuard<'_, Recent> {
+        // A poisoned lock is harmless: at worst an event is skipped.
         self.past.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -46,7 +46,7 @@ impl Control {
         let state = self.read().await?;
         let now = state.now();
         let mut cluster = (**state.cluster().ok_or(ControlError::NotInSwarm)?).clone();
-        if !self.readings.cluster.is_in_force(&cluster, at, |read, now| read.spec == now.spec) {
+        if !self.readings.cluster.is_in_force(&cluster, at) {
             return Err(ControlError::OutOfSequence);
         }
         check(&spec, &cluster.spec)?;

@@ -48,6 +48,7 @@ use skep_backend::counters::TaskCounters;
 use skep_backend::events::{EventFeed, EventLog};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::usage::NetworkUsage;
+use skep_proto::convert::encode;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::{
@@ -103,11 +104,20 @@ pub struct Control {
     images: Arc<images::Finder>,
 }
 
-#[derive(Default)]
 struct AllReadings {
     services: Readings<Service>,
     nodes: Readings<Node>,
     cluster: Readings<Cluster>,
+}
+
+impl Default for AllReadings {
+    fn default() -> Self {
+        Self {
+            services: Readings::new(|service| encode(&service.spec)),
+            nodes: Readings::new(|node| encode(&node.spec)),
+            cluster: Readings::new(|cluster| encode(&cluster.spec)),
+        }
+    }
 }
 
 impl Control {

@@ -41,7 +41,7 @@ impl Control {
         }
         self.change_latest(|state| {
             let found = state.nodes().get(id).ok_or_else(|| not_found(&id.to_string()))?;
-            if !self.readings.nodes.is_in_force(found, at, |read, now| read.spec == now.spec) {
+            if !self.readings.nodes.is_in_force(found, at) {
                 return Err(ControlError::OutOfSequence);
             }
             let mut node = (**found).clone();

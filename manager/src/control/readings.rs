@@ -3,34 +3,36 @@
 //! An update names the version that it is based on. The cluster's own writes (addresses, ports, progress of an update)
 //! also raise that version, a few milliseconds after an object was created. They are no conflict: only another spec is.
 //!
-//! The manager that answered the read remembers the object, in memory. An update through another manager is checked by
-//! its version alone; if it is refused, the client reads the object again.
+//! The manager that answered the read remembers a hash of the spec, in memory. An update through another manager is
+//! checked by its version alone; if it is refused, the client reads the object again.
 
 use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use skep_proto::model::Version;
 
 use crate::store::{Object, RawId};
 
-/// Objects that are remembered of each kind.
+/// Readings that are remembered of each kind.
 const MAX_REMEMBERED: usize = 4096;
 
 type Key = (u128, Version);
 
 /// What clients have read of one kind of object.
-pub struct Readings<T>(Mutex<Remembered<T>>);
-
-struct Remembered<T> {
-    by_version: HashMap<Key, Arc<T>>,
-    /// Oldest first.
-    order: VecDeque<Key>,
+pub struct Readings<T> {
+    encode_spec: fn(&T) -> Bytes,
+    /// Has a secret key, so a client cannot choose two specs with the same hash.
+    hasher: RandomState,
+    remembered: Mutex<Remembered>,
 }
 
-impl<T> Default for Readings<T> {
-    fn default() -> Self {
-        Self(Mutex::new(Remembered { by_version: HashMap::new(), order: VecDeque::new() }))
-    }
+#[derive(Default)]
+struct Remembered {
+    hashes: HashMap<Key, u64>,
+    /// Oldest first.
+    order: VecDeque<Key>,
 }
 
 fn key<T: Object>(object: &T, version: Version) -> Key {
@@ -39,32 +41,41 @@ fn key<T: Object>(object: &T, version: Version) -> Key {
 }
 
 impl<T: Object> Readings<T> {
+    /// `encode_spec` must return equal bytes for equal specs.
+    pub fn new(encode_spec: fn(&T) -> Bytes) -> Self {
+        Self { encode_spec, hasher: RandomState::new(), remembered: Mutex::default() }
+    }
+
     /// Remembers objects that a client is shown.
     pub fn note<'a>(&self, objects: impl IntoIterator<Item = &'a Arc<T>>)
     where
         T: 'a,
     {
-        let mut remembered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for object in objects {
+        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        // The end of a longer list would evict its beginning, and each list would be hashed again.
+        for object in objects.into_iter().take(MAX_REMEMBERED) {
             let key = key(&**object, object.meta().version);
-            if remembered.by_version.contains_key(&key) {
+            if remembered.hashes.contains_key(&key) {
                 continue;
             }
             if remembered.order.len() == MAX_REMEMBERED
                 && let Some(oldest) = remembered.order.pop_front()
             {
-                remembered.by_version.remove(&oldest);
+                remembered.hashes.remove(&oldest);
             }
-            remembered.by_version.insert(key, object.clone());
+            remembered.hashes.insert(key, self.hash(object));
             remembered.order.push_back(key);
         }
     }
 
-    /// Whether the spec that a client read at version `at` is still in force. `same` compares specs.
-    pub fn is_in_force(&self, current: &T, at: Version, same: impl Fn(&T, &T) -> bool) -> bool {
-        let remembered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let read = || remembered.by_version.get(&key(current, at));
-        current.meta().version == at || read().is_some_and(|read| same(read, current))
+    /// Whether the spec that a client read at version `at` is still in force.
+    pub fn is_in_force(&self, current: &T, at: Version) -> bool {
+        let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        current.meta().version == at || remembered.hashes.get(&key(current, at)) == Some(&self.hash(current))
+    }
+
+    fn hash(&self, object: &T) -> u64 {
+        self.hasher.hash_one((self.encode_spec)(object))
     }
 }
 
@@ -97,23 +108,32 @@ mod tests {
         })
     }
 
+    fn readings() -> Readings<Service> {
+        Readings::new(|service| skep_proto::convert::encode(&service.spec))
+    }
+
+    #[test]
+    fn a_reading_does_not_keep_its_object_in_memory() {
+        let (readings, read) = (readings(), service(4, 1));
+        readings.note([&read]);
+        assert_eq!(Arc::strong_count(&read), 1);
+    }
+
     #[test]
     fn only_another_spec_is_a_conflict() {
-        let readings = Readings::default();
-        let same = |a: &Service, b: &Service| a.spec == b.spec;
+        let readings = readings();
         readings.note([&service(4, 1)]);
-        assert!(readings.is_in_force(&service(5, 1), Version(4), same), "the allocator wrote it");
-        assert!(!readings.is_in_force(&service(5, 2), Version(4), same), "it was scaled");
-        assert!(!readings.is_in_force(&service(5, 1), Version(3), same), "no client read that version here");
-        assert!(readings.is_in_force(&service(5, 1), Version(5), same));
+        assert!(readings.is_in_force(&service(5, 1), Version(4)), "the allocator wrote it");
+        assert!(!readings.is_in_force(&service(5, 2), Version(4)), "it was scaled");
+        assert!(!readings.is_in_force(&service(5, 1), Version(3)), "no client read that version here");
+        assert!(readings.is_in_force(&service(5, 1), Version(5)));
     }
 
     #[test]
     fn the_oldest_readings_are_forgotten() {
-        let readings = Readings::default();
-        let all: Vec<_> = (1..=MAX_REMEMBERED as u64 + 1).map(|version| service(version, 1)).collect();
-        readings.note(&all);
-        let is_known = |version| readings.is_in_force(&service(0, 1), Version(version), |_, _| true);
+        let readings = readings();
+        (1..=MAX_REMEMBERED as u64 + 1).for_each(|version| readings.note([&service(version, 1)]));
+        let is_known = |version| readings.is_in_force(&service(0, 1), Version(version));
         assert!(!is_known(1) && is_known(2));
     }
 }

@@ -60,7 +60,7 @@ impl Control {
     pub(super) async fn update_service(&self, reference: &str, update: ServiceUpdate) -> Result<(), ControlError> {
         self.change_latest(|state| {
             let old = find(state, reference)?;
-            if !self.readings.services.is_in_force(&old, update.at, |read, now| read.spec == now.spec) {
+            if !self.readings.services.is_in_force(&old, update.at) {
                 return Err(ControlError::OutOfSequence);
             }
             Ok(Some(Change::update(&changed(&old, update.clone(), state)?)))

@@ -295,13 +295,28 @@ async fn a_watch_reports_changes_after_its_view() {
 }
 
 #[tokio::test]
+async fn a_change_is_kept_until_every_watch_has_read_it_or_ended() {
+    let mut world = World::new().nodes(1);
+    let id = world.add_service("web", REPLICAS, |_| {});
+    let [mut quick, mut slow, idle] = [(); 3].map(|()| world.store.view_and_watch().1);
+    world.apply(create(&world, id, 1, 1));
+    let (_, Changes::Some(past)) = quick.next().await.unwrap() else { panic!("the past is known") };
+    let change = std::sync::Arc::downgrade(&past[0]);
+    assert_eq!(slow.next().await.unwrap().1, Changes::Some(past));
+    assert_eq!(change.strong_count(), 1);
+    drop(idle);
+    assert_eq!(change.strong_count(), 0);
+}
+
+#[tokio::test]
 async fn a_watch_that_is_too_far_behind_reports_that_everything_may_have_changed() {
     let touch = |index| Touched {
         index,
         tasks: vec![TouchedTask { handle: 1, service: None, old_node: None, new_node: None }; 3],
         ..Touched::default()
     };
-    let mut ring = touched::Ring::new(0, 2 * touch(1).size());
+    let mut ring = touched::Ring::new(2 * touch(1).size());
+    ring.hold(0);
     (1..=5).for_each(|index| ring.push(touch(index)));
     assert_eq!(ring.since(1), Changes::All);
     let Changes::Some(past) = ring.since(3) else { panic!("index 4 and 5 fit") };

@@ -1,7 +1,7 @@
 //! What each entry changed, so that readers need not read everything again. One ring of recent changes serves all
 //! watchers.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::entry::Kind;
@@ -84,19 +84,42 @@ pub enum Changes {
     All,
 }
 
-/// The recent changes, limited by the memory that they take.
+/// The changes that some watcher has not read yet, limited by the memory that they take.
 #[derive(Debug)]
 pub(super) struct Ring {
     past: VecDeque<Arc<Touched>>,
     /// `past` contains every change after this index.
     complete_after: u64,
+    /// The number of watchers by the index up to which they have read.
+    watchers: BTreeMap<u64, usize>,
     size: usize,
     limit: usize,
 }
 
 impl Ring {
-    pub(super) fn new(complete_after: u64, limit: usize) -> Self {
-        Self { past: VecDeque::new(), complete_after, size: 0, limit }
+    pub(super) fn new(limit: usize) -> Self {
+        Self { past: VecDeque::new(), complete_after: 0, watchers: BTreeMap::new(), size: 0, limit }
+    }
+
+    /// Keeps the changes after `index` for one more watcher.
+    pub(super) fn hold(&mut self, index: u64) {
+        *self.watchers.entry(index).or_default() += 1;
+    }
+
+    /// Undoes [`Self::hold`].
+    pub(super) fn release(&mut self, index: u64) {
+        match self.watchers.get_mut(&index) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.watchers.remove(&index)),
+        }
+        self.trim();
+    }
+
+    /// Forgets all changes: it is unknown what changed up to `index`.
+    pub(super) fn reset(&mut self, index: u64) {
+        self.past.clear();
+        self.size = 0;
+        self.complete_after = index;
     }
 
     pub(super) fn push(&mut self, mut touched: Touched) {
@@ -106,7 +129,12 @@ impl Ring {
         touched.shrink();
         self.size += touched.size();
         self.past.push_back(Arc::new(touched));
-        while self.size > self.limit {
+        self.trim();
+    }
+
+    fn trim(&mut self) {
+        let read_by_all = self.watchers.keys().next().copied().unwrap_or(u64::MAX);
+        while self.size > self.limit || self.past.front().is_some_and(|oldest| oldest.index <= read_by_all) {
             let Some(oldest) = self.past.pop_front() else { break };
             self.size -= oldest.size();
             self.complete_after = oldest.index;

@@ -1,6 +1,6 @@
 //! Where the writer publishes versions of the state and readers get them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
@@ -9,7 +9,7 @@ use super::state::State;
 use super::touched::{Changes, Ring, Touched};
 
 /// Memory for the changes that are remembered for watchers, in bytes. At 10,000 changes a second, many in one entry, a
-/// session has 13 s to return and receive only the differences.
+/// watcher may lag by 13 s and still receive only the differences.
 const RING: usize = 4 << 20;
 
 /// The published state.
@@ -21,7 +21,7 @@ pub struct Store {
 
 impl Default for Store {
     fn default() -> Self {
-        Self { current: ArcSwap::default(), ring: Mutex::new(Ring::new(0, RING)), index: watch::Sender::new(0) }
+        Self { current: ArcSwap::default(), ring: Mutex::new(Ring::new(RING)), index: watch::Sender::new(0) }
     }
 }
 
@@ -34,7 +34,9 @@ impl Store {
     /// The latest version, and a watch that reports every change after it.
     pub fn view_and_watch(self: &Arc<Self>) -> (Arc<State>, Watch) {
         let published = self.index.subscribe();
+        let mut ring = self.ring();
         let view = self.view();
+        ring.hold(view.index());
         let watch = Watch { store: Arc::clone(self), seen: view.index(), published };
         (view, watch)
     }
@@ -44,19 +46,19 @@ impl Store {
     pub(super) fn publish(&self, state: State, touched: Option<Touched>) {
         let index = state.index();
         {
-            let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut ring = self.ring();
             match touched {
                 Some(touched) => ring.push(touched),
-                None => *ring = Ring::new(index, RING),
+                None => ring.reset(index),
             }
             self.current.store(Arc::new(state));
         }
         self.index.send_replace(index);
     }
 
-    fn since(&self, index: u64) -> (Arc<State>, Changes) {
-        let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        (self.view(), ring.since(index))
+    /// Versions are published under this lock, so a view that is taken under it matches the ring.
+    fn ring(&self) -> MutexGuard<'_, Ring> {
+        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -75,8 +77,17 @@ impl Watch {
     pub async fn next(&mut self) -> Option<(Arc<State>, Changes)> {
         let seen = self.seen;
         self.published.wait_for(|index| *index > seen).await.ok()?;
-        let (view, changes) = self.store.since(seen);
+        let mut ring = self.store.ring();
+        let (view, changes) = (self.store.view(), ring.since(seen));
         self.seen = view.index();
+        ring.hold(self.seen);
+        ring.release(seen);
         Some((view, changes))
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.store.ring().release(self.seen);
     }
 }

@@ -35,7 +35,10 @@ pub use session::{Assembler, PART_BYTES, into_messages};
 
 use crate::model::session::{AgentMessage, AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
 use crate::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
-use crate::model::{Cluster, Config, Document, Network, Node, NodeDescription, Secret, Service, ServiceSpec, TaskSpec};
+use crate::model::{
+    Cluster, ClusterSpec, Config, Document, Network, Node, NodeDescription, NodeSpec, Secret, Service, ServiceSpec,
+    TaskSpec,
+};
 use crate::wire::{objects, session as session_wire};
 
 /// A model value with its own message, which can be stored or sent by itself.
@@ -90,9 +93,11 @@ wire_form! {
     ServiceSpec as objects, "service spec", MIB;
     TaskSpec as objects, "task spec", MIB;
     Node as objects, "node", MIB;
+    NodeSpec as objects, "node spec", MIB;
     NodeDescription as objects, "node description", MIB;
     Network as objects, "network", MIB;
     Cluster as objects, "cluster", MIB;
+    ClusterSpec as objects, "cluster spec", MIB;
     Secret as objects, "secret", MIB;
     Config as objects, "config", 2 * MIB;
     Document as objects, "document", 2 * MIB;

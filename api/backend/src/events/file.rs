@@ -30,9 +30,7 @@ impl EventFile {
         let mut events = Vec::new();
         for path in [older(&path), path.clone()] {
             match std::fs::read(path) {
-                Ok(text) => {
-                    events.extend(text.split(|byte| *byte == b'\n').filter_map(|l| serde_json::from_slice(l).ok()))
-                }
+                Ok(text) => events.extend(Event::from_lines(&text)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -47,14 +45,12 @@ impl EventFile {
     }
 
     /// Some hundred bytes to the page cache: short enough for any thread.
-    pub fn add(&mut self, event: &Event) -> io::Result<()> {
+    pub fn add(&mut self, line: &[u8]) -> io::Result<()> {
         if self.size >= MAX_BYTES {
             std::fs::rename(&self.path, older(&self.path))?;
             (self.file, self.size) = (Self::append(&self.path)?, 0);
         }
-        let mut line = serde_json::to_vec(event).map_err(io::Error::other)?;
-        line.push(b'\n');
-        self.file.write_all(&line)?;
+        self.file.write_all(line)?;
         self.size += line.len() as u64;
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! is final.
 
 mod appender;
+mod arena;
 mod record;
 mod recover;
 mod segment;

@@ -9,7 +9,8 @@ use std::collections::VecDeque;
 use std::io;
 
 use super::super::disk::{Disk, DiskFile};
-use super::super::types::{Entry, LogId, Vote};
+use super::super::types::{Entry, EntryPayload, LogId, Vote};
+use super::arena::Arena;
 use super::record::{self, DecodeError, Record, Seal};
 use super::segment;
 
@@ -49,6 +50,7 @@ pub(super) struct State {
     pub entries: VecDeque<Entry>,
     /// Bytes of the payloads in `entries`.
     pub bytes: u64,
+    arena: Arena,
 }
 
 impl State {
@@ -57,7 +59,10 @@ impl State {
         self.entries.back().map(|e| e.log_id).or(self.purged)
     }
 
-    pub(super) fn push(&mut self, entry: Entry) {
+    pub(super) fn push(&mut self, mut entry: Entry) {
+        if let EntryPayload::Normal(payload) = &mut entry.payload {
+            self.arena.adopt(&mut payload.0);
+        }
         self.bytes += weight(&entry);
         self.entries.push_back(entry);
     }
@@ -115,7 +120,6 @@ impl State {
 
 /// Bytes for which an entry counts in limits.
 pub(super) fn weight(entry: &Entry) -> u64 {
-    use super::super::types::EntryPayload;
     const FIXED: u64 = 64;
     match &entry.payload {
         EntryPayload::Normal(payload) => FIXED + payload.0.len() as u64,
