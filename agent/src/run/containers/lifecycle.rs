@@ -34,7 +34,9 @@ impl NodeEngine {
     }
 
     pub(super) async fn container(&self, id: ContainerId) -> Result<Container, EngineError> {
-        let (sandboxes, networks) = (self.runner.network.sandboxes().await, self.networks());
+        // Every request that names a container comes here: it must not wait for the sandboxes of others.
+        let sandbox = self.runner.network.sandbox(Owner::of(&self.inspect(id)?.config)).await;
+        // Read again, because the sandbox may have been waited for.
         let mut container = self.inspect(id)?;
         let targets: Vec<ContainerId> = container.config.links.iter().map(|link| link.container).collect();
         let is_linked = |other: &ContainerConfig| {
@@ -42,7 +44,7 @@ impl NodeEngine {
         };
         let linked = self.runner.containers.select(is_linked);
         links::show(&mut container, &linked);
-        Ok(plan::show(container, &sandboxes, &networks))
+        Ok(plan::show(container, sandbox.as_slice(), &self.networks()))
     }
 
     pub(super) async fn create(&self, config: ContainerConfig) -> Result<Created, EngineError> {

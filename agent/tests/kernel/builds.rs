@@ -1,9 +1,5 @@
 //! Image builds on a real kernel, as faces request them.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +19,8 @@ use skep_backend::engine::Engine;
 use skep_proto::model::container::RegistryAuth;
 use skep_test_support::eventually_async;
 use skep_test_support::programs::busybox_archive;
-use support::{NoPeers, Parts, now};
+
+use crate::support::{NoPeers, Parts, now};
 
 /// A client with a few files, one secret and an SSH agent.
 struct Client {

@@ -1,9 +1,5 @@
 //! The node's engine on a real kernel, through the calls of Docker's API.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
-
-mod support;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +21,8 @@ use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec};
 use skep_test_support::programs::busybox_archive;
 use skep_test_support::{PATIENCE, eventually_async};
-use support::{CHOSEN, NoPeers, Parts, now, number};
+
+use crate::support::{CHOSEN, NoPeers, Parts, now, number};
 use tokio_util::sync::CancellationToken;
 
 struct Node {
@@ -395,5 +392,17 @@ async fn info_counts_and_warns() {
     assert!(!info.kernel.is_empty() && !info.operating_system.is_empty() && !info.backing_filesystem.is_empty());
     assert!(info.warnings.iter().any(|w| w.contains("not encrypted")), "{:?}", info.warnings);
     assert!(info.security_options.contains(&"name=wireguard-userspace".to_owned()), "{:?}", info.security_options);
+    node.engine.remove(&id, true, true).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn inspecting_a_container_reads_only_its_own_sandbox() {
+    let node = Node::new().await;
+    let id = node.create(config(&["sleep", "1000"])).await;
+    node.engine.start(&id).await.unwrap();
+    let listings = node.network.listings.load(Ordering::Relaxed);
+    assert!(node.engine.container(&id).await.unwrap().netns.is_some());
+    assert_eq!(node.network.listings.load(Ordering::Relaxed), listings);
     node.engine.remove(&id, true, true).await.unwrap();
 }

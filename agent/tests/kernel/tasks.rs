@@ -1,9 +1,5 @@
 //! Tasks as containers on a real kernel, through the executor that the agent uses.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +20,8 @@ use skep_proto::model::{
     ConfigId, ContainerSpec, NodeDescription, NodeId, SecretId, ServiceId, TaskId, TaskSpec, TaskState,
 };
 use skep_test_support::programs::busybox_archive;
-use support::{NoPeers, Parts, number};
+
+use crate::support::{NoPeers, Parts, number};
 
 /// No registry answers there, and the connection is refused at once.
 const IMAGE: &str = "localhost:1/box:1";

@@ -1,5 +1,4 @@
 //! A full disk: writes of the local state fail with a reason, and succeed again once there is space.
-#![allow(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 use std::sync::Arc;

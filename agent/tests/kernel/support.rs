@@ -1,5 +1,4 @@
 //! A node in a directory and a cgroup of its own, for tests on a real kernel. Sandboxes are empty network namespaces.
-#![allow(dead_code, clippy::unwrap_used, reason = "each test file uses a part, and a test that cannot be set up fails")]
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -62,6 +61,8 @@ pub struct Namespaces {
     bridges: Mutex<BTreeMap<String, Bridge>>,
     /// No sandbox can be made.
     pub down: AtomicBool,
+    /// How often all sandboxes were listed.
+    pub listings: AtomicU32,
 }
 
 #[async_trait]
@@ -109,6 +110,7 @@ impl NetworkLayer for Namespaces {
     }
 
     async fn sandboxes(&self) -> Vec<Sandbox> {
+        self.listings.fetch_add(1, Ordering::Relaxed);
         self.known.lock().unwrap().values().cloned().collect()
     }
 
