@@ -113,7 +113,7 @@ async fn an_assigned_task_runs_and_is_reported_as_running() {
     world.eventually("running", |w| w.managers.observed(1) == Some(TaskState::Running)).await;
     assert!(world.node.is_running(1));
     // Brief states are not reported.
-    assert_eq!(world.managers.inner().reported[&TaskId(1)], [TaskState::Ready, TaskState::Running]);
+    assert_eq!(world.managers.inner().reported[&TaskId(1)], [TaskState::Running]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,9 +12,11 @@ mod write;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use redb::{Database, TableDefinition};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 pub use load::Loaded;
@@ -26,6 +28,9 @@ const FORMAT: u64 = 1;
 const CACHE_BYTES: usize = 1024 * 1024;
 /// Limit of batches that wait for the disk.
 const QUEUE: usize = 1024;
+/// How long a background batch waits to share the commit of a batch that somebody waits for. A commit of its own would
+/// delay that one.
+const LINGER: Duration = Duration::from_millis(50);
 
 type Rows = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
@@ -144,13 +149,7 @@ impl LocalState {
 impl Writer {
     /// Runs until the last [`LocalState`] is dropped and everything is written.
     pub async fn run(mut self) {
-        while let Some(first) = self.jobs.recv().await {
-            let mut batch = vec![first];
-            while batch.len() < QUEUE
-                && let Ok(job) = self.jobs.try_recv()
-            {
-                batch.push(job);
-            }
+        while let Some(batch) = self.collect().await {
             let (writes, waiting): (Vec<_>, Vec<_>) = batch.into_iter().map(|job| (job.writes, job.done)).unzip();
             let result =
                 self.commit(writes.concat()).await.map_err(|source| StateError::Write { source: Arc::new(source) });
@@ -162,6 +161,23 @@ impl Writer {
                 let _ = done.send(result.clone());
             }
         }
+    }
+
+    /// The jobs of the next commit; `None` when the last [`LocalState`] is dropped.
+    async fn collect(&mut self) -> Option<Vec<Job>> {
+        let mut jobs = vec![self.jobs.recv().await?];
+        let until = Instant::now() + LINGER;
+        let mut is_awaited = jobs[0].done.is_some();
+        while jobs.len() < QUEUE {
+            let next = match is_awaited {
+                true => self.jobs.try_recv().ok(),
+                false => timeout_at(until, self.jobs.recv()).await.ok().flatten(),
+            };
+            let Some(job) = next else { break };
+            is_awaited |= job.done.is_some();
+            jobs.push(job);
+        }
+        Some(jobs)
     }
 
     /// A failed batch may be on disk nevertheless, so that all writes can be repeated.

@@ -203,3 +203,20 @@ fn secrets_and_configs_are_in_memory_and_never_written() {
     with.apply(set(2, false, vec![AssignmentChange::RemoveFile(id)])).unwrap();
     assert_eq!(with.files, without.files);
 }
+
+#[tokio::test(start_paused = true)]
+async fn background_writes_wait_for_an_awaited_one_but_not_for_long() {
+    let (state, _, mut writer) = forgotten();
+    let began = Instant::now();
+    state.write_later(Vec::new());
+    let awaited = async {
+        tokio::time::sleep(LINGER / 2).await;
+        state.write(Vec::new()).await
+    };
+    let (count, _) = tokio::join!(async { writer.collect().await.unwrap().len() }, awaited);
+    assert_eq!((count, began.elapsed()), (2, LINGER / 2));
+
+    let began = Instant::now();
+    state.write_later(Vec::new());
+    assert_eq!((writer.collect().await.unwrap().len(), began.elapsed()), (1, LINGER));
+}

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use skep_proto::model::session::StatusReport;
 use skep_proto::model::{TaskId, TaskStatus};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{Id, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
@@ -24,7 +25,7 @@ pub struct Tasks {
     desired: Arc<Desired>,
     workers: BTreeMap<TaskId, watch::Sender<Goal>>,
     running: JoinSet<()>,
-    names: HashMap<tokio::task::Id, TaskId>,
+    names: HashMap<Id, TaskId>,
     /// The latest statuses of an earlier process, for the first worker of each task.
     recorded: BTreeMap<TaskId, TaskStatus>,
 }
@@ -49,12 +50,10 @@ impl Tasks {
                     }
                     self.reconcile();
                 }
-                Some(ended) = self.running.join_next_with_id() => {
-                    let (id, crashed) = match ended {
-                        Ok((id, ())) => (id, false),
-                        Err(error) => (error.id(), true),
-                    };
-                    self.ended(id, crashed).await;
+                Some(first) = self.running.join_next_with_id() => {
+                    let others = std::iter::from_fn(|| self.running.try_join_next_with_id());
+                    let ended = std::iter::once(first).chain(others).collect();
+                    self.ended(ended).await;
                 }
             }
         }
@@ -81,16 +80,27 @@ impl Tasks {
         self.workers.insert(id, sender);
     }
 
-    /// A worker has ended because its task is removed, or because it panicked.
-    async fn ended(&mut self, id: tokio::task::Id, crashed: bool) {
-        let Some(task) = self.names.remove(&id) else { return };
-        self.workers.remove(&task);
-        if crashed {
+    /// Workers have ended because their tasks are removed, or because they panicked.
+    async fn ended(&mut self, ended: Vec<Result<(Id, ()), JoinError>>) {
+        let mut removed = Vec::new();
+        for result in ended {
+            let id = result.as_ref().map_or_else(JoinError::id, |(id, ())| *id);
+            let Some(task) = self.names.remove(&id) else { continue };
+            self.workers.remove(&task);
+            if result.is_ok() {
+                removed.push(task);
+                continue;
+            }
             error!(task.id = %task, "the worker of a task has panicked; another one continues");
             self.recorded.extend(self.deps.reports.last(task).map(|report| (task, report.status)));
             tokio::time::sleep(REPLACE_AFTER).await;
-        } else if let Err(error) = self.desired.forget(task).await {
-            warn!(task.id = %task, error = %skep_proto::chain(&error), "cannot store the removal of a task; it is checked again after a restart");
+        }
+        // Together, so that they share a commit.
+        let stored = join_all(removed.iter().map(|task| self.desired.forget(*task))).await;
+        for (task, result) in removed.iter().zip(stored) {
+            if let Err(error) = result {
+                warn!(task.id = %task, error = %skep_proto::chain(&error), "cannot store the removal of a task; it is checked again after a restart");
+            }
         }
         self.reconcile();
     }

@@ -289,7 +289,8 @@ impl Worker {
                 self.cannot_record(&error).await;
                 return;
             }
-        } else {
+        } else if (state, self.situation.goal) != (TaskState::Ready, Goal::Running) {
+            // Nothing waits for `ready` of a task that starts at once, and it would cost an entry of the log.
             self.publish();
         }
         self.situation.reached = state;
