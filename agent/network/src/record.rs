@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -19,13 +20,35 @@ pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
 
 /// Writes a record with a trailer after the value; returns its size in bytes.
 pub fn write_with<T: Serialize>(path: &Path, value: &T, trailer: &[u8]) -> Result<usize, NetworkError> {
+    replace(path, value, trailer, |temporary| fs::rename(temporary, path))
+}
+
+/// Writes a record that changes often and is of no use after a reboot. A power failure may leave an empty file.
+///
+/// When a rename replaces a file, ext4 and Btrfs write the new one to disk at once (ext4(5), `auto_da_alloc`). An
+/// exchange is just as atomic, and stays in the page cache.
+pub fn write_volatile<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
+    let exchange = |temporary: &Path| match renameat_with(CWD, temporary, CWD, path, RenameFlags::EXCHANGE) {
+        Ok(()) => fs::remove_file(temporary),
+        // It is the first record, or the file system cannot exchange files.
+        Err(_) => fs::rename(temporary, path),
+    };
+    replace(path, value, &[], exchange).map(drop)
+}
+
+fn replace<T: Serialize>(
+    path: &Path,
+    value: &T,
+    trailer: &[u8],
+    put_in_place: impl FnOnce(&Path) -> io::Result<()>,
+) -> Result<usize, NetworkError> {
     let failed = |source| NetworkError::Record { step: "write", path: path.display().to_string(), source };
     let bytes = FORMAT.to_le_bytes().to_vec();
     let mut bytes = postcard::to_extend(value, bytes).map_err(|error| failed(io::Error::other(error)))?;
     bytes.extend(trailer);
     let temporary = path.with_extension("new");
     // No sync: after a power failure the kernel's part of the state is lost as well, and both are rebuilt.
-    fs::write(&temporary, &bytes).and_then(|()| fs::rename(&temporary, path)).map_err(failed)?;
+    fs::write(&temporary, &bytes).and_then(|()| put_in_place(&temporary)).map_err(failed)?;
     Ok(bytes.len())
 }
 
@@ -35,6 +58,11 @@ pub fn write_with<T: Serialize>(path: &Path, value: &T, trailer: &[u8]) -> Resul
 /// [`NetworkError::Record`], with `InvalidData` when the file is damaged or has another format.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, NetworkError> {
     Ok(read_with::<T, ()>(path)?.map(|(value, ())| value))
+}
+
+/// Reads what [`write_volatile`] wrote; `None` when there is no record, or a power failure has emptied it.
+pub fn read_volatile<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, NetworkError> {
+    if fs::metadata(path).is_ok_and(|file| file.len() == 0) { Ok(None) } else { read(path) }
 }
 
 /// Reads a record that was written as a pair. A record from an older daemon has only the first value; the second one is
@@ -106,6 +134,19 @@ pub fn delete(path: &Path) -> Result<(), NetworkError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volatile_record_is_replaced_without_leftovers_and_may_be_empty() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a");
+        for value in [vec![1u32, 2], vec![3]] {
+            write_volatile(&path, &value).unwrap();
+            assert_eq!(read_volatile(&path).unwrap(), Some(value));
+            assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+        }
+        fs::write(&path, []).unwrap();
+        assert_eq!(read_volatile::<Vec<u32>>(&path).unwrap(), None);
+    }
 
     #[test]
     fn a_record_is_read_back_and_a_damaged_one_is_an_error() {

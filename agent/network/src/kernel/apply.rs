@@ -25,6 +25,11 @@ use crate::spec::SandboxId;
 
 /// Sandboxes whose rules are changed at the same time.
 const MAX_CONCURRENT_UPDATES: usize = 4;
+/// Sandboxes whose rules are reloaded in one blocking call. Most have nothing to change, which takes less time than
+/// waking a thread.
+const RELOAD_BATCH: usize = 32;
+
+type LockedSandbox = OwnedMutexGuard<Option<LiveSandbox>>;
 
 impl Inner {
     pub(super) async fn apply(self: Arc<Self>, view: Arc<NetworkView>) -> Result<(), NetworkError> {
@@ -249,7 +254,7 @@ impl Inner {
         let inner = self.clone();
         let switches = blocking(move || inner.sync_switches()).await;
         let mut names = self.remove_stale_sandboxes().await;
-        let mut sandboxes = Ok(());
+        let (mut sandboxes, mut batch) = (Ok(()), Vec::new());
         for (id, cell) in self.live_cells() {
             if self.is_busy(&id) {
                 self.update_later(id, cell);
@@ -262,8 +267,12 @@ impl Inner {
             {
                 names = self.register_sandbox(&id, sandbox).await;
             }
-            sandboxes = sandboxes.and(self.reload_rules(&id, live).await);
+            batch.push((id, live));
+            if batch.len() == RELOAD_BATCH {
+                sandboxes = sandboxes.and(self.reload_batch(std::mem::take(&mut batch)).await);
+            }
         }
+        sandboxes = sandboxes.and(self.reload_batch(batch).await);
         let _ = withdrawn.await;
         self.state().withdrawn_view = None;
         self.publish_all_zones().await;
@@ -307,17 +316,21 @@ impl Inner {
     pub(super) async fn reload_rules(
         self: &Arc<Self>,
         id: &SandboxId,
-        mut live: OwnedMutexGuard<Option<LiveSandbox>>,
+        live: LockedSandbox,
     ) -> Result<(), NetworkError> {
-        let record = self.state().records.get(id).cloned();
-        let Some(record) = record else { return Ok(()) };
+        self.reload_batch(vec![(id.clone(), live)]).await
+    }
+
+    /// Tries all sandboxes, and returns the first error.
+    async fn reload_batch(self: &Arc<Self>, batch: Vec<(SandboxId, LockedSandbox)>) -> Result<(), NetworkError> {
         let inner = self.clone();
-        blocking(move || {
-            let Some(sandbox) = live.as_mut() else { return Ok(()) };
+        let reload = move |(id, mut live): (SandboxId, LockedSandbox)| {
+            let record = inner.state().records.get(&id).cloned();
+            let (Some(sandbox), Some(record)) = (live.as_mut(), record) else { return Ok(()) };
             sandbox.load_rules(&inner, &record)?;
             inner.adjust_mtu(sandbox, &record)
-        })
-        .await
+        };
+        blocking(move || batch.into_iter().map(reload).fold(Ok(()), Result::and)).await
     }
 
     pub(super) fn sync_node(&self) -> Result<(), NetworkError> {
@@ -352,7 +365,7 @@ impl Inner {
         let mut node = lock(&self.node);
         // Read under the lock, so that a later caller never loads older rules.
         let facts = self.state().facts(&self.config);
-        node.load_rules(&self.netns, &facts)
+        node.load_rules(&self.netns, facts)
     }
 
     pub(super) fn sync_switches(&self) -> Result<(), NetworkError> {

@@ -236,14 +236,14 @@ impl NodeNetwork {
 
     /// All sandboxes, ordered by id.
     pub async fn sandboxes(&self) -> Vec<Sandbox> {
-        let live = self.inner.live_cells();
+        let (live, resolv_conf) = (self.inner.live_cells(), state::node_resolv_conf());
         let mut found = Vec::new();
         for (id, cell) in live {
             // Waits for a sandbox that is being created.
             if cell.lock().await.is_some()
                 && let Some(record) = self.inner.state().records.get(&id)
             {
-                found.push(record.sandbox(&self.inner.config));
+                found.push(record.sandbox_with(&self.inner.config, &resolv_conf));
             }
         }
         found

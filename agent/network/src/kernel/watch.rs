@@ -27,6 +27,9 @@ use crate::sys::netns::Netns;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Shortest time between two checks, however much changes.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
+/// A check reads the links of all sandboxes. The time between two checks grows by this for each, so that checks take
+/// the same share of a burst of starts on a full node as on an empty one.
+const INTERVAL_PER_SANDBOX: Duration = Duration::from_millis(5);
 /// Delay from the first change after a quiet period to the check: changes often come in groups.
 const COLLECTION_TIME: Duration = Duration::from_millis(50);
 
@@ -84,7 +87,7 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
         let was_notified = tokio::select! {
             () = stop.cancelled() => return,
             () = notified(notifier.as_ref()), if due.is_none() => {
-                due = Some((last + MIN_INTERVAL).max(Instant::now() + COLLECTION_TIME));
+                due = Some((last + inner.check_interval()).max(Instant::now() + COLLECTION_TIME));
                 continue;
             }
             () = tokio::time::sleep_until(due.unwrap_or(last)), if due.is_some() => true,
@@ -111,7 +114,7 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
         subscription.attach(&mut listener);
         let changed = inner.changed_namespaces(changes, &subscription, !last_failure.is_empty());
         if changed.is_partial {
-            due = due.or(Some(last + MIN_INTERVAL));
+            due = due.or(Some(last + inner.check_interval()));
         }
         if !changed.node && changed.switches.is_empty() && changed.sandboxes.is_empty() {
             continue;
@@ -159,6 +162,11 @@ impl Subscription<'_> {
 }
 
 impl Inner {
+    fn check_interval(&self) -> Duration {
+        let sandboxes = u32::try_from(self.state().records.len()).unwrap_or(u32::MAX);
+        MIN_INTERVAL.max(INTERVAL_PER_SANDBOX * sandboxes)
+    }
+
     /// Namespaces that changed since the last check; all of them if `all`. Sandboxes and switches that are being
     /// created or removed are skipped and checked next time.
     fn changed_namespaces(&self, changes: Changes, subscription: &Subscription<'_>, all: bool) -> Changed {

@@ -6,7 +6,6 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::NetworkError;
@@ -56,7 +55,7 @@ impl Records {
     pub fn load(&self) -> InitialState {
         InitialState {
             zones: self.load_zones(),
-            sandboxes: read_or_set_aside(&self.sandboxes()),
+            sandboxes: or_set_aside(&self.sandboxes(), record::read_volatile(&self.sandboxes())),
             sockets: BTreeMap::new(),
             tunnel: TunnelOwner::default(),
         }
@@ -69,7 +68,7 @@ impl Records {
     /// The recorded WireGuard link. After a reboot it is ignored: the daemon must load its rules before the link
     /// exists.
     pub fn load_tunnel(&self) -> Option<Tunnel> {
-        let kept: Option<TunnelRecord> = read_or_set_aside(&self.tunnel());
+        let kept: Option<TunnelRecord> = or_set_aside(&self.tunnel(), record::read(&self.tunnel()));
         kept.filter(|kept| kept.boot == boot()).map(|kept| kept.tunnel)
     }
 
@@ -105,7 +104,7 @@ impl Records {
     }
 
     pub fn write_sandboxes(&self, sandboxes: &[Served]) -> Result<(), NetworkError> {
-        record::write(&self.sandboxes(), &sandboxes)
+        record::write_volatile(&self.sandboxes(), &sandboxes)
     }
 }
 
@@ -119,10 +118,6 @@ struct TunnelRecord {
 /// Identifies the current boot of the host (proc_sys_kernel(5), `random`).
 fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
-}
-
-fn read_or_set_aside<T: DeserializeOwned + Default>(path: &Path) -> T {
-    or_set_aside(path, record::read(path))
 }
 
 fn or_set_aside<T: Default>(path: &Path, read: Result<Option<T>, NetworkError>) -> T {

@@ -5,37 +5,22 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use netlink_packet_core::{Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{
+    Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
+    NetlinkPayload,
+};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage};
 use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
+use super::link::Link;
 use super::requests::{Neighbour, Requests};
 use super::routes::{ROUTE_PROTOCOL, Route, Via};
 use crate::mac::Mac;
 use crate::sys::netlink::{NetlinkSocket, Protocol};
 use crate::sys::netns::Netns;
-
-/// A link in the kernel.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Link {
-    pub index: u32,
-    pub name: String,
-    /// MTU in bytes.
-    pub mtu: u32,
-    /// Only for Ethernet links.
-    pub mac: Option<Mac>,
-    /// Type (`veth`, `bridge`, …); empty for others.
-    pub kind: String,
-    /// Index of the bridge to which it is attached.
-    pub bridge: Option<u32>,
-    pub up: bool,
-    pub group: u32,
-    /// Source address and UDP port of a VXLAN link.
-    pub vxlan: Option<(IpAddr, u16)>,
-}
 
 #[derive(Debug)]
 pub struct Rtnl {
@@ -74,27 +59,24 @@ impl Rtnl {
         Ok(())
     }
 
-    fn get(&mut self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
-        use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader};
+    /// The payloads of the replies to one request.
+    fn get(&mut self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<Vec<Vec<u8>>> {
         let mut bytes = Vec::new();
         append(&mut bytes, message, NLM_F_REQUEST | flags, 0);
         let answer = self.socket.request(&bytes)?;
-        if let Some((_, error)) = answer.errors.into_iter().next() {
-            return Err(error);
+        match answer.errors.into_iter().next() {
+            Some((_, error)) => Err(error),
+            None => Ok(answer.messages),
         }
+    }
+
+    /// All objects of a kind; `reply` is the type of their messages.
+    fn dump(&mut self, request: &RouteNetlinkMessage, reply: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
         let mut header = NetlinkHeader::default();
-        header.message_type = match message {
-            RouteNetlinkMessage::GetNeighbour(_) => libc::RTM_NEWNEIGH,
-            RouteNetlinkMessage::GetAddress(_) => libc::RTM_NEWADDR,
-            RouteNetlinkMessage::GetRoute(_) => libc::RTM_NEWROUTE,
-            _ => libc::RTM_NEWLINK,
-        };
+        header.message_type = reply;
+        let payloads = self.get(request, NLM_F_DUMP)?.into_iter();
         // A message that cannot be parsed is of a kind that is not needed here.
-        Ok(answer
-            .messages
-            .iter()
-            .filter_map(|payload| RouteNetlinkMessage::deserialize(&header, payload).ok())
-            .collect())
+        Ok(payloads.filter_map(|payload| RouteNetlinkMessage::deserialize(&header, &payload).ok()).collect())
     }
 
     /// Index of the link with that name; `None` if it does not exist.
@@ -114,7 +96,7 @@ impl Rtnl {
 
     fn one_link(&mut self, message: LinkMessage) -> io::Result<Option<Link>> {
         match self.get(&RouteNetlinkMessage::GetLink(message), 0) {
-            Ok(messages) => Ok(messages.into_iter().find_map(read_link)),
+            Ok(messages) => Ok(messages.iter().find_map(|message| Link::parse(message))),
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
             Err(error) => Err(error),
         }
@@ -128,14 +110,16 @@ impl Rtnl {
     }
 
     pub fn links(&mut self) -> io::Result<Vec<Link>> {
-        let messages = self.get(&RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)?;
-        Ok(messages.into_iter().filter_map(read_link).collect())
+        let mut request = LinkMessage::default();
+        request.attributes = vec![LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])];
+        let messages = self.get(&RouteNetlinkMessage::GetLink(request), NLM_F_DUMP)?;
+        Ok(messages.iter().filter_map(|message| Link::parse(message)).collect())
     }
 
     /// IPv4 and IPv6 addresses with the index of their link, without link-local addresses.
     pub fn addresses(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
         let message = AddressMessage::default();
-        let messages = self.get(&RouteNetlinkMessage::GetAddress(message), NLM_F_DUMP)?;
+        let messages = self.dump(&RouteNetlinkMessage::GetAddress(message), libc::RTM_NEWADDR)?;
         Ok(messages
             .into_iter()
             .filter_map(|message| {
@@ -152,7 +136,7 @@ impl Rtnl {
 
     /// The routes that we created, except unreachable ones.
     pub fn routes(&mut self) -> io::Result<BTreeSet<Route>> {
-        let messages = self.get(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), NLM_F_DUMP)?;
+        let messages = self.dump(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), libc::RTM_NEWROUTE)?;
         let routes = messages.into_iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewRoute(message) if is_ours(&message) => read_route(&message),
             _ => None,
@@ -162,7 +146,7 @@ impl Rtnl {
 
     /// Destinations of the routes of other programs, with the index of the link.
     pub fn foreign_routes(&mut self) -> io::Result<Vec<(IpNet, u32)>> {
-        let messages = self.get(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), NLM_F_DUMP)?;
+        let messages = self.dump(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), libc::RTM_NEWROUTE)?;
         let routes = messages.into_iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewRoute(message) if !is_ours(&message) => read_route(&message),
             _ => None,
@@ -181,7 +165,7 @@ impl Rtnl {
         for family in [AddressFamily::Bridge, AddressFamily::Inet, AddressFamily::Inet6] {
             let mut message = NeighbourMessage::default();
             message.header.family = family;
-            let messages = self.get(&RouteNetlinkMessage::GetNeighbour(message), NLM_F_DUMP)?;
+            let messages = self.dump(&RouteNetlinkMessage::GetNeighbour(message), libc::RTM_NEWNEIGH)?;
             found.extend(messages.into_iter().filter_map(|message| match message {
                 RouteNetlinkMessage::NewNeighbour(m) if m.header.ifindex == index => read_neighbour(&m),
                 _ => None,
@@ -200,33 +184,6 @@ fn append(out: &mut Vec<u8>, message: &RouteNetlinkMessage, flags: u16, sequence
     let at = out.len();
     out.resize(at + message.buffer_len().next_multiple_of(4), 0);
     Emitable::emit(&message, &mut out[at..]);
-}
-
-fn read_link(message: RouteNetlinkMessage) -> Option<Link> {
-    let RouteNetlinkMessage::NewLink(message) = message else { return None };
-    let up = message.header.flags.contains(LinkFlags::Up);
-    let (index, name, kind) = (message.header.index, String::new(), String::new());
-    let mut link = Link { index, name, mtu: 0, mac: None, kind, bridge: None, up, group: 0, vxlan: None };
-    for attribute in message.attributes {
-        match attribute {
-            LinkAttribute::IfName(name) => link.name = name,
-            LinkAttribute::Mtu(mtu) => link.mtu = mtu,
-            LinkAttribute::Group(group) => link.group = group,
-            LinkAttribute::Controller(bridge) => link.bridge = (bridge != 0).then_some(bridge),
-            LinkAttribute::Address(mac) => link.mac = mac.try_into().ok().map(Mac),
-            LinkAttribute::LinkInfo(infos) => {
-                for info in infos {
-                    match info {
-                        LinkInfo::Kind(kind) => link.kind = kind.to_string(),
-                        LinkInfo::Data(InfoData::Vxlan(options)) => link.vxlan = read_vxlan(&options),
-                        _ => (),
-                    }
-                }
-            }
-            _ => (),
-        }
-    }
-    Some(link)
 }
 
 fn is_ours(message: &RouteMessage) -> bool {
@@ -261,16 +218,6 @@ fn read_route(message: &RouteMessage) -> Option<Route> {
 
 fn is_of_link(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
-}
-
-fn read_vxlan(options: &[InfoVxlan]) -> Option<(IpAddr, u16)> {
-    let local = options.iter().find_map(|o| match o {
-        InfoVxlan::Local(local) => Some(IpAddr::V4(*local)),
-        InfoVxlan::Local6(local) => Some(IpAddr::V6(*local)),
-        _ => None,
-    })?;
-    let port = options.iter().find_map(|o| if let InfoVxlan::Port(port) = o { Some(*port) } else { None })?;
-    Some((local, port))
 }
 
 fn read_neighbour(message: &NeighbourMessage) -> Option<Neighbour> {

@@ -6,6 +6,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use rustix::buffer::spare_capacity;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, recv, send, socket_with, sockopt,
@@ -104,17 +105,17 @@ impl NetlinkSocket {
     pub fn request(&mut self, bytes: &[u8]) -> io::Result<Answer> {
         send(&self.fd, bytes, SendFlags::empty())?;
         let mut answer = Answer::default();
-        let mut buffer = vec![0; READ];
+        let mut buffer = Vec::with_capacity(READ);
         let mut unfinished = false;
         loop {
             let flags = if unfinished { RecvFlags::empty() } else { RecvFlags::DONTWAIT };
-            let length = match recv(&self.fd, &mut buffer[..], flags) {
-                Ok((length, _)) => length,
+            buffer.clear();
+            match recv(&self.fd, spare_capacity(&mut buffer), flags) {
+                Ok(_) => unfinished = read_messages(&buffer, &mut answer),
                 Err(rustix::io::Errno::AGAIN) => return Ok(answer),
-                Err(rustix::io::Errno::INTR) => continue,
+                Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
-            };
-            unfinished = read_messages(&buffer[..length], &mut answer);
+            }
         }
     }
 

@@ -37,6 +37,8 @@ const ETHERNET_MTU: u32 = 1500;
 #[derive(Debug, Default)]
 pub struct Node {
     tables: Tables,
+    /// What the loaded tables were computed from, unless they were patched since.
+    facts: Option<NodeFacts>,
     mesh: Option<MeshLink>,
     distrusted: bool,
 }
@@ -104,8 +106,7 @@ impl Node {
             .filter(|mesh| !distrusted && mesh.ipv6 == ipv6 && Some(mesh.link) == usable.map(|link| link.index));
         if usable.is_none() {
             // The filter is loaded before the link exists, so that the link's port never receives unfiltered packets.
-            let before = NodeFacts { mesh: false, ..facts.clone() };
-            self.tables.set(netns, node_tables(&before)).step("load the node's rules")?;
+            self.set_tables(netns, NodeFacts { mesh: false, ..facts.clone() })?;
             rtnl.send(Requests::new().delete_link(&name)).step("delete the mesh link")?;
         }
         let Some(mesh_config) = mesh_config else { return Ok(()) };
@@ -124,7 +125,7 @@ impl Node {
             rtnl.send(Requests::new().replace_route(range, Via::Nowhere, MAIN_TABLE))
                 .step("block routes around the WireGuard link")?;
         }
-        self.tables.set(netns, node_tables(facts)).step("load the node's rules")?;
+        self.set_tables(netns, facts.clone())?;
         mesh.sync(&mut rtnl, facts, &mesh_config)?;
         self.mesh = Some(mesh);
         Ok(())
@@ -140,9 +141,17 @@ impl Node {
         self.distrusted = true;
     }
 
-    pub fn load_rules(&mut self, netns: &Netns, facts: &NodeFacts) -> Result<(), NetworkError> {
-        let facts = NodeFacts { mesh: self.mesh.is_some(), ..facts.clone() };
-        self.tables.set(netns, node_tables(&facts)).step("load the node's rules")
+    pub fn load_rules(&mut self, netns: &Netns, facts: NodeFacts) -> Result<(), NetworkError> {
+        self.set_tables(netns, NodeFacts { mesh: self.mesh.is_some(), ..facts })
+    }
+
+    fn set_tables(&mut self, netns: &Netns, facts: NodeFacts) -> Result<(), NetworkError> {
+        // Of sandboxes that are created together, the first one loads the rules of all.
+        if self.facts.take().as_ref() != Some(&facts) || !self.tables.is_last_change_ours(netns) {
+            self.tables.set(netns, node_tables(&facts)).step("load the node's rules")?;
+        }
+        self.facts = Some(facts);
+        Ok(())
     }
 
     /// Applies changes of published ports to the rules. Returns false, without any change, when the tables must be
@@ -154,6 +163,7 @@ impl Node {
         if !there.iter().any(|patch| patch.family == Family::Ipv4) {
             return Ok(false);
         }
+        self.facts = None;
         self.tables.patch(netns, &there).step("change the node's rules")
     }
 
@@ -176,7 +186,7 @@ impl Node {
         }
         requests.delete_mark_rule(Ip::V4, REPLIES).delete_mark_rule(Ip::V6, REPLIES);
         rtnl.send(&requests).step("delete the mesh link")?;
-        self.mesh = None;
+        (self.mesh, self.facts) = (None, None);
         self.tables.set(netns, Vec::new()).step("delete the node's rules")
     }
 }

@@ -211,6 +211,11 @@ impl Record {
 
     /// The public description.
     pub fn sandbox(&self, config: &Config) -> Sandbox {
+        self.sandbox_with(config, &node_resolv_conf())
+    }
+
+    /// Like [`Self::sandbox`], for a caller that has read [`node_resolv_conf`].
+    pub fn sandbox_with(&self, config: &Config, node_resolv_conf: &str) -> Sandbox {
         Sandbox {
             id: self.spec.id.clone(),
             netns: netns_path(config, &self.spec.id),
@@ -218,7 +223,7 @@ impl Record {
             mesh: self.task_address().map(IpAddr::V4),
             host_ports: self.host_ports.clone(),
             task: self.spec.task,
-            resolv_conf: resolv_conf(&self.spec.dns, &std::fs::read_to_string(RESOLV_CONF).unwrap_or_default()),
+            resolv_conf: resolv_conf(&self.spec.dns, node_resolv_conf),
         }
     }
 
@@ -243,6 +248,11 @@ impl Record {
             },
         }
     }
+}
+
+/// The node's resolv.conf(5); empty if it has none.
+pub fn node_resolv_conf() -> String {
+    std::fs::read_to_string(RESOLV_CONF).unwrap_or_default()
 }
 
 /// The file that holds a sandbox's namespace.
@@ -465,12 +475,14 @@ impl State {
                 let is_there = |link: &&SandboxLink| link.kind.local_network() == Some(&attachment.bridge);
                 if let Some(link) = record.links.iter().find(is_there) {
                     let zone = ZoneKey::Bridge(attachment.bridge.clone());
-                    let is_told = |address: &IpAddr| address.is_ipv4() || !link.has_twin();
-                    let addresses = link.addresses().filter(is_told).collect();
+                    let is_announced = |address: &IpAddr| address.is_ipv4() || !link.has_twin();
+                    let addresses = link.addresses().filter(is_announced).collect();
                     all.push(LocalName { zone, names: attachment.names.clone(), addresses });
                 }
             }
-            sandboxes.insert(record.spec.id.clone(), all);
+            if !all.is_empty() {
+                sandboxes.insert(record.spec.id.clone(), all);
+            }
         }
         sandboxes
     }
