@@ -9,8 +9,11 @@ use super::{ContainerError, Containers, blocking, run};
 use crate::runtime::cgroups::Cgroups;
 use crate::runtime::resources::apply::apply;
 use crate::runtime::resources::check::check;
-use crate::runtime::resources::support::Support;
+use crate::runtime::resources::support::{Support, ignores_soft_limit};
 use crate::runtime::resources::update::merge;
+
+const SOFT_LIMIT_IGNORED: &str =
+    "This kernel ignores --memory-reservation on cgroup version 1. Boot the host with cgroup version 2 to use it.";
 
 impl Containers {
     /// The limits that the kernel supports. `None` only if the daemon stops.
@@ -33,7 +36,10 @@ impl Containers {
         }
         let cgroups = self.inner.cgroups.clone();
         blocking(move || {
-            let warnings = check(&mut config, &Support::detect(&cgroups)).map_err(ContainerError::Invalid)?;
+            let mut warnings = check(&mut config, &Support::detect(&cgroups)).map_err(ContainerError::Invalid)?;
+            if config.cgroup.memory_reservation > 0 && ignores_soft_limit(&cgroups, &config.id.to_string()) {
+                warnings.push(SOFT_LIMIT_IGNORED.to_owned());
+            }
             Ok((config, warnings))
         })
         .await

@@ -36,7 +36,6 @@ async fn limits_reach_the_kernel_and_change_while_the_container_runs() {
         cpu_quota: 50_000,
         cpu_period: 100_000,
         cpus: "0".into(),
-        memory_reservation: 32 << 20,
         swappiness: Some(10),
         ..CgroupSettings::default()
     };
@@ -49,7 +48,6 @@ async fn limits_reach_the_kernel_and_change_while_the_container_runs() {
     assert_eq!((of("cpuset", "cpuset.cpus"), of("pids", "pids.max")), ("0".into(), "50".into()));
     assert_eq!(of("memory", "memory.limit_in_bytes"), (64 << 20).to_string());
     assert_eq!(of("memory", "memory.memsw.limit_in_bytes"), (128 << 20).to_string());
-    assert_eq!(of("memory", "memory.soft_limit_in_bytes"), (32 << 20).to_string());
     assert_eq!(of("memory", "memory.swappiness"), "10");
 
     let change = ContainerUpdate {
@@ -72,6 +70,20 @@ async fn limits_reach_the_kernel_and_change_while_the_container_runs() {
     };
     assert!(node.containers.update(id, change).await.unwrap_err().to_string().contains("not available"));
     assert_eq!((of("cpu", "cpu.shares"), node.containers.inspect(id).unwrap().config), ("100".into(), before));
+    node.containers.remove(id, true).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_memory_reservation_either_reaches_the_kernel_or_causes_a_warning() {
+    let node = Node::new().await;
+    let cgroup = CgroupSettings { memory_reservation: 32 << 20, ..CgroupSettings::default() };
+    let (config, warnings) = node.containers.check_limits(limited(&node, 0, cgroup)).await.unwrap();
+    let id = node.create(config).await;
+    node.start(id).await;
+    let file = if node.cgroups().version() == 1 { "memory.soft_limit_in_bytes" } else { "memory.low" };
+    let limit = value(&node, id, "memory", file);
+    assert_eq!(limit == (32 << 20).to_string(), warnings.is_empty(), "{limit}, {warnings:?}");
     node.containers.remove(id, true).await.unwrap();
 }
 

@@ -92,6 +92,19 @@ impl Support {
     }
 }
 
+/// Whether the kernel accepts a soft limit of memory and discards it, as Linux 7.3 does on cgroup version 1. Tried on
+/// an empty cgroup that is named after `container`. Blocking.
+pub fn ignores_soft_limit(cgroups: &Cgroups, container: &str) -> bool {
+    const LIMIT: &str = "1073741824";
+    let dir = cgroups.dir("memory", &format!("{container}.probe")).filter(|_| cgroups.version() == 1);
+    let Some(dir) = dir else { return false };
+    let file = dir.join("memory.soft_limit_in_bytes");
+    let kept = fs::create_dir_all(&dir).and_then(|()| fs::write(&file, LIMIT)).and_then(|()| fs::read_to_string(&file));
+    // Fails only if it was not created.
+    let _ = fs::remove_dir(&dir);
+    kept.is_ok_and(|kept| kept.trim() != LIMIT)
+}
+
 fn numbers(file: &Path) -> Option<BTreeSet<u32>> {
     ranges::parse(&fs::read_to_string(file).ok()?)
 }
