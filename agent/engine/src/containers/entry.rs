@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 
-use skep_proto::model::engine::{Container, ContainerState, ContainerStatus, OverlayDirs};
+use skep_proto::model::engine::{Container, ContainerRestart, ContainerState, ContainerStatus, OverlayDirs};
 use skep_proto::model::{ContainerId, Health, Timestamp};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -98,9 +98,9 @@ impl Entry {
         self.record.lock().expect("nothing panics while it holds the lock").clone()
     }
 
-    /// Whether the record, which is not copied, passes a test.
-    pub fn is(&self, test: impl FnOnce(&Record) -> bool) -> bool {
-        test(&self.record.lock().expect("nothing panics while it holds the lock"))
+    /// Reads from the record without copying all of it.
+    pub fn read<T>(&self, read: impl FnOnce(&Record) -> T) -> T {
+        read(&self.record.lock().expect("nothing panics while it holds the lock"))
     }
 
     pub fn state(&self) -> ContainerState {
@@ -121,9 +121,24 @@ impl Entry {
     /// state.
     pub fn update(&self, change: impl FnOnce(&mut Record)) {
         let mut record = self.record.lock().expect("nothing panics while it holds the lock");
+        let before = record.clone();
         change(&mut record);
-        if let Err(error) = record.save(&self.paths.dir) {
+        if *record != before
+            && let Err(error) = record.save(&self.paths.dir)
+        {
             tracing::error!(container.id = %self.id, %error, "writing the container's record");
+        }
+    }
+
+    /// Keeps the restart policy from restarting the container.
+    pub fn mark_stopped(&self) {
+        let mut record = self.record.lock().expect("nothing panics while it holds the lock");
+        if record.config.restart == ContainerRestart::No {
+            // It matters only once the container gets a policy, and that change writes the record.
+            record.stopped_by_hand = true;
+        } else {
+            drop(record);
+            self.update(|r| r.stopped_by_hand = true);
         }
     }
 

@@ -9,11 +9,12 @@ use skep_proto::model::engine::{ContainerConfig, ContainerStatus, NetworkMode};
 use skep_shim::protocol::{Op, Shutdown};
 
 use super::entry::{Background, Entry, RunState};
+use super::etc::{default_etc, write_etc};
 use super::record::Record;
 use super::run::{self, Paths};
 use super::shim::Connection;
 use super::stop::KILL_PATIENCE;
-use super::{ContainerError, Containers, EtcContents, EventKind, NewContainer, WaitCondition, blocking, copy_up};
+use super::{ContainerError, Containers, EventKind, NewContainer, WaitCondition, blocking, copy_up};
 use crate::log_drivers::with_default;
 use crate::runtime::quota;
 use crate::runtime::rootfs;
@@ -290,29 +291,6 @@ async fn join(task: Option<Background>) -> Option<std::io::Result<()>> {
 
 async fn on_thread(work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
     tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
-}
-
-fn default_etc(hostname: &str) -> EtcContents {
-    EtcContents {
-        hostname: format!("{hostname}\n"),
-        hosts: "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned(),
-        resolv_conf: fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
-    }
-}
-
-/// Writes the files in place: they are bind mounts, so the container would not see replaced files.
-pub(super) fn write_etc(paths: &Paths, contents: &EtcContents) -> std::io::Result<()> {
-    let files = paths.etc();
-    fs::write(files.hostname, &contents.hostname)?;
-    fs::write(files.hosts, &contents.hosts)?;
-    // Changes that the container made since the last start are kept, as with Docker.
-    let given = paths.dir.join("resolv.conf.given");
-    let last = fs::read(&given).unwrap_or_default();
-    if fs::read(&files.resolv_conf).is_ok_and(|now| !now.is_empty() && !last.is_empty() && now != last) {
-        return Ok(());
-    }
-    fs::write(files.resolv_conf, &contents.resolv_conf)?;
-    fs::write(given, &contents.resolv_conf)
 }
 
 /// Limits the container's own layer, if that was asked for.

@@ -10,6 +10,9 @@ use skep_proto::model::load::{ContainerLoad, KEPT, LoadPoint, LoadQuery, LoadRep
 use super::Containers;
 use crate::runtime::usage::load::{self, Used};
 
+/// The memory of a sleeping container changes only when the kernel reclaims some. It is read for one in so many points.
+const SLEEPING_EVERY: usize = 30;
+
 #[derive(Default)]
 pub(super) struct Loads(Mutex<Points>);
 
@@ -24,10 +27,12 @@ struct Points {
 struct Series {
     last: Option<(Instant, Used)>,
     points: VecDeque<LoadPoint>,
+    measurements: usize,
 }
 
 impl Series {
     fn add(&mut self, at: Instant, used: Used) {
+        self.measurements += 1;
         let before = self.last.replace((at, used));
         let Some((since, earlier)) = before else { return };
         let passed = at.duration_since(since).as_nanos().max(1);
@@ -37,6 +42,11 @@ impl Series {
             self.points.pop_front();
         }
         self.points.push_back(LoadPoint { cpu: u32::try_from(cpu).unwrap_or(u32::MAX), memory: used.memory });
+    }
+
+    /// The last measurement, if the next one may repeat it for a container that has not run since.
+    fn repeatable(&self) -> Option<Used> {
+        self.last.map(|(_, used)| used).filter(|_| !self.measurements.is_multiple_of(SLEEPING_EVERY))
     }
 
     fn shown(&self, whole: bool) -> Vec<LoadPoint> {
@@ -56,9 +66,12 @@ impl Containers {
     /// Adds a point for the node and each running container. Called every [`skep_proto::model::load::INTERVAL`].
     pub async fn measure_load(&self) {
         let running = self.entries().into_iter().filter(|entry| entry.state().pid != 0);
-        let running: Vec<_> = running.map(|entry| (entry.id, self.cgroups_of(&entry))).collect();
+        let earlier = |id| self.inner.loads.points().containers.get(&id).and_then(Series::repeatable);
+        let running: Vec<_> = running.map(|entry| (entry.id, self.cgroups_of(&entry), earlier(entry.id))).collect();
         let read = move || {
-            let used = |(id, cgroups): (ContainerId, _)| Some((id, load::of_container(&cgroups, &id.to_string())?));
+            let used = |(id, cgroups, earlier): (ContainerId, _, _)| {
+                Some((id, load::of_container(&cgroups, &id.to_string(), earlier)?))
+            };
             (load::of_node(), running.into_iter().filter_map(used).collect::<HashMap<_, _>>())
         };
         // Fails only if the daemon stops.
@@ -80,7 +93,7 @@ impl Containers {
         let mut containers = Vec::new();
         for (id, series) in points.containers.iter().filter(|(_, series)| !series.points.is_empty()) {
             let Ok(entry) = self.entry(*id) else { continue };
-            let (id, name) = (id.to_string(), entry.record().config.name.clone());
+            let (id, name) = (id.to_string(), entry.read(|record| record.config.name.clone()));
             let cpu_nanos = series.last.map_or(0, |(_, used)| used.cpu);
             containers.push(ContainerLoad {
                 points: series.shown(query.containers.contains(&id)),
@@ -99,6 +112,17 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_sleeping_container_is_measured_in_full_now_and_then() {
+        let mut series = Series::default();
+        let is_full = |_: &usize| {
+            let earlier = series.repeatable();
+            series.add(Instant::now(), Used::default());
+            earlier.is_none()
+        };
+        assert_eq!((0..70).filter(is_full).collect::<Vec<_>>(), [0, 30, 60]);
+    }
 
     #[test]
     fn a_point_is_the_use_since_the_one_before_and_an_hour_is_kept() {

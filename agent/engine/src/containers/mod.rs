@@ -11,6 +11,7 @@ mod adopt;
 mod attach;
 mod copy_up;
 mod entry;
+mod etc;
 mod exec;
 mod files;
 mod filesystem;
@@ -318,7 +319,7 @@ impl Containers {
 
     fn views(&self, is_wanted: impl Fn(&Record) -> bool) -> Vec<Container> {
         let mut wanted = self.entries();
-        wanted.retain(|entry| entry.is(&is_wanted));
+        wanted.retain(|entry| entry.read(&is_wanted));
         let mut views: Vec<Container> = wanted.iter().map(|entry| entry.view()).collect();
         views.sort_by_key(|c| (std::cmp::Reverse(c.created_at), c.config.id));
         views
@@ -372,7 +373,7 @@ impl Containers {
 
     /// The cgroup hierarchies with the container's parent cgroup.
     fn cgroups_of(&self, entry: &Entry) -> Cgroups {
-        self.inner.cgroups.below(&entry.record().config.cgroup.parent)
+        entry.read(|record| self.inner.cgroups.below(&record.config.cgroup.parent))
     }
 
     /// Publishes what a client did with a container, after the events before it.

@@ -17,7 +17,7 @@ use skep_proto::model::{HealthStatus, Timestamp};
 const FORMAT: u32 = 1;
 const FILE: &str = "container.json";
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     format: u32,
     pub config: ContainerConfig,
@@ -49,7 +49,7 @@ pub struct Record {
     pub health: Option<HealthStatus>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct MountRecord {
     kind: String,
     name: String,
@@ -69,6 +69,8 @@ impl Record {
     ) -> Self {
         Self {
             format: FORMAT,
+            // A task is started with the network of its configuration, so its start need not rewrite the record.
+            network: config.network.clone(),
             config,
             created_at: now,
             image_id: image.id.clone(),
@@ -87,7 +89,6 @@ impl Record {
             },
             restart_count: 0,
             stopped_by_hand: false,
-            network: NetworkMode::None,
             linked_env: Vec::new(),
             boot: String::new(),
             health: None,

@@ -8,7 +8,8 @@ use skep_proto::model::{ContainerId, HealthStatus, Timestamp};
 use skep_shim::protocol::{Answer, Attach, ExitRecord, Op, Start, Watch};
 
 use super::entry::{Entry, RunState};
-use super::lifecycle::{finish_cleanup, unmount_on_node, write_etc};
+use super::etc::write_etc;
+use super::lifecycle::{finish_cleanup, unmount_on_node};
 use super::run;
 use super::shim::{Connection, Reader, ShimError};
 use super::streams::pump;

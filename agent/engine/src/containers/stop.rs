@@ -48,7 +48,7 @@ impl Containers {
         // Before the state is read, so that an end in between is not missed.
         let mut progress = entry.progress.subscribe();
         let exits = progress.borrow_and_update().exits;
-        entry.update(|r| r.stopped_by_hand = true);
+        entry.mark_stopped();
         let record = entry.record();
         if record.state.pid == 0 {
             return Ok(record.state.status == ContainerStatus::Restarting && self.stop_restarting(&entry).await);
@@ -86,7 +86,7 @@ impl Containers {
             return Err(ContainerError::Conflict(format!("Container {id} is not running")));
         }
         if signal == libc::SIGKILL || signal == record.process.stop_signal {
-            entry.update(|r| r.stopped_by_hand = true);
+            entry.mark_stopped();
         }
         self.signal(&entry, signal).await?;
         if signal == libc::SIGKILL && record.state.status == ContainerStatus::Paused {

@@ -13,16 +13,21 @@ pub struct Used {
     pub memory: u64,
 }
 
-/// Blocking. `None` when the container has no cgroup, because it has just ended.
-pub fn of_container(cgroups: &Cgroups, name: &str) -> Option<Used> {
+/// Blocking. `None` when the container has no cgroup, because it has just ended. If it has not run since `earlier`, that
+/// is returned: reading its memory takes several times as long as reading its CPU time.
+pub fn of_container(cgroups: &Cgroups, name: &str, earlier: Option<Used>) -> Option<Used> {
     let read = |controller: &str, file: &str| read(&cgroups.dir(controller, name)?.join(file));
-    let (cpu, used, unused) = if cgroups.version() == 1 {
+    let (cpu, usage, unused) = if cgroups.version() == 1 {
         let cpu = read("cpuacct", "cpuacct.usage")?.trim().parse().ok()?;
-        (cpu, read("memory", "memory.usage_in_bytes")?, "total_inactive_file")
+        (cpu, "memory.usage_in_bytes", "total_inactive_file")
     } else {
         let cpu = parse::of(&parse::pairs(&read("cpu", "cpu.stat")?, &["usage_usec"]), "usage_usec") * 1000;
-        (cpu, read("memory", "memory.current")?, "inactive_file")
+        (cpu, "memory.current", "inactive_file")
     };
+    if earlier.is_some_and(|earlier| earlier.cpu == cpu) {
+        return earlier;
+    }
+    let used = read("memory", usage)?;
     // The kernel drops inactive files when it needs memory: Docker's client does not count them, either.
     let unused = parse::of(&parse::pairs(&read("memory", "memory.stat")?, &[unused]), unused);
     Some(Used { cpu, memory: used.trim().parse::<u64>().ok()?.saturating_sub(unused) })
