@@ -8,7 +8,7 @@ use skep_shim::protocol::CgroupValue;
 use super::{ContainerError, Containers, blocking, run};
 use crate::runtime::cgroups::Cgroups;
 use crate::runtime::resources::apply::apply;
-use crate::runtime::resources::check::check;
+use crate::runtime::resources::check::{UNLIMITED_WITHOUT_OOM_KILLER, check};
 use crate::runtime::resources::support::{Support, ignores_soft_limit};
 use crate::runtime::resources::update::merge;
 
@@ -60,7 +60,12 @@ impl Containers {
         let before = entry.record().config;
         let mut merged = before.clone();
         merge(&mut merged, &change).map_err(refused)?;
-        let (config, warnings) = self.check_limits(merged).await?;
+        let (config, mut warnings) = self.check_limits(merged).await?;
+        // As with dockerd, warnings concern the request, not settings that were accepted earlier.
+        warnings.retain(|warning| match warning.as_str() {
+            SOFT_LIMIT_IGNORED => change.cgroup.memory_reservation > 0,
+            other => other != UNLIMITED_WITHOUT_OOM_KILLER,
+        });
         if entry.state().pid != 0 {
             let (cgroups, after) = (self.cgroups_of(&entry), config.clone());
             blocking(move || apply(&changes(&cgroups, &before, &after)?).map_err(|error| refused(error.to_string())))

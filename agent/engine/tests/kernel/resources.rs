@@ -84,6 +84,12 @@ async fn a_memory_reservation_either_reaches_the_kernel_or_causes_a_warning() {
     let file = if node.cgroups().version() == 1 { "memory.soft_limit_in_bytes" } else { "memory.low" };
     let limit = value(&node, id, "memory", file);
     assert_eq!(limit == (32 << 20).to_string(), warnings.is_empty(), "{limit}, {warnings:?}");
+
+    let update = |cgroup| node.containers.update(id, ContainerUpdate { cgroup, ..ContainerUpdate::default() });
+    let other = CgroupSettings { cpu_shares: 100, ..CgroupSettings::default() };
+    assert_eq!(update(other).await.unwrap(), [""; 0]);
+    let larger = CgroupSettings { memory_reservation: 64 << 20, ..CgroupSettings::default() };
+    assert_eq!(update(larger).await.unwrap(), warnings);
     node.containers.remove(id, true).await.unwrap();
 }
 

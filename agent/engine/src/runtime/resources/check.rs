@@ -10,6 +10,9 @@ use skep_proto::model::task::Limits;
 use super::ranges;
 use super::support::Support;
 
+pub const UNLIMITED_WITHOUT_OOM_KILLER: &str = "OOM killer is disabled for the container, but no memory limit is set, \
+    this can result in the system running out of resources.";
+
 /// Removes the settings that the kernel does not support, and returns a warning for each.
 ///
 /// # Errors
@@ -59,11 +62,7 @@ fn memory(limits: &mut Limits, cgroup: &mut CgroupSettings, support: &Support, w
         warnings.push("Your kernel does not support OomKillDisable. OomKillDisable discarded.".to_owned());
     }
     if cgroup.no_oom_kill && limits.memory == 0 {
-        warnings.push(
-            "OOM killer is disabled for the container, but no memory limit is set, this can result in the system \
-             running out of resources."
-                .to_owned(),
-        );
+        warnings.push(UNLIMITED_WITHOUT_OOM_KILLER.to_owned());
     }
 }
 
