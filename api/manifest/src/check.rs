@@ -30,7 +30,8 @@ static IMAGE: LazyLock<Regex> = LazyLock::new(|| {
     let part = "[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*";
     let host = r"(?:[a-zA-Z0-9](?:[a-zA-Z0-9.-]*[a-zA-Z0-9])?|\[[0-9a-fA-F:]+\])(?::[0-9]+)?";
     let rest = r"(?::\w[\w.-]{0,127})?(?:@[a-z0-9]+(?:[+._-][a-z0-9]+)*:[0-9a-fA-F]{32,})?";
-    Regex::new(&format!("^(?:{host}/)?{part}(?:/{part})*{rest}$")).expect("it is tested")
+    // ASCII only. With Unicode, the repeated `\w` of a tag would also take megabytes to compile.
+    Regex::new(&format!("(?-u)^(?:{host}/)?{part}(?:/{part})*{rest}$")).expect("it is tested")
 });
 
 /// Checks the objects of all files.
@@ -205,7 +206,7 @@ mod tests {
         ] {
             assert!(IMAGE.is_match(good), "{good}");
         }
-        for wrong in ["nginx:", "Nginx", "a b", "nginx:1:2", "/x", "x/", "-x", "x@sha256:12", "https://x/y"] {
+        for wrong in ["nginx:", "Nginx", "a b", "nginx:1:2", "/x", "x/", "-x", "x@sha256:12", "https://x/y", "x:ü"] {
             assert!(!IMAGE.is_match(wrong), "{wrong}");
         }
     }
