@@ -47,10 +47,6 @@ impl TaskAddresses {
     pub fn on(&self, networks: &BTreeSet<NetworkId>) -> BTreeSet<IpAddr> {
         self.overlay.iter().filter(|(network, _)| networks.contains(network)).map(|(_, address)| *address).collect()
     }
-
-    pub fn all(&self) -> BTreeSet<IpAddr> {
-        self.overlay.iter().map(|(_, address)| *address).chain(self.node.iter().copied()).collect()
-    }
 }
 
 /// The addresses in `at` that belong to serving tasks.

@@ -1,7 +1,7 @@
 //! Isolation, recovery from faults, and cleanup.
 #![expect(clippy::unwrap_used, reason = "a test")]
 
-use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -101,6 +101,34 @@ async fn connections_to_a_removed_task_are_deleted() {
     w.view.endpoints.remove(&TaskId(2));
     w.apply().await;
     eventually("the same socket reaching the new task", || ask().as_deref() == Some("c 10.0.1.10"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_nodes_connection_to_a_host_with_the_overlay_address_of_a_removed_task_stays() {
+    let mut w = World::new(2);
+    let net = w.network(1);
+    w.apply().await;
+    let a = w.task(1, 0, None, net, "10.0.1.10/24").await;
+    let b = w.task(2, 1, None, net, "10.0.1.20/24").await;
+    w.apply().await;
+    let node = w.nodes[0].netns.clone();
+    run(&format!("nsenter --net={} ip addr add 10.0.1.20/32 dev wire", w.hub().display()));
+    let mut connections = Vec::new();
+    for (client, server) in [(&node, &w.hub()), (&a.netns, &b.netns)] {
+        let listener = within(server, || TcpListener::bind("10.0.1.20:80").unwrap()).join().unwrap();
+        connections.push((within(client, || TcpStream::connect("10.0.1.20:80").unwrap()).join().unwrap(), listener));
+    }
+    let is_tracked = |netns: &Path| {
+        run(&format!("nsenter --net={} cat /proc/net/nf_conntrack", netns.display())).contains("dst=10.0.1.20 ")
+    };
+    assert!(is_tracked(&node) && is_tracked(&a.netns));
+
+    w.view.endpoints.remove(&TaskId(2));
+    w.apply().await;
+    // The node's namespace is searched before the sandboxes.
+    eventually("the connection to the task being deleted", || !is_tracked(&a.netns));
+    assert!(is_tracked(&node));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

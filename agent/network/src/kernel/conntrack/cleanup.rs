@@ -136,7 +136,8 @@ impl Inner {
     /// Deletes connections in the node's namespace and in the sandboxes. Tries all of them, and returns the first
     /// error.
     pub(crate) async fn delete_connections(self: &Arc<Self>, due: CleanupRequest) -> Result<(), NetworkError> {
-        let node = Selection { gone: due.gone.all(), half_open: due.half_open.all(), opened: due.opened };
+        // Overlays are not routed through the node's namespace. There, the same address is that of another host.
+        let node = Selection { gone: due.gone.node.clone(), half_open: due.half_open.node.clone(), opened: due.opened };
         let inner = self.clone();
         let step = "delete connections to removed tasks";
         let mut result = blocking(move || conntrack::delete_connections(&inner.netns, &node).step(step)).await;

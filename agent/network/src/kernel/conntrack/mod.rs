@@ -45,12 +45,12 @@ const BY_DESTINATION_PORT: u32 = 1 << 5;
 const ANSWERED: u32 = 2;
 /// In the statistics: number of connections.
 const ENTRIES: u16 = 1;
-/// Addresses that are searched for one by one in a namespace with many connections. Each search walks the kernel's
+/// The most addresses that are searched for one by one in a namespace. Each search walks the kernel's
 /// connection table, which all namespaces share, and takes some milliseconds. With more addresses the table is dumped
 /// once, which takes up to some hundred milliseconds.
 const MAX_SEARCHES: usize = 16;
-/// With so few connections in a namespace, a dump takes no longer than one search.
-const FEW_CONNECTIONS: u32 = 4096;
+/// Dumping so many connections takes about as long as one search.
+const CONNECTIONS_PER_SEARCH: usize = 4096;
 
 /// Selects connections to delete.
 #[derive(Debug, Clone, Default)]
@@ -92,8 +92,9 @@ impl Connections {
     pub fn delete(mut self, selection: &Selection) -> io::Result<()> {
         match count(&mut self.0)? {
             0 => Ok(()),
-            few if few <= FEW_CONNECTIONS => delete(&mut self.0, selection, 1),
-            _ => delete(&mut self.0, selection, MAX_SEARCHES),
+            count => {
+                delete(&mut self.0, selection, (count as usize).div_ceil(CONNECTIONS_PER_SEARCH).min(MAX_SEARCHES))
+            }
         }
     }
 }
