@@ -21,6 +21,7 @@ use skep_engine::volumes::Volumes;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::PortBinding;
 use skep_proto::model::image_transfer::OfferedImage;
+use skep_test_support::mounts::unmount_below;
 use skep_test_support::programs::shim;
 use skep_test_support::run;
 
@@ -216,8 +217,8 @@ impl Drop for Parts {
             while cgroups.remove(&name).is_err() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
             }
-            let _ = rustix::mount::unmount(id.path().join("rootfs"), rustix::mount::UnmountFlags::DETACH);
         }
+        unmount_below(&self.config.root);
         let _ = cgroups.remove("");
     }
 }

@@ -17,6 +17,7 @@ use skep_proto::model::engine::{
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec, Timestamp};
 use skep_test_support::PATIENCE;
+use skep_test_support::mounts::unmount_below;
 use skep_test_support::programs::{busybox, shim};
 
 static NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -178,8 +179,8 @@ impl Drop for Node {
             while cgroups.remove(&name).is_err() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
             }
-            let _ = rustix::mount::unmount(id.path().join("rootfs"), rustix::mount::UnmountFlags::DETACH);
         }
+        unmount_below(&self.config.root);
         let _ = cgroups.remove("");
     }
 }
