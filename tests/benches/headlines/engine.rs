@@ -144,9 +144,15 @@ impl Engine {
 
     /// Removes a service; the seconds until its containers are gone.
     pub fn remove(&mut self, service: &Service) -> f64 {
+        self.remove_all(std::slice::from_ref(service))
+    }
+
+    pub fn remove_all(&mut self, services: &[Service]) -> f64 {
         let began = Instant::now();
-        self.api().call("DELETE", &format!("/services/{}", service.id), None).unwrap();
         let mut api = self.api();
+        for service in services {
+            api.call("DELETE", &format!("/services/{}", service.id), None).unwrap();
+        }
         until("all containers are gone", Duration::from_millis(20), || {
             let left = api.get("/containers/json?all=1").unwrap();
             if left.as_array().unwrap().is_empty() { Ok(()) } else { Err(format!("{} still has {left}", self.socket)) }
@@ -172,16 +178,15 @@ impl Engine {
 
     fn wait_for_running(&mut self, service: &Service, replicas: usize, is_wanted: impl Fn(&Value) -> bool) {
         let runs = |task: &&Value| {
-            task["ServiceID"] == *service.id
-                && task["Status"]["State"] == "running"
-                && task["DesiredState"] == "running"
-                && is_wanted(task)
+            task["Status"]["State"] == "running" && task["DesiredState"] == "running" && is_wanted(task)
         };
         // To list many tasks takes the engine time that it needs to start them.
         let pause = Duration::from_millis(if replicas > 10 { 50 } else { 5 });
         let mut api = self.api();
+        // {"service":["ID"]}
+        let tasks = format!("/tasks?filters=%7B%22service%22%3A%5B%22{}%22%5D%7D", service.id);
         until("all replicas run", pause, || {
-            let running = api.get("/tasks").unwrap().as_array().unwrap().iter().filter(runs).count();
+            let running = api.get(&tasks).unwrap().as_array().unwrap().iter().filter(runs).count();
             if running == replicas { Ok(()) } else { Err(format!("{} runs {running}", self.socket)) }
         });
     }

@@ -42,7 +42,7 @@ pub fn print(rows: &[Row]) {
     println!("{NOTES}");
 }
 
-fn median(values: &[f64]) -> f64 {
+pub fn median(values: &[f64]) -> f64 {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -50,7 +50,7 @@ fn median(values: &[f64]) -> f64 {
 }
 
 /// With two digits at least.
-fn text(value: f64, unit: Unit) -> String {
+pub fn text(value: f64, unit: Unit) -> String {
     let (value, unit) = match unit {
         Unit::Bytes => (value / f64::from(1 << 20), "MiB"),
         Unit::Seconds if value < 1.0 => (value * 1e3, "ms"),
