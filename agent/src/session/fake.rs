@@ -139,6 +139,7 @@ impl FakeManagers {
                         index,
                         complete: sent.is_none(),
                         changes: set,
+                        prune_specs: false,
                     }));
                     sent = Some(inner.tasks.clone());
                 }

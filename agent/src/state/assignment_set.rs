@@ -39,7 +39,7 @@ pub struct AssignmentSet {
     /// Data is missing here or on disk: only a complete message is accepted.
     pub incomplete: bool,
     pub tasks: BTreeMap<TaskId, AssignedEntry>,
-    /// Also specs without a task, because the managers send each one once per session.
+    /// Also specs without a task, until the managers allow to prune them.
     pub specs: BTreeMap<SpecKey, Arc<AssignedSpec>>,
     pub view: Arc<NetworkView>,
     /// Secrets and configs. They are in memory only, and the managers send them again after a restart.
@@ -81,6 +81,9 @@ impl AssignmentSet {
         }
         for change in set.changes {
             self.change(change, &mut writes);
+        }
+        if set.prune_specs {
+            writes.extend(self.drop_unused_specs());
         }
         self.index = set.index;
         self.incomplete = false;
@@ -192,7 +195,7 @@ impl AssignmentSet {
     /// The node leaves the cluster: all tasks and the cluster's networks are to be removed.
     pub fn abandon(&mut self) -> Vec<Write> {
         let mut writes = Vec::new();
-        let nothing = Assignments { index: self.index, complete: true, changes: Vec::new() };
+        let nothing = Assignments { index: self.index, complete: true, ..Assignments::default() };
         self.apply_complete(&nothing, &mut writes);
         writes
     }
@@ -217,8 +220,7 @@ impl AssignmentSet {
         vec![Write::infra(range)]
     }
 
-    /// At the start of a session: the managers send each spec again before a task refers to it, so that unused ones can
-    /// go.
+    /// Only at the start of a session, or when the managers allow it: otherwise they do not send a spec again.
     pub fn drop_unused_specs(&mut self) -> Vec<Write> {
         let used = self.used_specs();
         let unused: Vec<SpecKey> = self.specs.keys().filter(|key| !used.contains(key)).copied().collect();

@@ -12,7 +12,7 @@ use super::*;
 use crate::test_support::{address, database, report, spec, task};
 
 fn set(index: u64, complete: bool, changes: Vec<AssignmentChange>) -> Assignments {
-    Assignments { index, complete, changes }
+    Assignments { index, complete, changes, prune_specs: false }
 }
 
 fn put(id: u128) -> AssignmentChange {
@@ -148,6 +148,18 @@ fn an_unused_spec_is_dropped_at_the_next_session() {
     assigned.apply(set(7, false, vec![AssignmentChange::RemoveTask(TaskId(1))])).unwrap();
     assigned.forget(TaskId(1));
     assert_eq!(assigned.drop_unused_specs(), [Write::delete_spec(spec().key)]);
+}
+
+#[tokio::test]
+async fn pruning_drops_unused_specs_and_keeps_those_of_tasks_that_are_being_removed() {
+    let mut unused = (*spec()).clone();
+    unused.key.version += 1;
+    let first = set(5, true, vec![put_spec(), put(1), AssignmentChange::PutSpec(Arc::new(unused))]);
+    let second = set(6, false, vec![AssignmentChange::RemoveTask(TaskId(1))]);
+    assert_eq!(after(vec![first.clone(), second.clone()]).await.0.specs.len(), 2);
+    let (assigned, restored) = after(vec![first, Assignments { prune_specs: true, ..second }]).await;
+    assert_eq!(assigned.specs, [(spec().key, spec())].into());
+    assert_eq!(assigned, restored);
 }
 
 #[tokio::test]

@@ -149,7 +149,8 @@ pub fn into_messages(message: &ManagerMessage) -> Vec<wire::ManagerMessage> {
 }
 
 fn into_parts(set: &Assignments) -> Vec<wire::ManagerMessage> {
-    let part = || wire::Assignments { index: set.index, complete: set.complete, changes: Vec::new(), more: true };
+    let Assignments { index, complete, prune_specs, .. } = *set;
+    let part = || wire::Assignments { index, complete, changes: Vec::new(), more: true, prune_specs };
     let (mut parts, mut current, mut bytes) = (Vec::new(), part(), 0);
     for change in set.changes.iter().map(wire::AssignmentChange::from) {
         let len = change.encoded_len();
@@ -201,7 +202,7 @@ impl Assembler {
         at_most(self.bytes, MAX_SET_BYTES, "bytes")?;
         let changes = Vec::from_wire(part.changes).at("changes")?;
         let set = match self.pending.take() {
-            None => Assignments { index: part.index, complete: part.complete, changes },
+            None => Assignments { index: part.index, complete: part.complete, changes, prune_specs: part.prune_specs },
             Some(mut set) if (set.index, set.complete) == (part.index, part.complete) => {
                 set.changes.extend::<Vec<AssignmentChange>>(changes);
                 set

@@ -249,7 +249,7 @@ structs! {
     TaskVitals { pid, container, health }
     Welcome { session, heartbeat, index, data_path_port, mesh_removed, infra }
     ManagerPeer { node, address }
-    Assignments { index, complete, changes }
+    Assignments { index, complete, changes, prune_specs }
     SpecKey { service, version }
     AssignedSpec { key, service_name, service_labels, task, ports }
     AssignedTask { id, spec, slot, desired, observed, attachments, pod }

@@ -121,19 +121,21 @@ pub struct ManagerPeer {
 }
 
 /// Changes to a node's assignments, or the complete set.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct Assignments {
     /// The sender's applied Raft index. An agent never accepts a lower one than it has seen.
     pub index: u64,
     /// Whether this is the complete set, so that the node removes everything else.
     pub complete: bool,
     pub changes: Vec<AssignmentChange>,
+    /// After the changes, the node may drop the specs that none of its tasks refers to: they would be sent again.
+    pub prune_specs: bool,
 }
 
 /// A change to a node's assignments.
 #[derive(Debug, Clone, PartialEq)]
 pub enum AssignmentChange {
-    /// A spec to which assigned tasks refer; sent before them, once per session.
+    /// A spec to which assigned tasks refer; sent before them, once per session unless it was pruned.
     PutSpec(Arc<AssignedSpec>),
     /// A new or changed task.
     PutTask(AssignedTask),

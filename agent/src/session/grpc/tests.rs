@@ -26,7 +26,7 @@ struct Manager {
 
 fn large_set() -> ManagerMessage {
     let changes = (0..200_000).map(|id| AssignmentChange::RemoveTask(TaskId(id))).collect();
-    ManagerMessage::Assignments(Assignments { index: 7, complete: true, changes })
+    ManagerMessage::Assignments(Assignments { index: 7, complete: true, changes, prune_specs: false })
 }
 
 fn welcome() -> ManagerMessage {

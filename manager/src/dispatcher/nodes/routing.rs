@@ -1,7 +1,7 @@
 //! Which nodes route new connections to which tasks, as far as the leader knows. Pure.
 //!
-//! A task that is to stop first disappears from names, virtual addresses and published ports on all nodes. It is told
-//! to stop when the last node that routed to it has reported that it applied the removal. A node counts as routing to a
+//! A task that is to stop first disappears from names, virtual addresses and published ports on all nodes. The stop
+//! is sent when the last node that routed to it has reported that it applied the removal. A node counts as routing to a
 //! task from the moment that the task is sent to it as serving, whether it has applied that or not. It still counts
 //! after its session has ended, because its rules stay in force.
 
@@ -16,7 +16,7 @@ pub struct Routing {
     nodes: HashMap<NodeId, NodeRoutes>,
     /// Number of nodes that route to a task; absent for none.
     count: HashMap<TaskId, u32>,
-    /// Tasks that are to be told to stop, with their node and position.
+    /// Tasks whose stop is held back, with their node and position.
     waiting: HashMap<TaskId, (NodeId, u32)>,
 }
 
@@ -32,7 +32,7 @@ struct NodeRoutes {
     withdrawn: BTreeMap<u64, Vec<TaskId>>,
 }
 
-/// A task that waited and may be told to stop: its node and its position.
+/// A task whose stop may now be sent: its node and its position.
 pub type Released = (NodeId, u32);
 
 impl Routing {
@@ -135,7 +135,12 @@ mod tests {
             mesh: None,
             serving,
         };
-        Assignments { index: 1, complete: false, changes: vec![AssignmentChange::PutEndpoint(endpoint)] }
+        Assignments {
+            index: 1,
+            complete: false,
+            changes: vec![AssignmentChange::PutEndpoint(endpoint)],
+            prune_specs: false,
+        }
     }
 
     fn routed_by_two_nodes() -> Routing {

@@ -16,6 +16,9 @@ use super::files::{self, Files, SentFiles};
 use crate::dispatcher::nodes::readiness::Unready;
 use crate::dispatcher::store_api::{ClusterView, TaskFacts};
 
+/// By how many a node's specs may outnumber its tasks. Pruning reads all of them, so it is not done for each update.
+const SPARE_SPECS: usize = 16;
+
 /// The assignments of one session: a digest for each key that was sent, so that only differences are sent.
 #[derive(Debug)]
 pub struct AssignmentSet {
@@ -27,6 +30,8 @@ pub struct AssignmentSet {
     tasks: BTreeMap<u32, (TaskId, u64)>,
     /// Specs that were sent, with the secrets and configs that they refer to.
     specs: HashMap<SpecKey, Files>,
+    /// The spec of each own task, by position.
+    spec_of: HashMap<u32, SpecKey>,
     networks: BTreeMap<NetworkId, u64>,
     services: BTreeMap<ServiceId, u64>,
     /// Services whose tasks the session watches: those sent, and those being removed while their tasks still drain.
@@ -62,6 +67,7 @@ impl AssignmentSet {
             index: 0,
             tasks: BTreeMap::new(),
             specs: HashMap::new(),
+            spec_of: HashMap::new(),
             networks: BTreeMap::new(),
             services: BTreeMap::new(),
             subscribed: BTreeSet::new(),
@@ -113,8 +119,7 @@ impl AssignmentSet {
     /// Second half: what to send. `None` when nothing differs from what was sent.
     ///
     /// `drains` says whether a node still routes to a task, given by id and position. It is asked for running tasks
-    /// that are to stop. While it returns true, the node is not told to stop the task; the position is marked when that
-    /// changes.
+    /// that are to stop. While it returns true, the stop is held back; the position is marked when that changes.
     pub fn diff(
         &mut self,
         view: &dyn ClusterView,
@@ -139,14 +144,24 @@ impl AssignmentSet {
         }
         self.begun = true;
         self.index = self.index.max(view.index());
-        Some(Assignments { index: self.index, complete, changes: out })
+        Some(Assignments { index: self.index, complete, changes: out, prune_specs: self.prune_specs() })
+    }
+
+    /// Forgets the specs that no task of the node refers to, if there are many. Returns whether it did.
+    fn prune_specs(&mut self) -> bool {
+        let is_due = self.specs.len() > self.tasks.len() + SPARE_SPECS;
+        if is_due {
+            let used: HashSet<&SpecKey> = self.spec_of.values().collect();
+            self.specs.retain(|key, _| used.contains(key));
+        }
+        is_due
     }
 
     /// Secrets and configs that did not fit into the set before. `None` when the node has all of them.
     pub fn remaining_files(&mut self, view: &dyn ClusterView) -> Option<Assignments> {
         let mut out = Vec::new();
         self.files.diff(view, &mut out);
-        (!out.is_empty()).then_some(Assignments { index: self.index, complete: false, changes: out })
+        (!out.is_empty()).then_some(Assignments { index: self.index, changes: out, ..Assignments::default() })
     }
 
     /// Networks of the node's own tasks.
@@ -307,7 +322,7 @@ impl AssignmentSet {
             let mut put = task.as_ref().and_then(|task| derive::assigned(task, self.node));
             let was_running = self.live.remove(&handle);
             if let (Some(assigned), Some(task)) = (&mut put, &task) {
-                // A task that this session never sent as running may have been told to stop by an earlier session.
+                // If this session never sent the task as running, an earlier session may have sent its stop.
                 if was_running == Some(task.id) && derive::may_drain(view, task) && drains(task.id, handle) {
                     assigned.desired = TaskState::Running;
                 }
@@ -329,6 +344,10 @@ impl AssignmentSet {
             }
             let files = put.as_ref().filter(|task| derive::is_live(task)).and_then(|task| self.specs.get(&task.spec));
             self.files.used_by(handle, files);
+            match &put {
+                Some(task) => self.spec_of.insert(handle, task.spec),
+                None => self.spec_of.remove(&handle),
+            };
             let put = put.map(|task| (task.id, AssignmentChange::PutTask(task)));
             send_at(&self.hasher, &mut self.tasks, handle, put, AssignmentChange::RemoveTask, out);
         }

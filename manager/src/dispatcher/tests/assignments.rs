@@ -78,6 +78,28 @@ async fn only_differences_are_sent_and_a_spec_is_sent_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn specs_do_not_accumulate_with_updates_and_a_pruned_one_is_sent_again() {
+    let w = World::new().await;
+    w.store.put_service(service(5, &[], None));
+    w.store.put_task(task(1, 5, 1, &[]));
+    let mut agent = w.agent(1).await;
+    let mut state = AgentState::default();
+    state.apply(&agent.set().await);
+    for spec_version in (2..100).chain([2]) {
+        w.store.put_service(Service { spec_version, ..service(5, &[], None) });
+        let id = TaskId(u128::from(spec_version));
+        w.store.put_task(TaskFacts { id, spec_version, ..task(2, 5, 1, &[]) });
+        state.apply(&agent.set().await);
+        assert!(state.tasks.contains_key(&id) && state.specs.len() < 20, "{:?}", state.specs.keys());
+    }
+    // The first task still has its spec, on both sides.
+    w.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+    let last = agent.set().await;
+    assert!(matches!(&last.changes[..], [AssignmentChange::PutTask(_)]), "{last:?}");
+    state.apply(&last);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reused_position_removes_the_former_task() {
     let w = World::new().await;
     w.store.put_service(service(5, &[], None));

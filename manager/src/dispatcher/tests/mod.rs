@@ -141,6 +141,9 @@ impl AgentState {
                 AssignmentChange::RemoveFile(id) => assert!(self.files.remove(&id).is_some()),
             }
         }
+        if set.prune_specs {
+            self.specs.retain(|key, _| self.tasks.values().any(|task| task.spec == *key));
+        }
     }
 }
 

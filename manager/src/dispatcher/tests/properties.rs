@@ -223,7 +223,7 @@ proptest! {
             session.send(|| {});
         }
         let mut expected = fresh(&store);
-        expected.specs = session.state.specs.clone(); // Specs are kept for the whole session.
+        expected.specs = session.state.specs.clone(); // Unused specs are kept until they are pruned.
         prop_assert_eq!(&session.state, &expected);
         // Nothing is left to send.
         session.route();
