@@ -199,6 +199,8 @@ pub async fn open_containers(config: &Config) -> anyhow::Result<Containers> {
         overlay: OverlayApi::Newest,
         log: config.log_driver.clone(),
         runtimes: config.defaults.runtimes.clone(),
+        // JSON is a part of YAML.
+        parse_cdi: |text| serde_saphyr::from_str(text).map_err(|error| error.to_string()),
         clock: now,
     });
     containers.await.context("opening the containers")

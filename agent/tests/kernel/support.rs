@@ -177,6 +177,7 @@ impl Parts {
             overlay: OverlayApi::Newest,
             log: None,
             runtimes: Runtimes::default(),
+            parse_cdi: |text| serde_json::from_str(text).map_err(|error| error.to_string()),
             clock: now,
         };
         let mut parts = Self { dir, config, network: Arc::default(), open: None };

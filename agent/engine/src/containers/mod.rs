@@ -50,6 +50,7 @@ pub use self::filesystem::Changed;
 use self::record::Record;
 pub use self::stats::Reading;
 pub use self::streams::{Attached, StreamSelection};
+use crate::runtime::cdi;
 use crate::runtime::cgroups::Cgroups;
 use crate::runtime::detached_cgroup;
 use crate::runtime::programs::Runtimes;
@@ -77,6 +78,7 @@ pub struct Config {
     pub log: Option<Driver>,
     /// OCI runtimes beside the built-in one.
     pub runtimes: Runtimes,
+    pub parse_cdi: cdi::Parser,
     pub clock: fn() -> Timestamp,
 }
 

@@ -118,7 +118,7 @@ pub fn begin(
     let isolation = &record.config.isolation;
     let mut devices = if record.config.privileged { devices::all() } else { Vec::new() };
     devices.extend(devices::find(&isolation.devices).map_err(ContainerError::StartFailed)?);
-    let injected = cdi::inject(&isolation.cdi_devices).map_err(ContainerError::StartFailed)?;
+    let injected = cdi::inject(config.parse_cdi, &isolation.cdi_devices).map_err(ContainerError::StartFailed)?;
     devices.extend(injected.devices);
     if isolation.shareable_ipc {
         shm::mount(&paths.shm(), mounts::shm_size(isolation)).map_err(failed("mounting the shared memory"))?;

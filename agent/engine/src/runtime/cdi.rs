@@ -2,7 +2,7 @@
 //! variables of GPUs and the like.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,9 +22,12 @@ pub struct Injected {
     pub env: Vec<String>,
 }
 
+/// Parses a vendor's file, which is JSON or YAML. The caller provides it, so that the engine depends on no YAML parser.
+pub type Parser = fn(&str) -> Result<Spec, String>;
+
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Spec {
+pub struct Spec {
     /// `vendor.com/class`.
     kind: String,
     #[serde(default)]
@@ -86,16 +89,16 @@ struct Hook {
 ///
 /// # Errors
 /// A device that no file describes, or that needs something that skep does not do.
-pub fn inject(names: &[String]) -> Result<Injected, String> {
-    inject_from(&DIRS.map(PathBuf::from), names)
+pub fn inject(parse: Parser, names: &[String]) -> Result<Injected, String> {
+    inject_from(&DIRS.map(PathBuf::from), parse, names)
 }
 
-fn inject_from(dirs: &[PathBuf], names: &[String]) -> Result<Injected, String> {
+fn inject_from(dirs: &[PathBuf], parse: Parser, names: &[String]) -> Result<Injected, String> {
     let mut injected = Injected::default();
     if names.is_empty() {
         return Ok(injected);
     }
-    let specs = read_all(dirs);
+    let specs = read_all(dirs, parse);
     let mut used: Vec<usize> = Vec::new();
     for name in names {
         let (kind, device) = name.split_once('=').unwrap_or((name, ""));
@@ -123,7 +126,7 @@ fn missing(name: &str, specs: &[Spec]) -> String {
 }
 
 /// The readable files, those of the last directory last.
-fn read_all(dirs: &[PathBuf]) -> Vec<Spec> {
+fn read_all(dirs: &[PathBuf], parse: Parser) -> Vec<Spec> {
     let mut specs = Vec::new();
     for dir in dirs {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -132,19 +135,13 @@ fn read_all(dirs: &[PathBuf]) -> Vec<Spec> {
         let mut paths: Vec<PathBuf> = entries.filter(is_spec).collect();
         paths.sort();
         for path in paths {
-            match read(&path) {
+            match fs::read_to_string(&path).map_err(|error| error.to_string()).and_then(|text| parse(&text)) {
                 Ok(spec) => specs.push(spec),
                 Err(error) => tracing::warn!(path = %path.display(), %error, "a CDI file cannot be read"),
             }
         }
     }
     specs
-}
-
-/// JSON is a part of YAML.
-fn read(path: &Path) -> Result<Spec, String> {
-    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
-    serde_saphyr::from_str(&text).map_err(|error| error.to_string())
 }
 
 impl Injected {
@@ -211,7 +208,8 @@ containerEdits:
         fs::write(dir.path().join("b.json"), r#"{"kind": "vendor.com/net", "devices": [{"name": "x"}]}"#).unwrap();
         fs::write(dir.path().join("broken.json"), "{").unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        inject_from(&["/none".into(), dir.path().to_owned()], &names)
+        let parse: Parser = |text| serde_saphyr::from_str(text).map_err(|error| error.to_string());
+        inject_from(&["/none".into(), dir.path().to_owned()], parse, &names)
     }
 
     #[test]

@@ -52,6 +52,7 @@ impl Node {
             overlay,
             log: None,
             runtimes: Runtimes::default(),
+            parse_cdi: |text| serde_json::from_str(text).map_err(|error| error.to_string()),
             clock: now,
         };
         let image = ImageRef {
