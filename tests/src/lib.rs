@@ -34,7 +34,8 @@ use arguments::Arguments;
 
 /// For a cluster to reach an expected state. Generous, because machines that run tests are shared.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
-const POLL: Duration = Duration::from_millis(100);
+/// Shortest and longest pause between two checks. Most checks start a client, whose CPU time the cluster then lacks.
+const POLL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
 
 /// The programs of one version of skep.
 #[derive(Debug, Clone)]
@@ -343,23 +344,21 @@ impl Lab {
 
     /// Running tasks of a service whose desired state is running, as `ID NODE` lines.
     pub fn running(&self, node: &str, service: &str) -> Vec<String> {
-        let format = "{{.ID}} {{.Node}} {{.DesiredState}} {{.CurrentState}}";
-        let listed =
-            self.docker(node, &["service", "ps", "--no-trunc", "--format", format, service]).unwrap_or_default();
-        let is_running = |line: &&str| line.contains(" Running Running ");
-        let names = |line: &str| line.split(" Running").next().unwrap_or_default().to_owned();
-        listed.lines().filter(is_running).map(names).collect()
+        running(&self.tasks(node, service).unwrap_or_default())
+    }
+
+    fn tasks(&self, node: &str, service: &str) -> anyhow::Result<String> {
+        let format = "{{.ID}} {{.Node}} {{.DesiredState}} {{.CurrentState}} {{.Error}}";
+        self.docker(node, &["service", "ps", "--no-trunc", "--format", format, service])
     }
 
     /// Waits until a service has exactly `count` running tasks.
     pub fn wait_for_running(&self, node: &str, service: &str, count: usize) {
         eventually(&format!("{service} has {count} running tasks"), || {
-            let running = self.running(node, service);
-            if running.len() == count {
-                return Ok(());
-            }
-            let all = self.docker(node, &["service", "ps", "--no-trunc", service]).unwrap_or_else(|e| e.to_string());
-            bail!("{} run:\n{all}", running.len())
+            let tasks = self.tasks(node, service).unwrap_or_else(|error| error.to_string());
+            let running = running(&tasks).len();
+            ensure!(running == count, "{running} run:\n{tasks}");
+            Ok(())
         });
     }
 
@@ -384,6 +383,10 @@ impl Drop for Lab {
             eprintln!("the lab cannot be removed: {error:#}");
         }
     }
+}
+
+fn running(tasks: &str) -> Vec<String> {
+    tasks.lines().filter_map(|line| Some(line.split_once(" Running Running ")?.0.to_owned())).collect()
 }
 
 fn run(command: &mut Command) -> anyhow::Result<String> {
@@ -413,12 +416,12 @@ pub fn http(address: &str, path: &str) -> anyhow::Result<String> {
 /// # Panics
 /// With the last failure, when `check` does not succeed within [`TIMEOUT`].
 pub fn eventually(what: &str, mut check: impl FnMut() -> anyhow::Result<()>) {
-    let deadline = Instant::now() + TIMEOUT;
+    let began = Instant::now();
     loop {
         match check() {
             Ok(()) => return,
-            Err(error) if Instant::now() > deadline => panic!("not in {} s: {what}: {error:#}", TIMEOUT.as_secs()),
-            Err(_) => std::thread::sleep(POLL),
+            Err(error) if began.elapsed() > TIMEOUT => panic!("not in {} s: {what}: {error:#}", TIMEOUT.as_secs()),
+            Err(_) => std::thread::sleep((began.elapsed() / 4).clamp(POLL.0, POLL.1)),
         }
     }
 }

@@ -28,7 +28,8 @@ impl Terminal {
         grantpt(&master)?;
         unlockpt(&master)?;
         let path = ptsname(&master, Vec::new())?;
-        let slave: File = rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY, Mode::empty())?.into();
+        let slave: File =
+            rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?.into();
         // `--ctty` makes standard input the controlling terminal, which signals of resizing need.
         let mut session = Command::new("setsid");
         session.env("TERM", "xterm").args(["--ctty", "--wait"]).arg(command.get_program()).args(command.get_args());
