@@ -33,7 +33,7 @@ pub(crate) struct World {
     schedule: scheduler::Cache,
     /// Every entry so far, with its index.
     pub log: Vec<(u64, bytes::Bytes)>,
-    /// Whether agents start and stop tasks at once when they are told to.
+    /// Whether agents bring tasks to their desired state at once.
     pub agents_run: bool,
 }
 
@@ -175,7 +175,7 @@ impl World {
         self.view().tasks_of_service(id)
     }
 
-    /// Tasks that run and are not told to stop.
+    /// Tasks that run and are not being stopped.
     pub fn running(&self, id: ServiceId) -> Vec<Task> {
         let is_running = |t: &Task| t.status.state == TaskState::Running && t.desired == TaskState::Running;
         self.tasks(id).into_iter().filter(is_running).collect()
@@ -263,7 +263,7 @@ impl World {
         self.settle();
     }
 
-    /// The status changes of agents that were told to start or stop tasks.
+    /// The status changes with which agents bring tasks to their desired state.
     pub fn agent_reports(&self) -> Vec<Group> {
         let state = self.view();
         let mut groups = Vec::new();

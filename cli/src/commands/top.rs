@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::output::table::Table;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Lines of the screen where the terminal does not tell.
+/// Lines of the screen if the terminal does not report its size.
 const LINES: usize = 24;
 
 /// Prints once where the output is no terminal.

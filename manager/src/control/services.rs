@@ -144,7 +144,7 @@ fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Servic
     Ok(service)
 }
 
-/// Clients send no credentials with an update unless they are told to; the present ones stay in force.
+/// Clients send no credentials with an update, except with `--with-registry-auth`; the present ones stay in force.
 fn keep_registry_auth(spec: &mut ServiceSpec, old: &Service, from_previous: bool) {
     let source = match &old.previous {
         Some(previous) if from_previous => &previous.spec,

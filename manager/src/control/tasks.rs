@@ -44,8 +44,7 @@ impl Control {
 }
 
 impl Control {
-    /// The orchestrator replaces the task as one that its node was told to stop. Of one that has ended, the record is
-    /// deleted.
+    /// Stops a live task, which the orchestrator then replaces. Deletes the record of a task that has ended.
     pub(super) async fn stop_task(&self, id: TaskId) -> Result<(), ControlError> {
         self.change_latest(|state| {
             let Some(task) = state.reference(id) else { return Ok(None) };

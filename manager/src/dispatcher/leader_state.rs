@@ -182,8 +182,7 @@ impl LeaderState {
         }
     }
 
-    /// Whether a ready node has no session here: which tasks it routes to is then unknown, as an earlier leader told
-    /// it.
+    /// Whether a ready node has no session here. Its routes then come from an earlier leader and are unknown.
     pub(super) fn has_unconnected_nodes(&self) -> bool {
         let (view, sessions) = (self.store.view(), lock(&self.sessions));
         view.nodes().iter().any(|node| node.state == NodeState::Ready && !sessions.contains_key(&node.id))

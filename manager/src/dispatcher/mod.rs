@@ -9,7 +9,7 @@
 //! store <--batches-- status queue <---------------------------------- session <--reports, heartbeats--- agent
 //! ```
 //!
-//! Before a task is stopped, it loses its new connections: its node is told to stop it when every node that routed to
+//! Before a task is stopped, it loses its new connections: its node receives the stop when every node that routed to
 //! it has applied the withdrawal (`nodes::{routing, drain}`).
 //!
 //! A change only names a key; its value is read from the latest view. Heartbeats and vitals stay in memory and never

@@ -1,7 +1,7 @@
 //! Rebalances a service when a node that joined or came back has too few of its tasks.
 //!
 //! This happens only if the operator requests it, with the service's label [`LABEL`]. A move is a start-first
-//! replacement in the same slot: the new task runs before the old one is told to stop, so that there are never fewer
+//! replacement in the same slot: the new task runs before the old one is stopped, so that there are never fewer
 //! tasks than wanted. Tasks move one at a time, to the node that the scheduler would choose, and only if that makes the
 //! spread more even. So rebalancing comes to an end.
 

@@ -89,7 +89,7 @@ impl<'a> Slot<'a> {
         self.tasks().any(|(_, row)| row.is_live() && must_move(state, row) == Some(MustMove::Lost))
     }
 
-    /// Stops all tasks that are not told to stop yet.
+    /// Stops all tasks that are not being stopped yet.
     pub fn stop(&self) -> impl Iterator<Item = Change> + '_ {
         self.tasks().filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown))
     }
@@ -126,8 +126,7 @@ impl<'a> Slot<'a> {
                 }),
             };
         }
-        // A task that was told to stop leaves its slot empty; after one that ended by itself, the restart policy
-        // decides.
+        // A task that was stopped leaves its slot empty; after one that ended by itself, the restart policy decides.
         let Some((handle, row)) = self.newest().filter(|(_, row)| row.desired <= TaskState::Running) else {
             return Verdict::Empty;
         };

@@ -47,7 +47,7 @@ impl<'a> OccupiedSlot<'a> {
         self.occupant.spec_version != service.spec_version
     }
 
-    /// Whether the new task does not run yet, or an older one has not been told to stop.
+    /// Whether the new task does not run yet, or an older one is not being stopped yet.
     fn is_updating(&self, service: &Service) -> bool {
         !self.is_outdated(service) && (!self.occupant.is_running || !self.occupant.older.is_empty())
     }

@@ -33,7 +33,7 @@ pub struct ServiceCount {
     pub tasks: u32,
     /// Tasks that are wanted and have not ended.
     pub live: u32,
-    /// Tasks that run and are not told to stop.
+    /// Tasks that run and are not being stopped.
     pub running: u32,
     /// Tasks that ended successfully.
     pub completed: u32,

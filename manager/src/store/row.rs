@@ -84,7 +84,7 @@ impl TaskRow {
         self.node.is_some() && self.state >= TaskState::Assigned && !self.state.is_terminal()
     }
 
-    /// Whether it runs and is not told to stop.
+    /// Whether it runs and is not being stopped.
     pub fn is_running(&self) -> bool {
         self.state == TaskState::Running && self.desired == TaskState::Running
     }

@@ -1,6 +1,6 @@
-//! Tasks come and go by the dozen, by scaling, by updates and by being killed, while containers on every node ask for their names and connect to
-//! their service: nobody is told of a task that was seen dead a while ago, no connection fails while nothing is killed, and nothing is
-//! left behind.
+//! Tasks come and go by scaling, by updates and by being killed, while containers on every node resolve their names and
+//! connect to their service. No name may resolve to a task that ended a while ago, no connection may fail unless a task
+//! is killed, and nothing may be left behind.
 //!
 //! `SKEP_CHURN_TASKS` is how many tasks there are to be (150), `SKEP_CHURN_MINUTES` for how long more come and go, `SKEP_CHURN_LATE` after how many
 //! seconds nobody may name one that ended (10: machines that run tests are shared). `deploy/churn` runs the long form, with one second.
@@ -34,13 +34,13 @@ fn setting(name: &str, usual: u64) -> u64 {
 
 #[test]
 #[ignore = "needs root"]
-fn nobody_is_told_of_a_task_that_is_gone_while_tasks_come_and_go() {
+fn no_name_resolves_to_an_ended_task_while_tasks_come_and_go() {
     let wanted = usize::try_from(setting("SKEP_CHURN_TASKS", 150)).unwrap();
     let minutes = Duration::from_secs(60 * setting("SKEP_CHURN_MINUTES", 0));
     let late = Duration::from_secs(setting("SKEP_CHURN_LATE", 10));
     let mut lab = Lab::up(1, 2, &[]);
     images::load_busybox(&lab);
-    // No address is given twice in the time of a run: an address tells the task.
+    // No address is reused during a run, so an address identifies its task.
     let network = ["network", "create", "-d", "overlay", "--attachable", "--subnet", "10.88.0.0/16", NETWORK];
     lab.docker("m1", &network).unwrap();
     let before = residue::settled(&mut lab);
@@ -80,7 +80,7 @@ fn nobody_is_told_of_a_task_that_is_gone_while_tasks_come_and_go() {
 /// A plain container on a node, and clients in its namespace.
 fn client(lab: &Lab, node: &str, kills: &Arc<AtomicU64>) -> Clients {
     lab.docker(node, &format!("run -d --name client --network {NETWORK} busybox:test sleep 100000")).unwrap();
-    // Not found by its program: what was just started may have yet to become that.
+    // Not looked up by its program, which a process that was just started may not have executed yet.
     let pid = lab.docker(node, "inspect --format {{.State.Pid}} client").unwrap();
     let namespace = format!("/proc/{}/ns/net", pid.trim());
     let vip = "{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}";

@@ -182,7 +182,7 @@ fn a_pod_runs_in_its_order_is_probed_and_is_taken_over_by_the_next_daemon() {
         ensure!(lab.running("m1", "k_site").len() == 1);
         Ok(())
     });
-    assert_eq!(containers(&lab, "m1", "k_site"), names, "nothing was started anew");
+    assert_eq!(containers(&lab, "m1", "k_site"), names, "nothing was restarted");
 
     // A Docker client updates the fields that it knows and preserves the rest.
     lab.docker("m1", "service update --detach --label-add by=docker k_site").unwrap();

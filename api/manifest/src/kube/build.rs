@@ -189,8 +189,8 @@ impl Build<'_> {
     }
 }
 
-/// Whether a Service whose selector matches leads to the pods. Tests and migrations of charts have the labels of what they
-/// look at, and not its ports. Anything else without them is a mistake, which is told later.
+/// Whether a Service whose selector matches routes to the pods. Tests and migrations of charts have the application's
+/// labels but not its ports. For any other workload, missing ports are an error, which is reported later.
 fn is_behind(workload: &Workload, service: &Service, pod: &Pod) -> bool {
     let has = |port: &ServicePort| match &port.target {
         TargetPort::Number(_) => true,

@@ -1,4 +1,4 @@
-//! Tasks of one session's node that are to stop, but are not told so yet because nodes still route to them. Pure.
+//! Tasks of one session's node whose stop is held back because nodes still route to them. Pure.
 
 use std::collections::{HashMap, HashSet};
 

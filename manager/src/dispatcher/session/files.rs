@@ -1,7 +1,7 @@
 //! Which secrets and configs a node was sent, and which must be sent next. Pure.
 //!
 //! A node receives only the content that its own live tasks refer to. The content of a secret or config never changes,
-//! so it is sent once. When the last task that uses it has ended, the node is told to delete it.
+//! so it is sent once. When the last task that uses it has ended, its removal is sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -28,7 +28,7 @@ pub(super) struct Writer<'a> {
     /// Notified when the node's record changed, because it may say that the node is down.
     recheck: &'a Notify,
     pub(super) draining: Draining,
-    /// The next WireGuard key that the node was told is known to the others.
+    /// The node's next WireGuard key, once the node was notified that all others know it.
     key_known: Option<[u8; 32]>,
     /// When changes were last sent to the node.
     last_sent: Instant,
