@@ -44,6 +44,8 @@ impl Runner {
     /// # Cancel safety
     /// A dropped call may have made the sandbox; [`Runner::release`] deletes it.
     pub async fn connect(&self, plan: Connection<SandboxRequest>) -> Result<Connection, SandboxError> {
+        // A start usually follows, and the kernel's wait then passes while the sandbox is created.
+        self.containers.warm_up();
         Ok(match plan {
             Connection::Sandbox(request) => Connection::Sandbox(self.network.create_sandbox(request).await?),
             Connection::Host => Connection::Host,

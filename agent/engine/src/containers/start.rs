@@ -54,6 +54,12 @@ impl Containers {
         started
     }
 
+    /// Prepares the kernel for a start within the next few milliseconds, in the background (`runtime/warmup.rs`).
+    pub fn warm_up(&self) {
+        let inner = self.inner.clone();
+        drop(tokio::task::spawn_blocking(move || inner.warmup.run(&inner.cgroups)));
+    }
+
     pub(super) async fn start_locked(
         &self,
         entry: &Arc<Entry>,
@@ -75,8 +81,7 @@ impl Containers {
             }
             ContainerStatus::Created | ContainerStatus::Exited | ContainerStatus::Restarting => {}
         }
-        let inner = self.inner.clone();
-        drop(tokio::task::spawn_blocking(move || inner.warmup.run(&inner.cgroups)));
+        self.warm_up();
         let joined = self.joined(entry, &options)?;
         let files = options.files;
         run_state.options = StartOptions { files: Vec::new(), ..options };
