@@ -195,7 +195,6 @@ pub async fn open_containers(config: &Config) -> anyhow::Result<Containers> {
         root: config.root.join("containers"),
         shim: config.shim.clone(),
         cgroup_parent: config.cgroup_parent.clone(),
-        netns_mount: Some(config.root.join("network")),
         overlay: OverlayApi::Newest,
         log: config.log_driver.clone(),
         runtimes: config.defaults.runtimes.clone(),

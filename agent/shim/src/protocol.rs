@@ -24,6 +24,11 @@ pub const SPEC: &str = "spec.json";
 /// File with the [`ExitRecord`] in the run directory.
 pub const EXIT: &str = "exit";
 
+/// The mounts of the node that libcontainer needs.
+pub const KERNEL_MOUNTS: [&str; 3] = ["/sys", "/proc", "/dev"];
+/// The directory for all other mounts that a container is made of.
+pub const SCRATCH: &str = "/scratch";
+
 /// Parameters of a shim, written by the daemon to [`PARAMS`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Params {
@@ -76,9 +81,7 @@ pub struct Params {
     /// Cgroup directory to which the shim itself moves; empty to stay in the daemon's cgroup.
     #[prost(string, tag = "17")]
     pub own_cgroup: String,
-    /// The mount point whose submounts are network namespaces of containers; empty if there is none.
-    #[prost(string, tag = "18")]
-    pub netns_mount: String,
+    // Tag 18 was used by earlier releases.
     /// Limits of the container, in the order in which they are set.
     #[prost(message, repeated, tag = "19")]
     pub limits: Vec<CgroupValue>,
@@ -97,6 +100,10 @@ pub struct Params {
     /// Program of the OCI runtime that runs the container, and its arguments; empty for libcontainer.
     #[prost(string, repeated, tag = "24")]
     pub runtime: Vec<String>,
+    /// The shim's standard input is a mount namespace with nothing but the directories [`KERNEL_MOUNTS`] and
+    /// [`SCRATCH`].
+    #[prost(bool, tag = "25")]
+    pub empty_mounts: bool,
 }
 
 /// A value for a file of a cgroup.

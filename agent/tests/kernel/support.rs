@@ -173,7 +173,6 @@ impl Parts {
             root: dir.path().join("containers"),
             shim: shim(),
             cgroup_parent: format!("/run{}-{}", std::process::id(), number()),
-            netns_mount: None,
             overlay: OverlayApi::Newest,
             log: None,
             runtimes: Runtimes::default(),

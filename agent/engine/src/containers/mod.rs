@@ -27,6 +27,7 @@ mod run;
 mod shim;
 mod shm;
 mod shutdown;
+mod spawn;
 mod start;
 mod stats;
 mod stop;
@@ -48,11 +49,11 @@ use tokio::sync::{Semaphore, broadcast, watch};
 use self::entry::Entry;
 pub use self::filesystem::Changed;
 use self::record::Record;
+use self::spawn::Shims;
 pub use self::stats::Reading;
 pub use self::streams::{Attached, StreamSelection};
 use crate::runtime::cdi;
 use crate::runtime::cgroups::Cgroups;
-use crate::runtime::detached_cgroup;
 use crate::runtime::programs::Runtimes;
 use crate::runtime::rootfs::OverlayApi;
 use crate::runtime::warmup::Warmup;
@@ -71,8 +72,6 @@ pub struct Config {
     pub shim: PathBuf,
     /// Absolute path of the containers' parent cgroup (`/skep/n1`).
     pub cgroup_parent: String,
-    /// The mount point whose submounts are network namespaces of containers, if there is one.
-    pub netns_mount: Option<PathBuf>,
     pub overlay: OverlayApi,
     /// Log driver of containers that ask for none; `None` for json-file without options.
     pub log: Option<Driver>,
@@ -248,8 +247,7 @@ pub struct Containers {
 struct Inner {
     config: Config,
     cgroups: Cgroups,
-    /// Directory of the cgroup for shims; `None` if the daemon does not run in a service.
-    shim_cgroup: Option<PathBuf>,
+    shims: Shims,
     warmup: Warmup,
     /// A permit for each of [`MAX_PARALLEL`].
     permits: Semaphore,
@@ -280,8 +278,8 @@ impl Containers {
         std::fs::create_dir_all(&config.root).map_err(failed("creating the containers' directory"))?;
         let cgroups = Cgroups::detect(&config.cgroup_parent).map_err(failed("finding cgroups"))?;
         let inner = Inner {
+            shims: Shims::new(&config, &cgroups),
             config,
-            shim_cgroup: detached_cgroup::create(cgroups.parent()).ok().flatten(),
             cgroups,
             warmup: Warmup::default(),
             permits: Semaphore::new(MAX_PARALLEL),
@@ -329,6 +327,10 @@ impl Containers {
 
     pub fn inspect(&self, id: ContainerId) -> Result<Container, ContainerError> {
         Ok(self.entry(id)?.view())
+    }
+
+    pub fn exists(&self, id: ContainerId) -> bool {
+        self.inner.index.read().expect("nothing panics while it holds the lock").by_id.contains_key(&id)
     }
 
     /// Finds a container by id, name or unique id prefix, in Docker's order.

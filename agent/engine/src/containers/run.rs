@@ -6,7 +6,6 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use prost::Message;
@@ -14,6 +13,7 @@ use skep_proto::model::engine::{ContainerConfig, EtcFiles};
 use skep_shim::protocol::{CgroupValue, EXIT, ExitRecord, FORMAT, PARAMS, Params, SPEC};
 
 use super::record::Record;
+use super::spawn::Shims;
 use super::{Config, ContainerError, ContainerFile, files, shm};
 use crate::remove::remove_tree;
 use crate::runtime::cgroups::Cgroups;
@@ -86,7 +86,7 @@ impl Paths {
 /// [`end_files`] cleans up.
 pub fn begin(
     config: &Config,
-    (cgroups, shim_cgroup): (&Cgroups, Option<&Path>),
+    (cgroups, shims): (&Cgroups, &Shims),
     record: &Record,
     paths: &Paths,
     joined: &Joined,
@@ -149,23 +149,22 @@ pub fn begin(
         rootfs: &rootfs,
     };
     let oci = spec::oci_spec(&input).map_err(|e| ContainerError::Invalid(e.to_string()))?;
-    let params = params(config, (cgroups, shim_cgroup), record, paths)?;
+    let params = params(config, (cgroups, shims), record, paths)?;
     fs::write(run.join(SPEC), oci.to_string()).map_err(failed("writing the OCI configuration"))?;
     fs::write(run.join(PARAMS), params.encode_to_vec()).map_err(failed("writing the shim's parameters"))?;
-    spawn(&config.shim, &run)?;
+    shims.spawn(&run).map_err(failed("starting the shim"))?;
     Ok(root)
 }
 
 fn params(
     config: &Config,
-    (cgroups, shim_cgroup): (&Cgroups, Option<&Path>),
+    (cgroups, shims): (&Cgroups, &Shims),
     record: &Record,
     paths: &Paths,
 ) -> Result<Params, ContainerError> {
     let id = &record.config.id.to_string();
     let spec = &record.config.spec;
     let text = |p: PathBuf| p.display().to_string();
-    let known = |p: Option<&Path>| p.map_or_else(String::new, |p| p.display().to_string());
     let log = record.log_settings()?;
     let runtime = config.runtimes.find(&record.config.isolation.runtime).map_err(ContainerError::StartFailed)?;
     let capabilities =
@@ -192,8 +191,8 @@ fn params(
         device_cgroup: cgroups.device_dir(id).map_or_else(String::new, text),
         oom_score_adj: record.config.cgroup.oom_score_adj,
         apparmor: apparmor::profile(&record.config).map_err(ContainerError::StartFailed)?,
-        own_cgroup: known(shim_cgroup),
-        netns_mount: known(config.netns_mount.as_deref()),
+        own_cgroup: shims.cgroup.clone().map_or_else(String::new, text),
+        empty_mounts: shims.has_empty_mounts(),
         limits: limits(cgroups, &record.config)?,
         runtime: runtime.map(<[String]>::to_vec).unwrap_or_default(),
     })
@@ -210,28 +209,14 @@ pub fn limits(cgroups: &Cgroups, config: &ContainerConfig) -> Result<Vec<CgroupV
     cgroups.values(&config.id.to_string(), settings).map_err(|e| ContainerError::StartFailed(e.to_string()))
 }
 
-/// Starts the shim. When this returns, the shim has left this process's session and its socket exists.
-fn spawn(shim: &Path, run: &Path) -> Result<(), ContainerError> {
-    let mut command = Command::new(shim);
-    command.arg("run").arg(run).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    // Containers must not see the daemon's environment.
-    command.env_clear();
-    let output = command.output().map_err(|e| ContainerError::internal("starting the shim", e))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(ContainerError::internal("starting the shim", io::Error::other(text)))
-}
-
 /// Kills the processes of a run and removes its cgroup. May be repeated.
 pub fn end_processes(cgroups: &Cgroups, id: &str) -> io::Result<()> {
     cgroups.kill_all(id);
     cgroups.remove(id)
 }
 
-/// Unmounts on the node what a running container has mounted in its own namespace. Each container start reads the
-/// node's mount table, which must therefore not grow with the number of containers.
+/// Unmounts on the node what a running container has mounted in its own namespace. Programs that read or copy the
+/// node's mount table would become slower with each container.
 pub fn unmount_on_node(paths: &Paths) -> io::Result<()> {
     rootfs::detach(&paths.rootfs())?;
     rootfs::detach(&paths.files())

@@ -111,7 +111,7 @@ impl Containers {
                 write_etc(&paths, &etc).map_err(|e| ContainerError::internal("writing the container's files", e))?;
             }
             let cgroups = inner.cgroups.below(&record.config.cgroup.parent);
-            run::begin(&inner.config, (&cgroups, inner.shim_cgroup.as_deref()), &record, &paths, &joined, &files)
+            run::begin(&inner.config, (&cgroups, &inner.shims), &record, &paths, &joined, &files)
         })
         .await?;
         entry.replace_root(Some(root));

@@ -1,8 +1,8 @@
 //! Turns a container's configuration into kernel objects: OCI configuration, cgroups, root file system, users.
 //!
 //! [`spec`], [`mounts`], [`namespaces`], [`capabilities`], [`users`] and [`health`] decide without I/O; [`apparmor`],
-//! [`cgroups`], [`devices`], [`rootfs`], [`mount_namespace`], [`detached_cgroup`] and [`warmup`] act. [`resources`] has
-//! both parts.
+//! [`cgroups`], [`devices`], [`rootfs`], [`mount_namespace`], [`empty_mounts`], [`detached_cgroup`] and [`warmup`] act.
+//! [`resources`] has both parts.
 
 pub mod apparmor;
 pub mod capabilities;
@@ -10,6 +10,7 @@ pub mod cdi;
 pub mod cgroups;
 pub mod detached_cgroup;
 pub mod devices;
+pub mod empty_mounts;
 #[cfg(test)]
 pub mod fixture;
 pub mod health;
@@ -27,3 +28,5 @@ pub mod sysctl;
 pub mod usage;
 pub mod users;
 pub mod warmup;
+
+pub use sys::run_apart;

@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
-use std::path::Path;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
 
 use rustix::fs::CWD;
 use rustix::mount::{MountPropagationFlags, OpenTreeFlags, UnmountFlags, mount_change, open_tree, unmount};
@@ -11,6 +11,7 @@ use rustix::process::{chdir, pivot_root};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 pub use super::sys::make_read_only;
+use super::sys::on_own_thread;
 use super::{rootfs, sys};
 
 /// A mount namespace; its mounts exist as long as this.
@@ -45,6 +46,11 @@ impl MountNamespace {
             work()
         })
     }
+
+    /// A path by which any thread can open it, while it exists.
+    pub fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
 }
 
 /// The file system mounted at `path`, without the mounts below it.
@@ -57,13 +63,6 @@ fn leave_node(root: &Path) -> io::Result<()> {
     chdir(root)?;
     pivot_root(".", ".")?;
     Ok(unmount(".", UnmountFlags::DETACH)?)
-}
-
-fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("mounts".to_owned()).spawn_scoped(scope, work)?;
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread that mounts file systems has panicked")))
-    })
 }
 
 /// Opens the root of the current namespace.

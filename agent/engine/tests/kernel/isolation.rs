@@ -10,7 +10,6 @@ use skep_proto::model::container::{Mount, MountKind, TmpfsOptions, Ulimit, Volum
 use skep_proto::model::engine::{ExecConfig, ResolvedMount};
 use skep_proto::model::isolation::{DeviceMapping, Isolation};
 use skep_proto::model::task::{Limits, Resources};
-use skep_test_support::eventually_async;
 
 use crate::support::{Node, read, within};
 
@@ -385,46 +384,4 @@ async fn containers_can_use_huge_pages_that_the_daemon_disabled_for_itself() {
     // proc_pid_status(5), since Linux 5.0.
     let (_, out, err) = node.sh("grep THP_enabled /proc/self/status").await;
     assert_eq!(out.split_whitespace().collect::<Vec<_>>(), ["THP_enabled:", "1"], "{err}");
-}
-
-#[tokio::test]
-#[ignore = "needs root"]
-async fn mounts_propagate_to_the_host_only_on_request() {
-    use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, unmount};
-    let mut node = Node::new().await;
-    let [shared, namespaces] = ["shared", "namespaces"].map(|name| node.dir.path().join(name));
-    std::fs::create_dir_all(shared.join("disk")).unwrap();
-    std::fs::create_dir(&namespaces).unwrap();
-    mount_bind(&shared, &shared).unwrap();
-    mount_change(&shared, MountPropagationFlags::SHARED).unwrap();
-    mount("tmpfs", &namespaces, "tmpfs", MountFlags::empty(), None).unwrap();
-    std::fs::write(namespaces.join("kept"), "").unwrap();
-    node.config.netns_mount = Some(namespaces.clone());
-    node.reopen().await;
-    for (propagation, is_seen) in [("rshared", true), ("rprivate", false)] {
-        let mut config = node.config(&["sh", "-c", "mount -t tmpfs none /m/disk && touch /m/disk/made && sleep 1000"]);
-        config.privileged = true;
-        let id = config.id;
-        let bind = ResolvedMount {
-            kind: "bind",
-            name: String::new(),
-            source: shared.clone(),
-            target: "/m".into(),
-            writable: true,
-            propagation: propagation.into(),
-        };
-        let new = NewContainer { config, image: node.image.clone(), mounts: vec![bind] };
-        node.containers.create(new).await.unwrap();
-        node.start(id).await;
-        let pid = node.containers.inspect(id).unwrap().state.pid;
-        let inside = std::path::PathBuf::from(format!("/proc/{pid}/root/m/disk/made"));
-        eventually_async("the container has mounted its disk", async || inside.exists()).await;
-        assert_eq!(shared.join("disk/made").exists(), is_seen, "{propagation}");
-        node.containers.remove(id, true).await.unwrap();
-        let _ = unmount(shared.join("disk"), UnmountFlags::DETACH);
-        assert!(namespaces.join("kept").exists(), "{propagation}");
-    }
-    for mounted in [&shared, &namespaces] {
-        unmount(mounted, UnmountFlags::DETACH).unwrap();
-    }
 }

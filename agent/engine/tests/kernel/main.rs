@@ -7,6 +7,7 @@ mod containers;
 mod files;
 mod images;
 mod isolation;
+mod mounts;
 mod policies;
 mod resources;
 mod restart;

@@ -48,7 +48,6 @@ impl Node {
             root: dir.path().join("containers"),
             shim: shim(),
             cgroup_parent: format!("/shi{}-{number}", std::process::id()),
-            netns_mount: None,
             overlay,
             log: None,
             runtimes: Runtimes::default(),

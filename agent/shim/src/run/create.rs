@@ -7,21 +7,20 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::syscall::syscall::SyscallType;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
-use rustix::io::Errno;
-use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use rustix::thread::ThreadNameSpaceType;
 use serde_json::Value;
-use skep_shim::protocol::{Params, SPEC};
+use skep_shim::protocol::{Params, SCRATCH, SPEC};
 
+use super::staging;
 use crate::launch::{Confinement, find};
 use crate::sys::{self, Fork};
 
@@ -43,17 +42,23 @@ pub enum ChildStreams {
     Pipes([OwnedFd; 3]),
 }
 
-/// Creates the container from the files in `dir`; returns the pid of its init, a child of this process.
+/// Creates the container from the files in `dir`; returns the pid of its init, a child of this process. `empty_mounts`
+/// is the namespace of [`Params::empty_mounts`].
 ///
 /// # Errors
 /// An OCI runtime's message.
-pub fn create(dir: &Path, params: &Params, streams: ChildStreams) -> Result<Pid, String> {
+pub fn create(
+    dir: &Path,
+    params: &Params,
+    streams: ChildStreams,
+    empty_mounts: Option<OwnedFd>,
+) -> Result<Pid, String> {
     let text = |e: std::io::Error| format!("starting a helper process: {e}");
     let (read, write) = pipe_with(PipeFlags::CLOEXEC).map_err(|e| text(e.into()))?;
     match sys::fork().map_err(text)? {
         Fork::Child => {
             sys::reset_signals();
-            let answer = match build(dir, params, streams) {
+            let answer = match build(dir, params, streams, empty_mounts) {
                 Ok(pid) => format!("+{pid}"),
                 Err(text) => format!("-{text}"),
             };
@@ -81,12 +86,16 @@ pub fn create(dir: &Path, params: &Params, streams: ChildStreams) -> Result<Pid,
     }
 }
 
-fn build(dir: &Path, params: &Params, streams: ChildStreams) -> Result<Pid, String> {
+fn build(dir: &Path, params: &Params, streams: ChildStreams, empty_mounts: Option<OwnedFd>) -> Result<Pid, String> {
     let confinement = Confinement::new(params, &params.capabilities).map_err(|e| e.to_string())?;
-    let mut spec = without_confinement(read_spec(dir)?);
-    let _netns = leave_namespaces(&mut spec, &params.netns_mount)
-        .map_err(|e| format!("hiding the mounts of other containers: {e}"))?;
-    write_bundle(dir, &spec)?;
+    let spec = without_confinement(read_spec(dir)?);
+    let staged = empty_mounts.map_or(Ok(None), |empty| staging::enter(empty, &spec, dir, &params.cgroups));
+    let staged = staged.map_err(|e| format!("preparing the container's mounts: {e}"))?;
+    let (spec, dir, scratch) = match &staged {
+        Some(staged) => (&staged.spec, staged.run.as_path(), Path::new(SCRATCH)),
+        None => (&spec, dir, dir),
+    };
+    write_bundle(scratch, spec)?;
     let builder = ContainerBuilder::new(NAME.to_owned(), SyscallType::default())
         .with_root_path(dir.join(STATE))
         .map_err(|e| describe(&e))?
@@ -97,10 +106,10 @@ fn build(dir: &Path, params: &Params, streams: ChildStreams) -> Result<Pid, Stri
             builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr)
         }
     };
-    let built = builder.as_init(dir.join("bundle")).with_systemd(false).as_sibling(true).with_detach(true).build();
+    let built = builder.as_init(scratch.join("bundle")).with_systemd(false).as_sibling(true).with_detach(true).build();
     let pid = built.map_err(|e| describe(&e))?.pid().ok_or("the runtime returned no pid for the container")?;
     let pid = Pid::from_raw(pid.as_raw()).ok_or("the runtime returned an invalid pid")?;
-    complete(&spec, params, pid).inspect_err(|_| {
+    complete(spec, params, pid).inspect_err(|_| {
         // The init waits for its start, which must not happen.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
     })?;
@@ -128,38 +137,6 @@ fn complete(spec: &Value, params: &Params, init: Pid) -> Result<(), String> {
         up().map_err(|e| format!("enabling the loopback interface: {e}"))?;
     }
     Ok(())
-}
-
-/// Moves this process to a mount namespace without the network namespaces of other containers. On cgroup version 1,
-/// libcontainer reads the whole mount table about 20 times, so starts would become slower with every container. Returns
-/// the container's own network namespace; the configuration then refers to its descriptor.
-fn leave_namespaces(spec: &mut Value, netns_mount: &str) -> std::io::Result<Option<File>> {
-    // With shared propagation the host must see the container's mounts, which needs the host's peer groups.
-    let is_shared = |mount: &Value| {
-        let options = mount["options"].as_array().into_iter().flatten();
-        options.filter_map(Value::as_str).any(|option| matches!(option, "shared" | "rshared"))
-    };
-    if netns_mount.is_empty() || spec["mounts"].as_array().is_some_and(|all| all.iter().any(is_shared)) {
-        return Ok(None);
-    }
-    let namespaces = spec.pointer_mut("/linux/namespaces").and_then(Value::as_array_mut);
-    let network = namespaces.into_iter().flatten().find(|one| one["type"] == "network");
-    let path = network.and_then(|network| network.get_mut("path"));
-    let own = match path {
-        Some(path) => {
-            let own = File::open(path.as_str().unwrap_or_default())?;
-            *path = format!("/proc/self/fd/{}", own.as_raw_fd()).into();
-            Some(own)
-        }
-        None => None,
-    };
-    sys::unshare_mounts()?;
-    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
-    match unmount(netns_mount, UnmountFlags::DETACH) {
-        // Nothing is mounted there.
-        Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(own),
-        Err(error) => Err(error.into()),
-    }
 }
 
 pub fn read_spec(dir: &Path) -> Result<Value, String> {

@@ -12,6 +12,7 @@ mod log;
 mod process;
 mod program;
 mod requests;
+mod staging;
 mod time;
 
 use std::collections::BTreeMap;
@@ -66,13 +67,14 @@ pub fn run(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     // Errors returned from here on are not reported anywhere.
+    let empty_mounts = params.empty_mounts.then(|| io::stdin().as_fd().try_clone_to_owned()).transpose()?;
     detach()?;
     if !params.own_cgroup.is_empty() {
         // If this fails, the shim still works, but counts as part of the daemon's service.
         let _ = std::fs::write(Path::new(&params.own_cgroup).join("cgroup.procs"), "0");
     }
     let mut shim = Shim::new(dir, params, listener)?;
-    shim.create();
+    shim.create(empty_mounts);
     shim.serve()
 }
 
@@ -142,8 +144,8 @@ impl Shim {
         })
     }
 
-    fn create(&mut self) {
-        match self.try_create() {
+    fn create(&mut self, empty_mounts: Option<OwnedFd>) {
+        match self.try_create(empty_mounts) {
             Ok(init) => drop(self.processes.insert(INIT, init)),
             Err(text) => {
                 self.create_error = Some(text);
@@ -152,7 +154,7 @@ impl Shim {
         }
     }
 
-    fn try_create(&self) -> Result<Process, String> {
+    fn try_create(&self, empty_mounts: Option<OwnedFd>) -> Result<Process, String> {
         let text = |e: io::Error| format!("preparing the container's streams: {e}");
         let (mut init, streams, console) = if self.params.tty {
             let console = UnixListener::bind(CONSOLE_SOCKET).map_err(text)?;
@@ -161,8 +163,10 @@ impl Shim {
             let (init, ends) = Process::with_pipes("", self.params.open_stdin).map_err(text)?;
             (init, ChildStreams::Pipes(ends), None)
         };
-        let create = if self.params.runtime.is_empty() { create::create } else { program::create };
-        let pid = create(&self.dir, &self.params, streams)?;
+        let pid = match self.params.runtime.is_empty() {
+            true => create::create(&self.dir, &self.params, streams, empty_mounts)?,
+            false => program::create(&self.dir, &self.params, streams)?,
+        };
         init.set_pid(pid).map_err(text)?;
         if let Some(console) = console {
             init.set_terminal(process::receive_terminal(&console).map_err(text)?).map_err(text)?;
