@@ -25,7 +25,7 @@ impl Runner {
             RuntimeImage { id: image.id.clone(), layers: image.layers.clone(), config: image.config.clone() };
         if let Err(error) = self.containers.create(NewContainer { config, image: runtime_image, mounts }).await {
             // Another container of this id would have the same volumes.
-            if self.containers.inspect(id).is_err() {
+            if !self.containers.exists(id) {
                 remove_anonymous(&self.volumes, own_volumes).await;
             }
             return Err(error.into());

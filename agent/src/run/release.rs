@@ -69,7 +69,7 @@ impl Runner {
     /// Removed containers that [`Self::forget`] was not called for yet.
     pub fn removed_with_lease(&self) -> Vec<ContainerId> {
         let leased: Vec<ContainerId> = self.leases().keys().copied().collect();
-        leased.into_iter().filter(|id| self.containers.inspect(*id).is_err()).collect()
+        leased.into_iter().filter(|id| !self.containers.exists(*id)).collect()
     }
 
     /// Ids of the containers that have the volume, whether they run or not.

@@ -20,6 +20,8 @@ use super::{NodeSwarm, addresses};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Between two checks without a change.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// Between two readings of all interfaces while the kernel reports no change.
+const QUIET_INTERVAL: Duration = Duration::from_secs(600);
 /// Until the node tries again to return to its cluster with new addresses.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -39,16 +41,16 @@ impl NodeSwarm {
         let mut last_check = None;
         let mut failed = None;
         let links = LinkMonitor::open();
-        let mut pause = CHECK_INTERVAL;
+        let (mut pause, mut fresh_for) = (CHECK_INTERVAL, IDLE_INTERVAL);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
                 () = links.changed(), if pause == IDLE_INTERVAL => {
-                    pause = CHECK_INTERVAL;
+                    (pause, fresh_for) = (CHECK_INTERVAL, IDLE_INTERVAL);
                     continue;
                 }
-                () = self.entered.notified() => {}
+                () = self.entered.notified() => fresh_for = IDLE_INTERVAL,
             }
             if let Some(Failed(unlock)) = failed.take() {
                 failed = self.retry(unlock, &stop).await.err();
@@ -58,11 +60,11 @@ impl NodeSwarm {
             let saved = member.saved();
             let known = (saved.advertise.ip(), saved.data_path);
             // Reading all interfaces is expensive with many containers, so do it only when something may have changed.
-            let is_fresh = |(of, at): (_, Instant)| of == known && at.elapsed() < IDLE_INTERVAL;
+            let is_fresh = |(of, at): (_, Instant)| of == known && at.elapsed() < fresh_for;
             if before == AddressChange::Unchanged && !is_gone(&saved) && last_check.is_some_and(is_fresh) {
                 continue;
             }
-            last_check = Some((known, Instant::now()));
+            (last_check, fresh_for) = (Some((known, Instant::now())), QUIET_INTERVAL);
             let now = address_change::detect(&saved, &addresses::of_this_host().0, &self.configured());
             match &now {
                 AddressChange::Unchanged => {}

@@ -1,6 +1,6 @@
 //! CPU and memory of the node and its containers in the last hour: a point every ten seconds, in memory only.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -19,7 +19,7 @@ pub(super) struct Loads(Mutex<Points>);
 #[derive(Default)]
 struct Points {
     node: Series,
-    containers: HashMap<ContainerId, Series>,
+    containers: BTreeMap<ContainerId, Series>,
 }
 
 /// The points of the node or of one container.
@@ -65,14 +65,14 @@ impl Loads {
 impl Containers {
     /// Adds a point for the node and each running container. Called every [`skep_proto::model::load::INTERVAL`].
     pub async fn measure_load(&self) {
-        let running = self.entries().into_iter().filter(|entry| entry.state().pid != 0);
+        let running = self.entries().into_iter().filter(|entry| entry.read(|record| record.state.pid != 0));
         let earlier = |id| self.inner.loads.points().containers.get(&id).and_then(Series::repeatable);
         let running: Vec<_> = running.map(|entry| (entry.id, self.cgroups_of(&entry), earlier(entry.id))).collect();
         let read = move || {
             let used = |(id, cgroups, earlier): (ContainerId, _, _)| {
                 Some((id, load::of_container(&cgroups, &id.to_string(), earlier)?))
             };
-            (load::of_node(), running.into_iter().filter_map(used).collect::<HashMap<_, _>>())
+            (load::of_node(), running.into_iter().filter_map(used).collect::<BTreeMap<_, _>>())
         };
         // Fails only if the daemon stops.
         let Ok((node, containers)) = tokio::task::spawn_blocking(read).await else { return };

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_shim::protocol::CgroupValue;
@@ -23,7 +24,7 @@ pub struct Cgroups {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Layout {
     /// Mount points by controller.
-    V1(BTreeMap<String, PathBuf>),
+    V1(Arc<BTreeMap<String, PathBuf>>),
     V2(PathBuf),
 }
 
@@ -75,7 +76,7 @@ impl Cgroups {
         }
         let parent = normal(parent);
         // A hybrid machine has its controllers on version 1; version 2 has few or none.
-        let layout = if v1.contains_key("devices") { Layout::V1(v1) } else { Layout::V2(v2?) };
+        let layout = if v1.contains_key("devices") { Layout::V1(Arc::new(v1)) } else { Layout::V2(v2?) };
         Some(Self { layout, parent })
     }
 

@@ -24,6 +24,9 @@ const LINK_GROUPS: u32 = 0x1 | 0x10 | 0x40 | 0x100 | 0x400;
 /// reachable, stale, delay, probe. Our entries are permanent.
 const FOUND: u16 = 0x1 | 0x2 | 0x4 | 0x8 | 0x10;
 const FAILED: u16 = 0x20;
+/// The state of the entry that the kernel makes for each multicast address that it sends to, on each link. In the
+/// forwarding table of a bridge it stands for a static entry.
+const UNRESOLVED: u16 = 0x40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Changes {
@@ -173,12 +176,13 @@ fn drain(socket: &OwnedFd) -> bool {
 /// Whether a notification is about a neighbour entry that the kernel learned or removed by itself, which happens all
 /// the time on a host with traffic.
 fn is_found_neighbour(message: &[u8]) -> bool {
-    // `nlmsghdr` has the type at offset 4; `ndmsg` follows at 16, with the state at 8.
+    // `nlmsghdr` has the type at offset 4; `ndmsg` follows at 16, with the family at 0 and the state at 8.
     let field = |at: usize| message.get(at..at + 2).map(|bytes| u16::from_ne_bytes([bytes[0], bytes[1]]));
     let Some((kind, state)) = field(4).zip(field(24)) else { return false };
+    let own = if matches!(message[16].into(), libc::AF_INET | libc::AF_INET6) { FOUND | UNRESOLVED } else { FOUND };
     match kind {
-        libc::RTM_NEWNEIGH => state & (FOUND | FAILED) != 0,
-        libc::RTM_DELNEIGH => state & FOUND != 0,
+        libc::RTM_NEWNEIGH => state & (own | FAILED) != 0,
+        libc::RTM_DELNEIGH => state & own != 0,
         _ => false,
     }
 }
@@ -204,5 +208,10 @@ mod tests {
         assert!(!is_found_neighbour(&message(libc::RTM_NEWNEIGH, noarp)));
         assert!(!is_found_neighbour(&message(libc::RTM_NEWLINK, reachable)));
         assert!(!is_found_neighbour(&[0; 16]));
+        for (family, is_ignored) in [(libc::AF_INET6, true), (libc::AF_BRIDGE, false)] {
+            let mut expired = message(libc::RTM_DELNEIGH, noarp);
+            expired[16] = family.try_into().unwrap();
+            assert_eq!(is_found_neighbour(&expired), is_ignored);
+        }
     }
 }

@@ -87,7 +87,7 @@ impl NodeExecutor {
         prepared: &Prepared,
         index: usize,
     ) -> Result<(), ExecutorError> {
-        if self.runner.containers.inspect(unit.container_id(index)).is_ok() {
+        if self.runner.containers.exists(unit.container_id(index)) {
             return Ok(());
         }
         let (network, spec) = (prepared.connection.mode(), prepared.containers[index].0.clone());

@@ -209,7 +209,7 @@ impl Inner {
         };
         let size = |network| self.path(network).ok().map(|path| path.mtu);
         let wanted: Vec<Option<u32>> = record.links.iter().map(|link| overlay(link).and_then(size)).collect();
-        if there.sizes == wanted {
+        if there.sizes == wanted || wanted.iter().all(Option::is_none) {
             return Ok(());
         }
         let mut inside = Rtnl::open(&there.netns).step("open rtnetlink")?;
