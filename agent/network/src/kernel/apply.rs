@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use super::conntrack::cleanup::CleanupRequest;
 use super::node::{self, MeshConfig, sysctl};
 use super::sandbox::LiveSandbox;
-use super::state::{Bridge, LastKnownCluster, State};
-use super::{Inner, LiveCell, SwitchCell, blocking, lock};
+use super::state::{Bridge, LastKnownCluster, Record, State};
+use super::{Inner, LiveCell, blocking, lock};
 use crate::error::{NetworkError, Step};
 use crate::netlink::Rtnl;
 use crate::plan;
@@ -124,9 +124,9 @@ impl Inner {
     ) -> Result<(), NetworkError> {
         let mut updates = JoinSet::new();
         let mut result = Ok(());
-        for (id, cell) in self.live_cells() {
-            let record = self.state().records.get(&id).cloned();
-            let Some(record) = record.filter(|record| !record.networks().is_disjoint(networks)) else { continue };
+        let is_affected = |record: &&Record| record.spec.overlays.iter().any(|on| networks.contains(&on.network));
+        for (id, cell) in self.live.all() {
+            let Some(record) = self.state().records.get(&id).filter(is_affected).cloned() else { continue };
             if self.is_busy(&id) {
                 self.update_later(id, cell);
                 continue;
@@ -168,7 +168,6 @@ impl Inner {
             if let Err(error) = inner.note_failure(updated) {
                 tracing::warn!(%error, sandbox.id = %id, "a sandbox does not have the latest view yet; trying again");
             }
-            inner.remove_cell(&id);
         });
     }
 
@@ -255,7 +254,7 @@ impl Inner {
         let switches = blocking(move || inner.sync_switches()).await;
         let mut names = self.remove_stale_sandboxes().await;
         let (mut sandboxes, mut batch) = (Ok(()), Vec::new());
-        for (id, cell) in self.live_cells() {
+        for (id, cell) in self.live.all() {
             if self.is_busy(&id) {
                 self.update_later(id, cell);
                 continue;
@@ -369,10 +368,8 @@ impl Inner {
     }
 
     pub(super) fn sync_switches(&self) -> Result<(), NetworkError> {
-        let cells: Vec<(NetworkId, SwitchCell)> =
-            lock(&self.switches).iter().map(|(id, cell)| (*id, cell.clone())).collect();
         let mut result = Ok(());
-        for (network, cell) in cells {
+        for (network, cell) in self.switches.all() {
             let mut switch = lock(&cell);
             let (view, node) = {
                 let state = self.state();
@@ -395,7 +392,7 @@ impl Inner {
         let change = Change::between(before, view);
         let mut result = Ok(());
         for network in networks {
-            let Some(cell) = lock(&self.switches).get(network).cloned() else { continue };
+            let Some(cell) = self.switches.get(network) else { continue };
             let mut switch = lock(&cell);
             let node = self.state().identity.node;
             if let Some(switch) = switch.as_mut() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_proto::model::view::NetworkView;
 
 use super::state::LastKnownCluster;
-use super::{Inner, NodeNetwork, SwitchCell, blocking, lock};
+use super::{Inner, NodeNetwork, blocking, lock};
 use crate::config::NodeIdentity;
 use crate::error::{NetworkError, Step};
 use crate::netlink::Rtnl;
@@ -82,8 +82,7 @@ impl Inner {
         let mut result = last_known.write(&self.config.state_dir.join("node.record"));
         result = result.and(self.sync_node());
         let Some(local) = local else { return result };
-        let cells: Vec<SwitchCell> = lock(&self.switches).values().cloned().collect();
-        for cell in cells {
+        for (_, cell) in self.switches.all() {
             if let Some(switch) = lock(&cell).as_mut() {
                 result = result.and(switch.set_source(local));
             }

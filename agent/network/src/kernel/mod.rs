@@ -5,6 +5,7 @@
 //! namespace that it concerns; the namespace of the process itself never changes.
 
 mod apply;
+mod cells;
 mod clear;
 mod conntrack;
 mod membership;
@@ -31,6 +32,7 @@ use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch as channel};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::cells::Cells;
 use self::conntrack::cleanup::Cleanup;
 use self::node::Node;
 pub use self::node::shared::SharedNetwork;
@@ -68,8 +70,8 @@ struct Inner {
     netd: Arc<dyn NetdClient>,
     state: Mutex<State>,
     node: Mutex<Node>,
-    switches: Mutex<BTreeMap<NetworkId, SwitchCell>>,
-    live: Mutex<BTreeMap<SandboxId, LiveCell>>,
+    switches: Cells<NetworkId, Mutex<Option<Switch>>>,
+    live: Cells<SandboxId, AsyncMutex<Option<LiveSandbox>>>,
     /// Sandboxes that are being created, changed or removed, with the number of operations that run or wait.
     busy: Mutex<BTreeMap<SandboxId, usize>>,
     /// Sandboxes that were busy when a view arrived, and that a background task updates afterwards.
@@ -236,7 +238,7 @@ impl NodeNetwork {
 
     /// All sandboxes, ordered by id.
     pub async fn sandboxes(&self) -> Vec<Sandbox> {
-        let (live, resolv_conf) = (self.inner.live_cells(), state::node_resolv_conf());
+        let (live, resolv_conf) = (self.inner.live.all(), state::node_resolv_conf());
         let mut found = Vec::new();
         for (id, cell) in live {
             // Waits for a sandbox that is being created.
@@ -251,7 +253,7 @@ impl NodeNetwork {
 
     /// The sandbox with that id, if it exists. Waits for one that is being created.
     pub async fn sandbox(&self, id: &SandboxId) -> Option<Sandbox> {
-        let cell = lock(&self.inner.live).get(id).cloned()?;
+        let cell = self.inner.live.get(id)?;
         let live = cell.lock().await;
         live.as_ref()?;
         let record = self.inner.state().records.get(id).cloned()?;
@@ -358,18 +360,6 @@ impl Inner {
     /// Number of the current view; a later view has a higher one.
     fn view_number(&self) -> u64 {
         *self.changed.borrow()
-    }
-
-    fn live_cells(&self) -> Vec<(SandboxId, LiveCell)> {
-        lock(&self.live).iter().map(|(id, cell)| (id.clone(), cell.clone())).collect()
-    }
-
-    fn live_cell(&self, id: &SandboxId) -> LiveCell {
-        lock(&self.live).entry(id.clone()).or_default().clone()
-    }
-
-    fn switch(&self, network: NetworkId) -> SwitchCell {
-        lock(&self.switches).entry(network).or_default().clone()
     }
 
     fn bridge(&self, name: &str) -> Result<Bridge, NetworkError> {

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use skep_proto::model::NetworkId;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch};
 
+use super::cells::Cells;
 use super::conntrack::cleanup::Cleanup;
 use super::node::{Node, ranges, shared, sysctl};
 use super::persisted::PersistedSandbox;
@@ -67,8 +68,8 @@ pub fn recover(
         netd,
         state: Mutex::new(state),
         node: Mutex::new(node),
-        switches: Mutex::new(switches),
-        live: Mutex::new(live),
+        switches: Cells::new(switches),
+        live: Cells::new(live),
         permits: Semaphore::new(MAX_BUSY_SANDBOXES),
         busy: Mutex::default(),
         deferred: Mutex::default(),
@@ -93,7 +94,7 @@ pub fn recover(
 
 /// Adds IPv6 addresses to task links that an older release created.
 fn complete_task_links(inner: &Inner) -> Result<(), NetworkError> {
-    for (id, cell) in inner.live_cells() {
+    for (id, cell) in inner.live.all() {
         let Some(mut record) = inner.state().records.get(&id).cloned() else { continue };
         let live = cell.try_lock();
         let Some(live) = live.ok().as_ref().and_then(|live| live.as_ref().map(|live| (live.netns.clone(), live.dns)))

@@ -16,7 +16,7 @@ use super::node::{MAIN_TABLE, Node, index_of};
 use super::sandbox::{self, LiveSandbox};
 use super::state::{Bridge, Record, netns_path};
 use super::switch::Switch;
-use super::{Inner, LiveCell, SwitchCell, blocking, lock};
+use super::{Inner, LiveCell, blocking, lock};
 use crate::error::{NetworkError, Step};
 use crate::netlink::{Link, Requests, Route, Rtnl, Via};
 use crate::spec::{LinkKind, SandboxId, SandboxLink};
@@ -174,9 +174,7 @@ impl Inner {
         // While another task changes the rules, that change may not be ours.
         let rules = changes.rules && !self.node.try_lock().is_ok_and(are_rules_ours);
         let mut changed = Changed { node: changes.links || rules || all, ..Changed::default() };
-        let cells: Vec<(NetworkId, SwitchCell)> =
-            lock(&self.switches).iter().map(|(id, cell)| (*id, cell.clone())).collect();
-        for (id, cell) in cells {
+        for (id, cell) in self.switches.all() {
             let Ok(mut switch) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
@@ -187,7 +185,7 @@ impl Inner {
             }
             subscription.attach(&mut switch.listener);
         }
-        for (id, cell) in self.live_cells() {
+        for (id, cell) in self.live.all() {
             let Ok(mut live) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
@@ -220,7 +218,7 @@ impl Inner {
         if changed.node || !changed.switches.is_empty() {
             result = result.and(self.restore_links().await);
         }
-        for (id, cell) in self.live_cells() {
+        for (id, cell) in self.live.all() {
             if !changed.sandboxes.contains(&id) {
                 continue;
             }
@@ -243,7 +241,7 @@ impl Inner {
     fn restore_switches(&self, changed: &BTreeSet<NetworkId>) -> Result<(), NetworkError> {
         let mut result = Ok(());
         for network in changed {
-            let cell = self.switch(*network);
+            let cell = self.switches.of(network);
             let mut slot = lock(&cell);
             let Some(switch) = slot.as_mut() else { continue };
             if let Err(error) = switch.check() {
@@ -268,7 +266,7 @@ impl Inner {
     async fn restore_links(self: &Arc<Self>) -> Result<(), NetworkError> {
         // A locked sandbox is being created or removed by another task.
         let locked = |(id, cell): (SandboxId, LiveCell)| Some((id, cell.try_lock_owned().ok()?));
-        let sandboxes: Vec<_> = self.live_cells().into_iter().filter_map(locked).collect();
+        let sandboxes: Vec<_> = self.live.all().into_iter().filter_map(locked).collect();
         let inner = self.clone();
         blocking(move || {
             // Read under the locks: a link that is missing now is really gone.
@@ -316,7 +314,7 @@ impl Inner {
         for link in &record.links {
             let is_there = match &link.kind {
                 LinkKind::Overlay(network) => {
-                    let cell = self.switch(*network);
+                    let cell = self.switches.of(network);
                     let switch = lock(&cell);
                     switch.as_ref().is_some_and(|switch| switch.has(&record.spec.id))
                 }

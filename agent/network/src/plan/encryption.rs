@@ -231,7 +231,7 @@ pub fn forwarded(ip: Ip, facts: &NodeFacts) -> Vec<Rule> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::net::Ipv4Addr;
 
     use skep_proto::model::NodeId;
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use crate::config::{DefaultBridge, INFRA};
 
-    fn config() -> Config {
+    pub fn config() -> Config {
         Config {
             state_dir: "/state".into(),
             run_dir: "/run".into(),

@@ -27,6 +27,7 @@ use crate::config::{
 use crate::mac::Mac;
 use crate::netlink::Neighbour;
 use crate::nft::frame::PortKey;
+use crate::nft::patch::TablePatch;
 use crate::nft::rule::{Rule, SCTP, TCP, UDP, link_name};
 use crate::nft::table::{
     Family, Field, Hook, Ip, Kind, MapTo, Set, Table, Value, address_and_port, concat, octets, service_key,
@@ -41,6 +42,8 @@ const FILTER: i32 = 0;
 const SRCNAT: i32 = 100;
 /// TCP's SYN flag.
 const SYN: u8 = 2;
+/// The set of each task's address as both source and destination.
+const SELVES: &str = "selves";
 
 /// Input for the tables of the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +71,13 @@ pub struct NodeFacts {
     pub host_ports: BTreeMap<(Protocol, Option<IpAddr>, u16), (PublishedTarget, u16)>,
     /// Ports published on every node.
     pub ingress: Ingress,
+}
+
+/// The share of one sandbox in [`NodeFacts::ports`] and [`NodeFacts::tasks`], if it changes no rules.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SandboxFacts {
+    pub ports: Vec<(String, Sender)>,
+    pub task: Option<Ipv4Addr>,
 }
 
 /// The addresses of a sandbox to which published ports are translated.
@@ -183,6 +193,23 @@ pub fn node_tables(facts: &NodeFacts) -> Vec<Table> {
         tables.push(mesh_table(facts));
     }
     tables
+}
+
+/// The changes of [`node_tables`] when a sandbox is added (`exists`) or removed.
+pub fn sandbox_patches(table: &str, sandbox: &SandboxFacts, exists: bool) -> Vec<TablePatch> {
+    let value = exists.then_some(Value::None);
+    let mut patches = vec![TablePatch::new(Family::Bridge, table)];
+    for (link, sender) in &sandbox.ports {
+        patches[0].element(senders::SET, senders::element(&link_name(link), sender), value.clone());
+    }
+    for ip in [Ip::V4, Ip::V6] {
+        let mut patch = TablePatch::new(ip.family(), table);
+        if let Some(task) = sandbox.task {
+            patch.element(SELVES, to_itself(ip, task), value.clone());
+        }
+        patches.push(patch);
+    }
+    patches
 }
 
 /// The filter for local bridges: a sandbox may use only its own addresses as source. Bridges of other programs are not
@@ -322,7 +349,7 @@ fn source_rules(ip: Ip, facts: &NodeFacts, mesh: &str, loopback: IpNet) -> Vec<R
     rules.extend([
         of_loopback().masquerade(),
         // A task that connects to itself: it would not accept its own address as an outside source.
-        Rule::of(ip).was_dnat().source_and_destination_in("selves").masquerade(),
+        Rule::of(ip).was_dnat().source_and_destination_in(SELVES).masquerade(),
         // A node as the client: the task's node would receive packets from what it considers its own address.
         Rule::of(ip).oif(mesh).ct_mark(PUBLISHED_MARK, PUBLISHED_MARK).source_is_local().masquerade(),
         Rule::of(ip).oif(mesh).ct_mark(PUBLISHED_MARK, PUBLISHED_MARK).source_in("nodes").masquerade(),
@@ -343,6 +370,11 @@ fn source_rules(ip: Ip, facts: &NodeFacts, mesh: &str, loopback: IpNet) -> Vec<R
     rules
 }
 
+fn to_itself(ip: Ip, task: Ipv4Addr) -> Vec<u8> {
+    let address = octets(in_ip(ip, task));
+    concat(&[&address, &address])
+}
+
 fn add_sets(table: &mut Table, ip: Ip, facts: &NodeFacts) {
     let mut nodes = Set::of([ip.field()]);
     let mut marks = Set::map([Field::Ether], MapTo::Fields(vec![Field::Mark]));
@@ -361,8 +393,7 @@ fn add_sets(table: &mut Table, ip: Ip, facts: &NodeFacts) {
     }
     let mut selves = Set::of([ip.field(), ip.field()]);
     for address in &facts.tasks {
-        let address = octets(in_ip(ip, *address));
-        selves.add(concat(&[&address, &address]));
+        selves.add(to_itself(ip, *address));
     }
     let to = || MapTo::Fields(vec![ip.field(), Field::Port]);
     let mut ports = Set::map([Field::Protocol, Field::Port], to());
@@ -384,7 +415,7 @@ fn add_sets(table: &mut Table, ip: Ip, facts: &NodeFacts) {
         ("nodes", nodes),
         ("node-marks", marks),
         ("node-zones", zones),
-        ("selves", selves),
+        (SELVES, selves),
         ("host-ports", ports),
         ("host-ports-bound", bound),
     ];

@@ -13,6 +13,9 @@ use crate::nft::rule::Rule;
 use crate::nft::table::{Field, Ip, Set, Table, concat, octets};
 use crate::spec::Sender;
 
+/// The set of senders with their IPv4 addresses.
+pub const SET: &str = "senders";
+
 /// EtherType of ARP, and offset of the sender's IPv4 address in the packet (RFC 826).
 const ARP: (u16, u32) = (0x0806, 14);
 /// Type and code of neighbour solicitation and advertisement (RFC 4861 sections 4.3 and 4.4).
@@ -52,9 +55,9 @@ pub fn add_sets(table: &mut Table, port: PortKey, senders: &[(Vec<u8>, Sender)])
     };
     let mut v4 = Set::of([key, Field::Ether, Field::Address]);
     for (port, sender) in senders {
-        v4.add(concat(&[port, &sender.mac.0, &sender.v4.octets()]));
+        v4.add(element(port, sender));
     }
-    table.sets.insert("senders".into(), v4);
+    table.sets.insert(SET.into(), v4);
     if !has_ipv6(senders) {
         return;
     }
@@ -72,6 +75,11 @@ pub fn add_sets(table: &mut Table, port: PortKey, senders: &[(Vec<u8>, Sender)])
     table.sets.extend(named.map(|(name, set)| (name.to_owned(), set)));
 }
 
+/// The element of [`SET`] for a sender and the key of its port.
+pub fn element(port: &[u8], sender: &Sender) -> Vec<u8> {
+    concat(&[port, &sender.mac.0, &sender.v4.octets()])
+}
+
 fn has_ipv6(senders: &[(Vec<u8>, Sender)]) -> bool {
     senders.iter().any(|(_, sender)| sender.v6.is_some())
 }
@@ -79,7 +87,7 @@ fn has_ipv6(senders: &[(Vec<u8>, Sender)]) -> bool {
 /// Rules that accept packets from the senders' own addresses and drop all others.
 pub fn rules(port: PortKey, senders: &[(Vec<u8>, Sender)], multicast: MulticastPolicy) -> Vec<Rule> {
     let v4 = |ether_type, offset| {
-        Rule::of(Ip::V4).ether_type(ether_type).sender_in(port, Base::Network, offset, "senders").accept()
+        Rule::of(Ip::V4).ether_type(ether_type).sender_in(port, Base::Network, offset, SET).accept()
     };
     let mut rules = Vec::new();
     let v6 = has_ipv6(senders);

@@ -144,7 +144,7 @@ impl Inner {
         if due.gone.overlay.is_empty() && due.half_open.overlay.is_empty() {
             return result;
         }
-        for (id, cell) in self.live_cells() {
+        for (id, cell) in self.live.all() {
             let Some(networks) = self.state().records.get(&id).map(Record::networks) else { continue };
             let (gone, half_open) = (due.gone.on(&networks), due.half_open.on(&networks));
             let selection = Selection { gone, half_open, opened: BTreeSet::new() };

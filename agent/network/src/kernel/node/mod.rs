@@ -146,7 +146,6 @@ impl Node {
     }
 
     fn set_tables(&mut self, netns: &Netns, facts: NodeFacts) -> Result<(), NetworkError> {
-        // Of sandboxes that are created together, the first one loads the rules of all.
         if self.facts.take().as_ref() != Some(&facts) || !self.tables.is_last_change_ours(netns) {
             self.tables.set(netns, node_tables(&facts)).step("load the node's rules")?;
         }
@@ -157,14 +156,15 @@ impl Node {
     /// Applies changes of published ports to the rules. Returns false, without any change, when the tables must be
     /// loaded in full.
     pub fn update_rules(&mut self, names: &LinkNames, netns: &Netns, changed: &Changed) -> Result<bool, NetworkError> {
-        let name = names.table();
-        let patches = [Ip::V4, Ip::V6].map(|ip| ingress::patch(&name, ip, changed));
-        let there: Vec<TablePatch> = patches.into_iter().filter(|patch| self.tables.has(patch.family, &name)).collect();
-        if !there.iter().any(|patch| patch.family == Family::Ipv4) {
-            return Ok(false);
-        }
+        let patches = [Ip::V4, Ip::V6].map(|ip| ingress::patch(&names.table(), ip, changed));
+        self.patch(netns, patches.into())
+    }
+
+    /// Applies the patches, that for IPv6 if there is such a table. Returns false as [`Self::update_rules`] does.
+    pub fn patch(&mut self, netns: &Netns, mut patches: Vec<TablePatch>) -> Result<bool, NetworkError> {
+        patches.retain(|patch| patch.family != Family::Ipv6 || self.tables.has(patch.family, &patch.name));
         self.facts = None;
-        self.tables.patch(netns, &there).step("change the node's rules")
+        self.tables.patch(netns, &patches).step("change the node's rules")
     }
 
     /// Differences between `facts`, the loaded tables and the kernel. Changes nothing.

@@ -64,7 +64,7 @@ impl Inner {
     pub(crate) async fn ask_in_sandboxes(self: &Arc<Self>) -> Result<Answers, NetworkError> {
         let mut there = Vec::new();
         let until = Instant::now() + LOCK_TIMEOUT;
-        for (id, cell) in self.live_cells() {
+        for (id, cell) in self.live.all() {
             // A sandbox without zones does not use the name server.
             let Ok(live) = timeout_at(until, cell.lock()).await else { continue };
             let zones = self.state().records.get(&id).map(|record| record.dns(&self.config).zones);

@@ -10,14 +10,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::model::NodeId;
 use skep_proto::model::doctor::{Check, Known};
 use skep_proto::model::view::Peer;
-use skep_proto::model::{NetworkId, NodeId};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::dns::Answers;
 use super::node::sysctl;
-use super::{Inner, NodeNetwork, SwitchCell, blocking, lock};
+use super::{Inner, NodeNetwork, blocking, lock};
 use crate::config::ENCRYPTED_PORT;
 use crate::doctor::{self, Drift, Features, RequiredPort};
 use crate::error::{NetworkError, Step};
@@ -213,15 +213,13 @@ impl Inner {
             }
             Err(error) => seen.unseen.push(unseen("node", &error).seen),
         }
-        let switches: Vec<(NetworkId, SwitchCell)> =
-            lock(&self.switches).iter().map(|(id, cell)| (*id, cell.clone())).collect();
-        for (network, cell) in switches {
+        for (network, cell) in self.switches.all() {
             let looked = blocking(move || lock(&cell).as_ref().map(|switch| switch.differences()).transpose());
             seen.add(&format!("network {network}"), looked.await);
         }
         let mut served = Vec::new();
         let until = Instant::now() + LOCK_TIMEOUT;
-        for (id, cell) in self.live_cells() {
+        for (id, cell) in self.live.all() {
             let Ok(live) = timeout_at(until, cell.lock_owned()).await else { continue };
             let Some(record) = self.state().records.get(&id).cloned() else { continue };
             served.extend(live.is_some().then(|| id.clone()));

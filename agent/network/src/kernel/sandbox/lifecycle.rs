@@ -13,7 +13,8 @@ use crate::kernel::conntrack::{self, Selection};
 use crate::kernel::persisted::PersistedSandbox;
 use crate::kernel::sandbox::{self, LiveSandbox, port_check};
 use crate::kernel::state::Record;
-use crate::kernel::{BusyGuard, Inner, LiveCell, blocking, lock};
+use crate::kernel::{BusyGuard, Inner, blocking, lock};
+use crate::plan::node::sandbox_patches;
 use crate::plan::released_addresses::TaskAddresses;
 use crate::record;
 use crate::spec::{Sandbox, SandboxId, SandboxSpec};
@@ -32,11 +33,8 @@ impl Inner {
     pub(crate) async fn create_sandbox(self: Arc<Self>, spec: SandboxSpec) -> Result<Sandbox, NetworkError> {
         let id = spec.id.clone();
         let _busy = BusyGuard::new(&self, &id);
-        let live = self.live_cell(&id).lock_owned().await;
+        let live = self.live.of(&id).lock_owned().await;
         let result = self.create_in(spec, live).await;
-        if result.is_err() {
-            self.remove_cell(&id);
-        }
         self.publish_zones().await;
         result
     }
@@ -109,7 +107,7 @@ impl Inner {
         blocking(move || {
             let mut made = LiveSandbox::new(netns, dns, true);
             made.load_rules(&self, &record)?;
-            self.load_node_rules()?;
+            self.update_node_rules(&record, true)?;
             let udp = record.host_ports.iter().filter(|port| port.protocol == Protocol::Udp);
             let selection =
                 Selection { opened: udp.filter_map(|port| port.published).collect(), ..Selection::default() };
@@ -119,6 +117,23 @@ impl Inner {
             Ok(made)
         })
         .await
+    }
+
+    /// Adds a sandbox to the node's rules (`exists`), or removes it from them and from the records. The cost does not
+    /// depend on the number of other sandboxes, unless the tables must be loaded in full.
+    fn update_node_rules(&self, record: &Record, exists: bool) -> Result<(), NetworkError> {
+        let (mut node, names) = (lock(&self.node), self.config.names());
+        if !exists {
+            // Under the lock: the next sandbox may get the same slot and address, and with them the same elements.
+            self.state().records.remove(&record.spec.id);
+        }
+        if let Some(facts) = record.facts(&names)
+            && node.patch(&self.netns, sandbox_patches(&names.table(), &facts, exists))?
+        {
+            return Ok(());
+        }
+        drop(node);
+        self.load_node_rules()
     }
 
     /// Cleans up after a failed creation.
@@ -137,15 +152,6 @@ impl Inner {
         .await;
         if let Err(error) = undone {
             tracing::warn!(%error, sandbox.id = %id, "cannot clean up after a failed sandbox creation");
-        }
-    }
-
-    pub(crate) fn remove_cell(&self, id: &SandboxId) {
-        let mut cells = lock(&self.live);
-        let unused = |cell: &LiveCell| cell.try_lock().is_ok_and(|live| live.is_none());
-        // A task that waits for the cell still uses it.
-        if cells.get(id).is_some_and(|cell| Arc::strong_count(cell) == 1 && unused(cell)) {
-            cells.remove(id);
         }
     }
 
@@ -168,13 +174,9 @@ impl Inner {
 
     pub(crate) async fn delete_sandbox(self: Arc<Self>, id: &SandboxId) -> Result<(), NetworkError> {
         let _busy = BusyGuard::new(&self, id);
-        let cell = self.live_cell(id);
+        let cell = self.live.of(id);
         let mut live = cell.lock_owned().await;
-        let Some(record) = self.state().records.get(id).cloned() else {
-            drop(live);
-            self.remove_cell(id);
-            return Ok(());
-        };
+        let Some(record) = self.state().records.get(id).cloned() else { return Ok(()) };
         if let Err(error) = self.netd.remove_sandbox(id).await {
             tracing::warn!(%error, sandbox.id = %id, "cannot remove a sandbox from the name server");
         }
@@ -185,8 +187,7 @@ impl Inner {
             *live = None;
             sandbox::remove(&inner, &record)?;
             record::delete(&inner.record_path(&record.spec.id))?;
-            inner.state().records.remove(&record.spec.id);
-            inner.load_node_rules()?;
+            inner.update_node_rules(&record, false)?;
             let gone = TaskAddresses { node: node_addresses(&record).collect(), ..TaskAddresses::default() };
             inner.delete_connections_later(
                 CleanupRequest { gone, ..CleanupRequest::default() },
@@ -196,7 +197,6 @@ impl Inner {
         })
         .await?;
         drop(permit);
-        self.remove_cell(id);
         self.publish_zones().await;
         Ok(())
     }

@@ -381,7 +381,7 @@ impl Inner {
     }
 
     fn attach(&self, network: skep_proto::model::NetworkId, attachment: &Attachment<'_>) -> Result<(), NetworkError> {
-        let cell = self.switch(network);
+        let cell = self.switches.of(&network);
         let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
         if switch.is_none() {
             let (view, infra) = {
@@ -409,7 +409,7 @@ impl Inner {
     }
 
     fn detach(&self, network: skep_proto::model::NetworkId, record: &Record, port: &str) -> Result<(), NetworkError> {
-        let cell = self.switch(network);
+        let cell = self.switches.of(&network);
         let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(there) = switch.as_mut() else { return Ok(()) };
         let result = there.detach(&record.spec.id, port);

@@ -21,13 +21,9 @@ impl Inner {
     pub(crate) async fn reshape_sandbox(self: Arc<Self>, spec: SandboxSpec) -> Result<Sandbox, NetworkError> {
         let id = spec.id.clone();
         let _busy = BusyGuard::new(&self, &id);
-        let live = self.live_cell(&id).lock_owned().await;
+        let live = self.live.of(&id).lock_owned().await;
         let known = self.state().records.get(&id).cloned().filter(|_| live.is_some());
-        let Some(record) = known else {
-            drop(live);
-            self.remove_cell(&id);
-            return Err(NetworkError::UnknownSandbox { id: id.to_string() });
-        };
+        let Some(record) = known else { return Err(NetworkError::UnknownSandbox { id: id.to_string() }) };
         let same = SandboxSpec {
             overlays: spec.overlays.clone(),
             bridges: spec.bridges.clone(),

@@ -25,12 +25,12 @@ use crate::plan::change::{Backends, Change};
 use crate::plan::encryption::MeshTransport;
 use crate::plan::ingress::Ingress;
 use crate::plan::names::{LocalName, Sources};
-use crate::plan::node::{BridgeFacts, NodeFacts, PublishedTarget};
+use crate::plan::node::{BridgeFacts, NodeFacts, PublishedTarget, SandboxFacts};
 use crate::plan::reachability::{LocalNode, Reachability};
 use crate::plan::vip::Vips;
 use crate::spec::{
     Addressing, BridgeExtras, BridgeOptions, DEFAULT_BRIDGE, HostPort, LinkKind, LinkOptions, Sandbox, SandboxId,
-    SandboxLink, SandboxSpec, resolv_conf,
+    SandboxLink, SandboxSpec, Sender, resolv_conf,
 };
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -204,6 +204,19 @@ impl Record {
         Some(PublishedTarget { v4: Some(link.address.addr()), v6: v6.map(|net| net.addr()) })
     }
 
+    /// Its ports on local bridges, by link name.
+    fn ports(&self, names: &LinkNames) -> impl Iterator<Item = (String, Sender)> {
+        let links = self.links.iter().filter(|link| matches!(link.kind, LinkKind::Bridge(_)));
+        links.map(|link| (names.bridge_port(self.slot, link.number()), link.sender()))
+    }
+
+    /// Its share in the node's tables; `None` if it publishes ports or has IPv6 on a bridge.
+    pub fn facts(&self, names: &LinkNames) -> Option<SandboxFacts> {
+        let ports: Vec<_> = self.ports(names).collect();
+        let is_plain = self.host_ports.is_empty() && ports.iter().all(|(_, sender)| sender.v6.is_none());
+        is_plain.then(|| SandboxFacts { ports, task: self.task_address() })
+    }
+
     /// Cluster networks that it is attached to.
     pub fn networks(&self) -> BTreeSet<NetworkId> {
         self.spec.overlays.iter().map(|overlay| overlay.network).collect()
@@ -374,16 +387,12 @@ impl State {
                 }
             }
         }
-        let on_bridges = self.records.values().flat_map(|record| record.links.iter().map(move |link| (record, link)));
-        let on_bridges = on_bridges.filter(|(_, link)| matches!(link.kind, LinkKind::Bridge(_)));
         let share = |index: &u16| node_addresses(self.infra, *index).map(|addresses| addresses.tasks);
-        let port =
-            |(record, link): (&Record, &SandboxLink)| (names.bridge_port(record.slot, link.number()), link.sender());
         let mesh = &self.last_known.mesh;
         let mesh_port = (!mesh.encrypted).then_some(mesh.port);
         NodeFacts {
             bridges: bridges.collect(),
-            ports: on_bridges.map(port).collect(),
+            ports: self.records.values().flat_map(|record| record.ports(&names)).collect(),
             names,
             vxlan_ports: self.vxlan_ports.iter().copied().chain([config.vxlan_port]).chain(mesh_port).collect(),
             tunnels: wireguard_range(self.infra),

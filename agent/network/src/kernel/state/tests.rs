@@ -148,3 +148,31 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_patches_of_a_sandbox_give_the_same_tables_as_a_full_computation() {
+    use crate::plan::node::{node_tables, sandbox_patches};
+    let config = crate::plan::encryption::tests::config();
+    let (mut state, names) = (State { ipv6: true, ..state() }, config.names());
+    state.last_known.index = Some(1);
+    let mut tables = node_tables(&state.facts(&config));
+    let mut follow = |state: &State, record: &Record, exists| {
+        for patch in sandbox_patches(&names.table(), &record.facts(&names).unwrap(), exists) {
+            assert!(patch.apply_to(tables.iter_mut().find(|table| table.family == patch.family).unwrap()));
+        }
+        assert_eq!(tables, node_tables(&state.facts(&config)));
+    };
+    let mut records = Vec::new();
+    for id in 0..4 {
+        let record = state.reserve(SandboxSpec { mesh: id % 2 == 0, ..spec(id) }, |_| true).unwrap();
+        follow(&state, &record, true);
+        records.push(record);
+    }
+    for record in records {
+        state.records.remove(&record.spec.id);
+        follow(&state, &record, false);
+    }
+    let port = HostPort { bind: None, published: Some(80), target: 80, protocol: Protocol::Tcp };
+    let published = state.reserve(SandboxSpec { host_ports: vec![port], ..spec(9) }, |_| true).unwrap();
+    assert_eq!(published.facts(&names), None);
+}
