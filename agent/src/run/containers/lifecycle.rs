@@ -52,6 +52,8 @@ impl NodeEngine {
         if config.privileged && !self.inner.facts.allow_privileged {
             return Err(EngineError::Invalid("privileged containers are not allowed on this node".to_owned()));
         }
+        // `docker run` asks for the start a few milliseconds later.
+        self.runner.containers.warm_up();
         let networks = self.networks();
         let attachments = self.check_networks(&config, &networks).await?;
         let checked = self.runner.containers.check_limits(config).await.map_err(errors::container)?;
