@@ -30,7 +30,7 @@ mod sandbox_socket;
 mod start;
 pub mod tasks;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use skep_engine::containers::Containers;
@@ -68,7 +68,7 @@ pub struct Runner {
     /// By name. Shared while a container that uses the volume is created or started; locked to unmount or remove the
     /// volume.
     volume_locks: Arc<KeyLocks<String>>,
-    leases: Arc<Mutex<HashMap<ContainerId, Lease>>>,
+    leases: Arc<Mutex<BTreeMap<ContainerId, Lease>>>,
     defaults: Arc<ContainerDefaults>,
 }
 
@@ -122,7 +122,7 @@ impl Runner {
         guards
     }
 
-    fn leases(&self) -> MutexGuard<'_, HashMap<ContainerId, Lease>> {
+    fn leases(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Lease>> {
         // Changed by single inserts and removals.
         self.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }

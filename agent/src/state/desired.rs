@@ -8,7 +8,7 @@ use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer};
 use skep_proto::model::view::NetworkView;
 use tokio::sync::watch;
 
-use super::assignment_set::{AssignmentSet, RefusedSet};
+use super::assignment_set::{AssignedEntry, AssignmentSet, RefusedSet};
 use super::{LocalState, StateError, Table, Write};
 use crate::executor::TaskUnit;
 use crate::executor::files::Files;
@@ -170,21 +170,24 @@ impl Desired {
     }
 
     pub fn tasks(&self) -> Vec<(TaskUnit, Goal)> {
+        self.goals().into_iter().filter_map(|(task, goal)| Some((self.unit(task)?, goal))).collect()
+    }
+
+    /// The goal of each task, without a copy of the task.
+    pub fn goals(&self) -> Vec<(TaskId, Goal)> {
+        let goal = |entry: &AssignedEntry| match entry {
+            entry if entry.gone => Goal::Gone,
+            // The managers have replaced it by another task.
+            entry if entry.task.observed.is_terminal() => Goal::Shutdown,
+            entry => Goal::of(entry.task.desired),
+        };
+        self.assigned().tasks.iter().map(|(id, entry)| (*id, goal(entry))).collect()
+    }
+
+    pub fn unit(&self, task: TaskId) -> Option<TaskUnit> {
         let assigned = self.assigned();
-        assigned
-            .tasks
-            .values()
-            .filter_map(|entry| {
-                let spec = Arc::clone(assigned.specs.get(&entry.task.spec)?);
-                let goal = match entry {
-                    entry if entry.gone => Goal::Gone,
-                    // The managers have replaced it by another task.
-                    entry if entry.task.observed.is_terminal() => Goal::Shutdown,
-                    entry => Goal::of(entry.task.desired),
-                };
-                Some((TaskUnit { task: entry.task.clone(), spec }, goal))
-            })
-            .collect()
+        let task = assigned.tasks.get(&task)?.task.clone();
+        Some(TaskUnit { spec: Arc::clone(assigned.specs.get(&task.spec)?), task })
     }
 
     /// Whether the task is assigned or still being removed.

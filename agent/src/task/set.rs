@@ -61,12 +61,11 @@ impl Tasks {
     }
 
     fn reconcile(&mut self) {
-        for (unit, goal) in self.desired.tasks() {
-            match self.workers.get(&unit.task.id) {
-                Some(worker) => {
-                    worker.send_if_modified(|now| std::mem::replace(now, goal) != goal);
-                }
-                None => self.spawn(unit, goal),
+        for (task, goal) in self.desired.goals() {
+            if let Some(worker) = self.workers.get(&task) {
+                worker.send_if_modified(|now| std::mem::replace(now, goal) != goal);
+            } else if let Some(unit) = self.desired.unit(task) {
+                self.spawn(unit, goal);
             }
         }
     }

@@ -3,7 +3,7 @@
 //! Events of containers come from the engine, whether a client or a task caused them. The attributes of each container
 //! are kept while it exists, because the event of its removal needs them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, SelectAll, unfold};
@@ -87,7 +87,7 @@ impl NodeEngine {
     /// Records the events of containers until `stop`.
     pub(super) async fn record_events(&self, stop: CancellationToken) {
         let mut happened = self.runner.containers.events();
-        let mut known: HashMap<ContainerId, Subject> = HashMap::new();
+        let mut known: BTreeMap<ContainerId, Subject> = BTreeMap::new();
         let mut healths = Healths::new();
         loop {
             for container in self.runner.containers.list(true) {
@@ -118,7 +118,7 @@ impl NodeEngine {
     }
 
     /// Keeps the attributes of a container, and follows the health of a new one.
-    fn note(&self, known: &mut HashMap<ContainerId, Subject>, healths: &mut Healths, container: &Container) {
+    fn note(&self, known: &mut BTreeMap<ContainerId, Subject>, healths: &mut Healths, container: &Container) {
         let id = container.config.id;
         let is_new = known.insert(id, Subject::of(container)).is_none();
         if is_new
@@ -129,7 +129,7 @@ impl NodeEngine {
         }
     }
 
-    fn publish_event(&self, known: &mut HashMap<ContainerId, Subject>, ContainerEvent { id, kind }: ContainerEvent) {
+    fn publish_event(&self, known: &mut BTreeMap<ContainerId, Subject>, ContainerEvent { id, kind }: ContainerEvent) {
         let container = self.runner.containers.inspect(id).ok();
         let Some(about) = known.get(&id) else { return };
         if kind == Happened::Start {

@@ -11,7 +11,7 @@ mod resources;
 mod restart;
 mod scratch;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -59,7 +59,7 @@ pub struct NodeExecutor {
     root: PathBuf,
     named_resources: Vec<(String, String)>,
     starts: Arc<Semaphore>,
-    prepared: Mutex<HashMap<TaskId, Prepared>>,
+    prepared: Mutex<BTreeMap<TaskId, Prepared>>,
     tag_checks: images::TagChecks,
     fetches: images::Fetches,
     /// One task at a time chooses among the named resources.
@@ -99,7 +99,7 @@ impl NodeExecutor {
         }
     }
 
-    fn prepared(&self) -> MutexGuard<'_, HashMap<TaskId, Prepared>> {
+    fn prepared(&self) -> MutexGuard<'_, BTreeMap<TaskId, Prepared>> {
         // Changed by single inserts and removals.
         self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
     }
