@@ -88,6 +88,7 @@ fn main() {
     let one = starts(&mut engines, 1, runs);
     let ten = starts(&mut engines, 10, runs.div_ceil(2));
     let run = in_turn(&mut engines, runs, Engine::run_once);
+    let client = in_turn(&mut engines, runs, |engine| engine.docker_cli(&["ps"]));
     say("rolling updates");
     let update = in_turn(&mut engines, updates, |engine| engine.rolling_update(10));
 
@@ -126,6 +127,7 @@ fn main() {
         Row::new(format!("{large} replicas, removed"), Unit::Seconds, churn.removed),
         Row::new(format!("CPU a replica, in a start of {large}"), Unit::Seconds, churn.cpu),
         Row::new("`docker run --rm`", Unit::Seconds, run),
+        Row::new("`docker ps`, no containers", Unit::Seconds, client),
         Row::new("rolling update of 10 replicas, one at a time", Unit::Seconds, update),
         Row::new("`POST /services/create`, one client", Unit::Seconds, create),
         Row::new(format!("{services} times `POST /services/create`, 16 clients"), Unit::Seconds, create_many),
