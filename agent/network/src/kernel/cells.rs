@@ -38,8 +38,8 @@ impl<K: Ord + Clone, C: Cell> Cells<K, C> {
         lock(&self.0).entry(key.clone()).or_default().clone()
     }
 
-    /// Also forgets the empty cells that nobody uses. Whoever empties a cell cannot do that, because an earlier list may
-    /// still refer to it.
+    /// Also forgets the empty cells that nobody uses. That cannot be done when a cell is emptied, because an earlier
+    /// list may still refer to it.
     pub fn all(&self) -> Vec<(K, Arc<C>)> {
         let mut cells = lock(&self.0);
         cells.retain(|_, cell| !Arc::get_mut(cell).is_some_and(C::is_empty));
