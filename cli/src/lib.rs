@@ -1,5 +1,4 @@
-//! What the program `skep` does: client commands in Docker's grammar, and the daemon that serves them. The program itself is
-//! `main.rs`, which is all that is compiled again when only the link changes.
+//! What the program `skep` does: client commands in Docker's grammar, and the daemon that serves them.
 
 use std::process::ExitCode;
 
@@ -10,6 +9,9 @@ mod commands;
 mod lab;
 mod output;
 mod terminal;
+
+const COMMIT: &str = env!("SKEP_COMMIT");
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("SKEP_COMMIT"), ")");
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {

@@ -54,7 +54,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// When the daemon cannot start.
-pub fn run(flags: Flags) -> anyhow::Result<ExitCode> {
+pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
     memory::configure();
     let (remove, validate) = (flags.remove, flags.validate);
     let config = Config::load(flags)?;
@@ -77,10 +77,10 @@ pub fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     // Idle threads keep the memory that a burst needed, so end them soon.
     runtime.thread_keep_alive(Duration::from_secs(1));
     let runtime = runtime.enable_all().build()?;
-    if remove { runtime.block_on(remove::run(config)) } else { runtime.block_on(serve(config)) }
+    if remove { runtime.block_on(remove::run(config)) } else { runtime.block_on(serve(config, commit)) }
 }
 
-async fn serve(config: Config) -> anyhow::Result<ExitCode> {
+async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let _lock = lock(&config)?;
     let early = api::Early::open(&config.api).await?;
     config.notes.iter().for_each(|note| tracing::info!("{note}"));
@@ -99,7 +99,7 @@ async fn serve(config: Config) -> anyhow::Result<ExitCode> {
         author: None,
     };
     let (notifying, membership) = (backend.clone(), backend.swarm.clone());
-    let docker = docker::router(backend.clone(), host());
+    let docker = docker::router(backend.clone(), host(commit));
     let dashboard = dashboard(docker.clone(), backend.clone(), &config);
     let router = skep_dashboard::api(dashboard.clone())
         .merge(kubernetes::access::router(backend.clone(), config.kubernetes))
@@ -142,7 +142,7 @@ async fn serve(config: Config) -> anyhow::Result<ExitCode> {
     for listener in early.complete(&config.api).await? {
         servers.spawn(docker::serve(listener, router.clone(), stop.clone(), SHUTDOWN_GRACE));
     }
-    tracing::info!(node.name = %config.node_name, version = env!("CARGO_PKG_VERSION"), "the daemon is ready");
+    tracing::info!(node.name = %config.node_name, version = env!("CARGO_PKG_VERSION"), commit, "the daemon is ready");
     systemd::notify_ready();
     wait_for_signal().await?;
     if shutdown::is_machine_going_down().await {
@@ -228,10 +228,10 @@ fn dashboard(api: axum::Router, backend: Backend, config: &Config) -> Dashboard 
     Dashboard::new(Observer::new(backend), services)
 }
 
-fn host() -> Host {
+fn host(commit: &str) -> Host {
     Host {
         version: env!("CARGO_PKG_VERSION").into(),
-        git_commit: option_env!("SKEP_COMMIT").unwrap_or("unknown").into(),
+        git_commit: commit.into(),
         build_time: option_env!("SKEP_BUILD_TIME").unwrap_or("1970-01-01T00:00:00Z").into(),
         new_id: Arc::new(|| ContainerId::random(&mut rand::rng())),
     }

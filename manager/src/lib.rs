@@ -3,6 +3,7 @@
 pub mod allocator;
 pub mod ca;
 pub mod control;
+pub mod cron;
 pub mod dispatcher;
 pub mod force_new_cluster;
 pub mod lock;
@@ -13,7 +14,6 @@ pub mod raft;
 pub mod reaper;
 pub mod reconcile;
 pub mod rpc;
-pub mod schedule;
 pub mod scheduler;
 pub mod store;
 pub mod volumes;

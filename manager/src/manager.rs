@@ -454,7 +454,7 @@ impl Leader {
 
     fn start(&self, parts: &mut JoinSet<()>, stop: &CancellationToken) {
         self.run_planner(parts, orchestrator::Orchestrator::default(), stop);
-        self.run_planner(parts, crate::schedule::Schedules, stop);
+        self.run_planner(parts, crate::cron::Schedules, stop);
         self.run_planner(parts, allocator::Allocator, stop);
         self.run_planner(parts, scheduler::Scheduler::default(), stop);
         self.run_planner(parts, crate::volumes::Recorder, stop);

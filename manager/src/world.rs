@@ -17,7 +17,7 @@ use skep_proto::model::{
 use crate::raft::machine::Machine;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Entry, Group, Object, Outcome, Reference, Replica, State, Store};
-use crate::{allocator, orchestrator, reaper, schedule, scheduler};
+use crate::{allocator, cron, orchestrator, reaper, scheduler};
 
 /// Rounds after which planning counts as endless.
 const MAX_ROUNDS: usize = 200;
@@ -223,7 +223,7 @@ impl World {
         let mut parts = vec![allocator::plan(&state), scheduler::plan(&state, &mut self.schedule, env.now)];
         parts.push(reaper::plan(&state, reaper::Key::Cluster, &env));
         for handle in services {
-            parts.push(schedule::plan(&state, handle, env.now));
+            parts.push(cron::plan(&state, handle, env.now));
             parts.push(orchestrator::plan(&state, handle, &mut env));
             parts.push(crate::volumes::recorder::plan(&state, handle, &mut env));
             parts.push(reaper::plan(&state, reaper::Key::Service(handle), &env));

@@ -1,5 +1,5 @@
 //! The recorded stacks of `api/manifest/src/{compose,kube}/testdata` on a lab, one after another, with stand-in images: what runs,
-//! answers and goes, and what cannot run here. `deploy/stacks` starts it.
+//! answers and goes, and what cannot run here. `tests/scripts/stacks` starts it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The WireGuard link of a node without a cluster. `deploy/kernel-wireguard` runs it on both sides of a test.
+//! The WireGuard link of a node without a cluster. `tests/scripts/kernel-wireguard` runs it on both sides of a test.
 //!
 //! ```text
 //! tunnel DIR key                                     generates a key in DIR/keys, and prints it in hex

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::str::FromStr;
 
+use crate::protocol::Params;
 use caps::{CapSet, Capability, CapsHashSet};
 use libc::sock_filter;
-use skep_shim::protocol::Params;
 
 use crate::{apparmor, seccomp, sys};
 

@@ -1,8 +1,55 @@
-//! The protocol between a container's shim and the daemon: messages on the shim's socket, and files in its run
-//! directory.
+//! The parent and reaper of one container, and the program of the built-in image. [`main`] is the program `skep-shim`;
+//! the daemon uses only [`protocol`] and [`cgroup`].
 //!
-//! The executable of this package is the shim itself. This library contains only the protocol and what both sides do
-//! alike, so that the daemon does not link the container runtime.
+//! ```text
+//! skep-shim run DIR          the shim of the container whose run directory is DIR
+//! skep-shim init -- WORD…    pid 1 of a container with `--init`: starts the command, reaps orphans
+//! skep-shim compress         compresses standard input, a rotated log file, to standard output
+//! skep-shim whoami [...]     an HTTP server that reports its own identity and its client
+//! sh -c 'whoami ...'         the same, in the built-in image
+//! ```
 
+mod apparmor;
 pub mod cgroup;
+mod devices;
+mod init;
+mod launch;
 pub mod protocol;
+mod run;
+mod seccomp;
+mod sys;
+mod whoami;
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::ExitCode;
+
+/// Exit code for a wrong command line (sysexits.h).
+const EX_USAGE: u8 = 64;
+
+/// Runs the mode that the arguments of this process name.
+pub fn main() -> ExitCode {
+    let mut words = std::env::args_os();
+    let program = words.next().unwrap_or_default();
+    let words: Vec<OsString> = words.collect();
+    if Path::new(&program).file_name().is_some_and(|name| name == "sh") {
+        return whoami::shell(&words);
+    }
+    let outcome = match words.split_first() {
+        Some((mode, [dir])) if mode == "run" => run::run(Path::new(dir)).map_err(|e| e.to_string()),
+        Some((mode, [])) if mode == "compress" => run::compress().map_err(|e| e.to_string()),
+        Some((mode, words)) if mode == "init" => return init::main(words),
+        Some((mode, options)) if mode == "whoami" => return whoami::main(options),
+        _ => {
+            eprintln!("usage: skep-shim run DIR | skep-shim init -- WORD... | skep-shim whoami [OPTION]...");
+            return ExitCode::from(EX_USAGE);
+        }
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(text) => {
+            eprintln!("skep-shim: {text}");
+            ExitCode::FAILURE
+        }
+    }
+}

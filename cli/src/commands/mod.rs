@@ -50,7 +50,7 @@ use connection::{Connection, block_on};
 
 /// One cluster behind one Docker-compatible socket.
 #[derive(Debug, Parser)]
-#[command(name = "skep", version, propagate_version = true)]
+#[command(name = "skep", version = crate::VERSION, propagate_version = true)]
 pub struct Cli {
     #[command(flatten)]
     connection: Connection,
@@ -109,7 +109,7 @@ enum Command {
 pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let client = || cli.connection.client();
     match cli.command {
-        Command::Daemon(flags) => return skep_daemon::run(*flags),
+        Command::Daemon(flags) => return skep_daemon::run(*flags, crate::COMMIT),
         Command::Net(flags) => return skep_daemon::net::run(flags),
         Command::Lab(command) => return lab::run(command),
         Command::Completion(flags) => completion::run(flags)?,

@@ -9,8 +9,8 @@ use skep_proto::model::service::{Endpoint, EndpointMode, PreviousSpec, UpdateSta
 use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, dependency, volume};
 
 use super::{Control, files, lookup, names, networks, pods};
+use crate::cron;
 use crate::orchestrator::{MustMove, must_move, rebalance};
-use crate::schedule;
 use crate::scheduler::constraint;
 use crate::store::{Change, Group, State, VOLUMES_VERSION};
 
@@ -236,7 +236,7 @@ fn with_next_run(service: &Arc<Service>, state: &State) -> Arc<Service> {
     if service.runs.is_none() {
         return service.clone();
     }
-    let next = schedule::next(service, state.now());
+    let next = cron::next(service, state.now());
     let next = next.and_then(|at| jiff::Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok());
     let message =
         next.map_or("the schedule is suspended".to_owned(), |at| format!("runs by its schedule, next at {at}"));
@@ -317,7 +317,7 @@ fn check_labels(spec: &ServiceSpec) -> Result<(), ControlError> {
         let message = format!("the label {} names the service itself: it would never start", dependency::LABEL);
         return Err(ControlError::InvalidArgument(message));
     }
-    let scheduled = schedule::read(labels).map_err(ControlError::InvalidArgument)?;
+    let scheduled = cron::read(labels).map_err(ControlError::InvalidArgument)?;
     if scheduled.is_some() && !spec.mode.is_job() {
         let message =
             format!("a schedule is for jobs: the label {SCHEDULE} needs the mode replicated-job or global-job");

@@ -192,7 +192,7 @@ impl Engine {
     }
 }
 
-/// Parent of all cgroups of this run, by which `deploy/bench` finds and removes them.
+/// Parent of all cgroups of this run, by which `tests/scripts/bench` finds and removes them.
 fn cgroup(dir: &Path) -> &str {
     dir.file_name().and_then(|name| name.to_str()).expect("the directory has a name")
 }

@@ -1,6 +1,6 @@
 //! The headline figures of skep beside those of Docker in swarm mode, as rows of a Markdown table.
 //!
-//! `deploy/bench` starts it as `headlines DIR [--quick | --density]`, in namespaces of its own: the kernel then ends what is left running.
+//! `tests/scripts/bench` starts it as `headlines DIR [--quick | --density]`, in namespaces of its own: the kernel then ends what is left running.
 //! Both engines run at the same time and are asked in turn, so that a busy minute hits both alike.
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot be set up fails")]
 
@@ -68,7 +68,7 @@ type Pair<T = f64> = [Vec<T>; 2];
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let dir = arguments.iter().find(|a| a.starts_with('/')).expect("deploy/bench names a directory");
+    let dir = arguments.iter().find(|a| a.starts_with('/')).expect("tests/scripts/bench names a directory");
     if arguments.iter().any(|a| a == "--density") {
         return density::measure(Path::new(dir));
     }

@@ -1,6 +1,6 @@
 //! The entry points of everything that skep parses. No input may make one panic, hang or exhaust memory.
 //!
-//! The test below damages valid inputs, the same way in every run. `deploy/fuzz` searches further, guided by coverage.
+//! The test below damages valid inputs, the same way in every run. `tests/scripts/fuzz` searches further, guided by coverage.
 
 mod archive;
 mod seeds;

@@ -1,4 +1,4 @@
-//! Gives libFuzzer's inputs to the target that `SKEP_FUZZ` names. `deploy/fuzz` runs it.
+//! Gives libFuzzer's inputs to the target that `SKEP_FUZZ` names. `tests/scripts/fuzz` runs it.
 #![no_main]
 
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! Shows how a cluster of many nodes behaves, on one machine: real managers in a lab, and workers that are real agents
-//! over an executor in memory. `deploy/scale` runs it and prints the table.
+//! over an executor in memory. `tests/scripts/scale` runs it and prints the table.
 
 mod cluster;
 mod dashboard;

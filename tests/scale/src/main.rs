@@ -1,4 +1,4 @@
-//! `skep-scale [NODES [MANAGERS]]`, as root, with `SKEP`, `SKEP_SHIM` and `DOCKER` as `deploy/scale` sets them.
+//! `skep-scale [NODES [MANAGERS]]`, as root, with `SKEP`, `SKEP_SHIM` and `DOCKER` as `tests/scripts/scale` sets them.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

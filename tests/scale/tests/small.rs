@@ -1,4 +1,4 @@
-//! What `deploy/scale` does with a thousand nodes, with a few: so that it works when it is needed.
+//! What `tests/scripts/scale` does with a thousand nodes, with a few: so that it works when it is needed.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! scripts that behave like those of the originals. `images` says which are real programs, and which only answer on a
 //! port.
 //!
-//! `$SKEP_STAND_INS` is a directory with unpacked packages, which `find_stand_ins` of `deploy/clients.sh` creates: it has a
+//! `$SKEP_STAND_INS` is a directory with unpacked packages, which `find_stand_ins` of `tests/scripts/clients.sh` creates: it has a
 //! merged `/usr`, and no package is configured.
 
 mod images;
@@ -32,7 +32,7 @@ impl Archive {
     /// When the directory or a program in it is missing, or a name is unknown.
     pub fn of(names: &[&str]) -> anyhow::Result<Self> {
         let tree = std::env::var_os("SKEP_STAND_INS").context(
-            "SKEP_STAND_INS names the tree of stand-in programs; find_stand_ins of deploy/clients.sh creates it",
+            "SKEP_STAND_INS names the tree of stand-in programs; find_stand_ins of tests/scripts/clients.sh creates it",
         )?;
         let mut builder = LayerBuilder::new(PathBuf::from(tree))?;
         let mut wanted: BTreeMap<usize, Vec<&str>> = BTreeMap::new();

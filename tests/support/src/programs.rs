@@ -12,7 +12,8 @@ pub fn shim() -> PathBuf {
             return path.into();
         }
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let status = Command::new(cargo).args(["build", "--quiet", "-p", "skep-shim"]).status().unwrap();
+        let status =
+            Command::new(cargo).args(["build", "--quiet", "-p", "skep", "--bin", "skep-shim"]).status().unwrap();
         assert!(status.success(), "the shim does not build");
         std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("skep-shim")
     })

@@ -1,7 +1,7 @@
 //! Random failures under random writes: acknowledged writes persist, the cluster converges, and nothing leaks.
 //!
 //! A seed determines the run. `SKEP_CHAOS_SEED` sets it, and `SKEP_CHAOS_SECONDS` sets how long faults are injected.
-//! With `SKEP_CHAOS_MINUTES` (set by `deploy/chaos`), successive seeds run, each in its own lab.
+//! With `SKEP_CHAOS_MINUTES` (set by `tests/scripts/chaos`), successive seeds run, each in its own lab.
 
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -61,7 +61,10 @@ impl Drop for Run {
         if !std::thread::panicking() {
             return;
         }
-        eprintln!("seed {} failed; again: SKEP_CHAOS_SECONDS={} deploy/chaos 0 {}", self.seed, self.seconds, self.seed);
+        eprintln!(
+            "seed {} failed; again: SKEP_CHAOS_SECONDS={} tests/scripts/chaos 0 {}",
+            self.seed, self.seconds, self.seed
+        );
         // Dropping the lab deletes its logs.
         let Some(folder) = std::env::var_os("SKEP_CHAOS_LOGS").map(PathBuf::from) else { return };
         for node in self.lab.nodes() {

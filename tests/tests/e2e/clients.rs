@@ -1,5 +1,5 @@
 //! Unmodified third-party clients of the Docker API on one node: Traefik with both providers, testcontainers for Python
-//! and Node.js, and dockerode. `deploy/clients.sh` installs them.
+//! and Node.js, and dockerode. `tests/scripts/clients.sh` installs them.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
@@ -15,7 +15,8 @@ fn clients_of_others_find_and_run_containers() {
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     traefik_routes_to_healthy_containers_and_to_services(&lab);
-    let python = std::env::var("DOCKER_PY").expect("DOCKER_PY names a Python with testcontainers (deploy/clients.sh)");
+    let python =
+        std::env::var("DOCKER_PY").expect("DOCKER_PY names a Python with testcontainers (tests/scripts/clients.sh)");
     // The reaper's image would come from a registry.
     run_script(&lab, &python, &[("TESTCONTAINERS_RYUK_DISABLED", "true")], "with_testcontainers.py");
     match std::env::var("DOCKERODE") {
@@ -42,7 +43,7 @@ fn labels(name: &str) -> String {
 }
 
 fn traefik_routes_to_healthy_containers_and_to_services(lab: &Lab) {
-    let program = std::env::var("TRAEFIK").expect("TRAEFIK names Traefik (deploy/clients.sh)");
+    let program = std::env::var("TRAEFIK").expect("TRAEFIK names Traefik (tests/scripts/clients.sh)");
     let docker = |words: &str| lab.docker("m1", words).unwrap();
     let answer = |path: &str| lab.http("m1", 8080, path);
     let is_served = |path: &str| {

@@ -36,7 +36,7 @@ volumes: { data: {} }
 "#;
 
 fn compose(lab: &Lab, dir: &Path, arguments: &[&str]) -> String {
-    let program = std::env::var_os("COMPOSE").expect("COMPOSE names Docker Compose (deploy/clients.sh)");
+    let program = std::env::var_os("COMPOSE").expect("COMPOSE names Docker Compose (tests/scripts/clients.sh)");
     run(lab, Command::new(program).args(["--ansi", "never"]), dir, arguments)
 }
 

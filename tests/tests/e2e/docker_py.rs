@@ -10,7 +10,8 @@ const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/docker_py.py
 #[test]
 #[ignore = "needs root"]
 fn docker_py_behaves_as_with_docker() {
-    let python = std::env::var_os("DOCKER_PY").expect("DOCKER_PY names a Python with docker-py (deploy/clients.sh)");
+    let python =
+        std::env::var_os("DOCKER_PY").expect("DOCKER_PY names a Python with docker-py (tests/scripts/clients.sh)");
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     let socket = format!("unix://{}", lab.socket("m1"));

@@ -1,5 +1,5 @@
 //! Everyday commands with the distribution's docker CLI, which is years older than the one on PATH: 20.10 on Debian 12.
-//! `$DOCKER_EARLIER` names it; `find_distribution_cli` of `deploy/clients.sh` sets it.
+//! `$DOCKER_EARLIER` names it; `find_distribution_cli` of `tests/scripts/clients.sh` sets it.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::ffi::OsString;
@@ -43,7 +43,8 @@ impl Cli<'_> {
 #[test]
 #[ignore = "needs root"]
 fn an_earlier_docker_cli_does_what_people_type() {
-    let program = std::env::var_os("DOCKER_EARLIER").expect("DOCKER_EARLIER names a docker CLI (deploy/clients.sh)");
+    let program =
+        std::env::var_os("DOCKER_EARLIER").expect("DOCKER_EARLIER names a docker CLI (tests/scripts/clients.sh)");
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     let dir = tempfile::tempdir().unwrap();

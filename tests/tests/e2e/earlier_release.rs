@@ -2,7 +2,7 @@
 //! upgrade.
 //!
 //! `SKEP_RELEASE` lists directories, separated by colons, each with an earlier release: `skep`, `skep-shim` and
-//! optionally `cluster.tar.zst`, a stored cluster. `deploy/upgrade-from` creates one; without any these tests print a
+//! optionally `cluster.tar.zst`, a stored cluster. `tests/scripts/upgrade-from` creates one; without any these tests print a
 //! notice and return.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
@@ -28,7 +28,7 @@ const HEARTBEAT: &str = "20s";
 
 fn earlier_releases() -> Vec<PathBuf> {
     let Some(folders) = std::env::var_os("SKEP_RELEASE") else {
-        println!("left out: SKEP_RELEASE names no earlier release; see deploy/upgrade-from");
+        println!("left out: SKEP_RELEASE names no earlier release; see tests/scripts/upgrade-from");
         return Vec::new();
     };
     std::env::split_paths(&folders).collect()

@@ -1,5 +1,5 @@
 //! Other clients of the Kubernetes API, unchanged: Helm with a chart, a kubectl of an earlier year, the Python client.
-//! `deploy/clients.sh` installs them.
+//! `tests/scripts/clients.sh` installs them.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ fn clients_of_kubernetes_drive_the_cluster() {
     let program = |variable: &str| {
         let found = std::env::var_os(variable).map(PathBuf::from);
         if found.is_none() {
-            eprintln!("SKIPPED: the program {variable}, which deploy/clients.sh installs where it can");
+            eprintln!("SKIPPED: the program {variable}, which tests/scripts/clients.sh installs where it can");
         }
         found
     };
@@ -28,7 +28,8 @@ fn clients_of_kubernetes_drive_the_cluster() {
     if let Some(earlier) = program("KUBECTL_EARLIER") {
         the_main_verbs_work(&lab, &kubectl.with_program(earlier));
     }
-    let python = std::env::var("DOCKER_PY").expect("DOCKER_PY names a Python with kubernetes (deploy/clients.sh)");
+    let python =
+        std::env::var("DOCKER_PY").expect("DOCKER_PY names a Python with kubernetes (tests/scripts/clients.sh)");
     run_script(&lab, &python, &[("KUBECONFIG", &kubectl.config.display().to_string())], "with_kubernetes.py");
     wait_until_empty(&lab);
 }

@@ -7,7 +7,7 @@ use skep_tests::arguments::Arguments;
 use skep_tests::dashboard::Visitor;
 use skep_tests::{Lab, eventually, images};
 
-/// The program that deploy/clients.sh finds.
+/// The program that tests/scripts/clients.sh finds.
 pub fn kubectl_program() -> PathBuf {
     std::env::var_os("KUBECTL").map_or_else(|| "kubectl".into(), PathBuf::from)
 }

@@ -1,4 +1,4 @@
-//! Docker's CLI 29, which speaks API 1.52. `$DOCKER_LATER` names it; `find_later_cli` of `deploy/clients.sh` sets it.
+//! Docker's CLI 29, which speaks API 1.52. `$DOCKER_LATER` names it; `find_later_cli` of `tests/scripts/clients.sh` sets it.
 
 use serde_json::Value;
 use skep_tests::{Lab, eventually, images};

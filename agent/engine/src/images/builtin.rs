@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use skep_proto::model::engine::ImageConfig;
@@ -121,7 +120,7 @@ impl Images {
 
 /// Writes the layer: the program, and the mount points that a read-only root file system needs.
 fn write_layer(program: &Path, target: impl Write) -> io::Result<()> {
-    let mut file = File::open(program)?;
+    let file = File::open(program)?;
     let mut archive = tar::Builder::new(io::BufWriter::with_capacity(128 * 1024, target));
     for dir in ["bin/", "dev/", "etc/", "proc/", "sys/", "tmp/"] {
         let mut header = tar::Header::new_ustar();
@@ -131,17 +130,11 @@ fn write_layer(program: &Path, target: impl Write) -> io::Result<()> {
         set_owner(&mut header);
         archive.append_data(&mut header, dir, io::empty())?;
     }
-    let mut append = |path: &Path, file: &mut File| {
-        let mut header = tar::Header::new_ustar();
-        header.set_mode(0o755);
-        header.set_size(file.metadata()?.len());
-        set_owner(&mut header);
-        archive.append_data(&mut header, path, file)
-    };
-    append(Path::new("whoami"), &mut file)?;
-    for library in libraries(program) {
-        append(library.strip_prefix("/").unwrap_or(&library), &mut File::open(&library)?)?;
-    }
+    let mut header = tar::Header::new_ustar();
+    header.set_mode(0o755);
+    header.set_size(file.metadata()?.len());
+    set_owner(&mut header);
+    archive.append_data(&mut header, "whoami", file)?;
     // Health checks in shell form run `/bin/sh`; the program itself stands in for it.
     let mut header = tar::Header::new_ustar();
     header.set_entry_type(tar::EntryType::Symlink);
@@ -152,40 +145,9 @@ fn write_layer(program: &Path, target: impl Write) -> io::Result<()> {
     archive.into_inner()?.into_inner().map_err(io::IntoInnerError::into_error)?.flush()
 }
 
-/// The program's dynamic linker and libraries, at their paths on the node. Release builds are static and have none.
-fn libraries(program: &Path) -> Vec<PathBuf> {
-    // The dynamic linker prints its libraries instead of starting the program (ld.so(8)). A static program prints its
-    // usage.
-    let output = Command::new(program).env_clear().env("LD_TRACE_LOADED_OBJECTS", "1").stdin(Stdio::null()).output();
-    output.map(|output| loaded(&String::from_utf8_lossy(&output.stdout))).unwrap_or_default()
-}
-
-/// Parses lines like `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x00007f…)` and `/lib64/ld-linux-x86-64.so.2
-/// (0x…)`.
-fn loaded(text: &str) -> Vec<PathBuf> {
-    let path = |line: &str| {
-        let path = line.split_once(" => ").map_or(line, |(_, path)| path).trim().split(" (").next()?.to_owned();
-        path.starts_with('/').then(|| PathBuf::from(path))
-    };
-    text.lines().filter_map(path).collect()
-}
-
 /// Owned by root, with the modification time 0.
 fn set_owner(header: &mut tar::Header) {
     header.set_uid(0);
     header.set_gid(0);
     header.set_mtime(0);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_dynamic_linker_and_libraries_of_a_program_are_found() {
-        let text = "\tlinux-vdso.so.1 (0x00007ffd)\n\tlibc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x00007f1c)\n\
-                    \t/lib64/ld-linux-x86-64.so.2 (0x00007f1d)\n";
-        assert_eq!(loaded(text), ["/lib/x86_64-linux-gnu/libc.so.6", "/lib64/ld-linux-x86-64.so.2"].map(PathBuf::from));
-        assert!(loaded("usage: skep-shim run DIR\n").is_empty());
-    }
 }

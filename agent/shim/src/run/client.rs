@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-use skep_shim::protocol::{Answer, Reply, Request, put_frame, take_frame};
+use crate::protocol::{Answer, Reply, Request, put_frame, take_frame};
 
 /// Unsent bytes above which the client's process is not read any further.
 pub const MAX_UNSENT: usize = 256 * 1024;

@@ -10,6 +10,7 @@ use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
+use crate::protocol::{Params, SCRATCH, SPEC};
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::syscall::syscall::SyscallType;
@@ -18,7 +19,6 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use rustix::thread::ThreadNameSpaceType;
 use serde_json::Value;
-use skep_shim::protocol::{Params, SCRATCH, SPEC};
 
 use super::{bound_dev, staging};
 use crate::launch::{Confinement, find};
@@ -121,7 +121,7 @@ fn build(dir: &Path, params: &Params, streams: ChildStreams, empty_mounts: Optio
 /// Does what libcontainer omits: sets the limits, attaches device rules on cgroup version 2, and enables the loopback
 /// interface.
 fn complete(spec: &Value, params: &Params, init: Pid) -> Result<(), String> {
-    params.limits.iter().try_for_each(skep_shim::cgroup::write).map_err(|e| e.to_string())?;
+    params.limits.iter().try_for_each(crate::cgroup::write).map_err(|e| e.to_string())?;
     if !params.device_cgroup.is_empty() {
         crate::devices::attach_rules(spec, Path::new(&params.device_cgroup)).map_err(|e| {
             format!(

@@ -10,12 +10,12 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
+use crate::protocol::{Exec, Params};
 use rustix::fs::{Mode, OFlags};
 use rustix::net::{AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType};
 use rustix::process::{DumpableBehavior, Gid, Uid};
 use rustix::pty::OpenptFlags;
 use rustix::thread::ThreadNameSpaceType;
-use skep_shim::protocol::{Exec, Params};
 
 use crate::launch::{Confinement, LaunchError};
 use crate::sys::{self, Fork};

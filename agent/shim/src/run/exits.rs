@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Instant;
 
+use crate::protocol::{Answer, EXIT, ExitRecord, Exited, FORMAT};
 use prost::Message;
 use rustix::process::{WaitOptions, WaitStatus, wait};
-use skep_shim::protocol::{Answer, EXIT, ExitRecord, Exited, FORMAT};
 
 use super::client::{Client, MAX_UNSENT, Role};
 use super::{INIT, STALL_TIMEOUT, Shim, process, program, time};

@@ -13,8 +13,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::protocol::Params;
 use rustix::process::Pid;
-use skep_shim::protocol::Params;
 
 use self::compressor::Compressor;
 pub use self::compressor::compress;

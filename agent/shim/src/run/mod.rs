@@ -23,10 +23,10 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::protocol::{Answer, FORMAT, Output, PARAMS, Params, SOCKET, Started};
 use prost::Message;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
-use skep_shim::protocol::{Answer, FORMAT, Output, PARAMS, Params, SOCKET, Started};
 
 use self::client::{Client, MAX_UNSENT, Role};
 use self::create::{CONSOLE_SOCKET, ChildStreams};

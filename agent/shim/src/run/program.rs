@@ -8,9 +8,9 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::protocol::Params;
 use rustix::process::Pid;
 use serde_json::Value;
-use skep_shim::protocol::Params;
 
 use super::create::{CONSOLE_SOCKET, ChildStreams, STATE, read_spec, write_bundle};
 use crate::seccomp;
@@ -48,7 +48,7 @@ pub fn create(dir: &Path, params: &Params, streams: ChildStreams) -> Result<Pid,
     let created = || -> Result<Pid, String> {
         let text = fs::read_to_string(dir.join(PID_FILE)).map_err(|e| format!("reading the container's pid: {e}"))?;
         let pid = text.trim().parse().ok().and_then(Pid::from_raw).ok_or("the runtime wrote an invalid pid")?;
-        params.limits.iter().try_for_each(skep_shim::cgroup::write).map_err(|e| e.to_string())?;
+        params.limits.iter().try_for_each(crate::cgroup::write).map_err(|e| e.to_string())?;
         Ok(pid)
     };
     created().inspect_err(|_| delete(dir, params))

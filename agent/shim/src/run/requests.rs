@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-use skep_shim::protocol::{Answer, Attach, Done, Exec, Kill, Op, Refused, Request, Resize, Started, Status, VERSION};
+use crate::protocol::{Answer, Attach, Done, Exec, Kill, Op, Refused, Request, Resize, Started, Status, VERSION};
 
 use super::client::Role;
 use super::create::START_SOCKET;

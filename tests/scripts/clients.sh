@@ -1,4 +1,4 @@
-# The programs of others that tests and benchmarks run, downloaded once into the target folder. Part of deploy/lib.sh.
+# The programs of others that tests and benchmarks run, downloaded once into the target folder. Part of lib.sh.
 # shellcheck shell=bash
 
 # All that deploy/test runs.
@@ -18,7 +18,7 @@ find_clients() {
   unset SKEP_RELEASE
   local release
   for release in 6d35e3e 717b748; do
-    find_release $release || printf 'left out: upgrades from %s, which is not kept here; deploy/upgrade-from builds it\n' $release
+    find_release $release || printf 'left out: upgrades from %s, which is not kept here; tests/scripts/upgrade-from builds it\n' $release
   done
 }
 
@@ -189,7 +189,7 @@ find_conda_clients() {
 }
 
 # Programs under whose names manifests run here, where no image comes from the internet: Debian's, with all that they need,
-# unpacked into one tree and never installed. `find_stand_ins all` adds what only deploy/stacks uses.
+# unpacked into one tree and never installed. `find_stand_ins all` adds what only tests/scripts/stacks uses.
 find_stand_ins() {
   local place="${CARGO_TARGET_DIR:-$top/target}/stand-ins" package link
   local packages=(tar libc-bin busybox-static redis-server redis-tools nginx mariadb-server-core mariadb-client-core php-cli php-mysql adminer wordpress)

@@ -1,0 +1,5 @@
+//! The program `skep-shim`.
+
+fn main() -> std::process::ExitCode {
+    skep_shim::main()
+}
