@@ -48,7 +48,7 @@ fn link_shim_statically() -> io::Result<()> {
         fs::write(scripts.join(format!("lib{name}.so")), format!("INPUT(-l:lib{name}.a)"))?;
     }
     // Without relocations all shims share their pages.
-    for argument in [&format!("-L{}", scripts.display()), "-static", "-no-pie", "-s"] {
+    for argument in [&format!("-L{}", scripts.display()), "-static", "-no-pie", "-Wl,--strip-all"] {
         println!("cargo::rustc-link-arg-bin=skep-shim={argument}");
     }
     Ok(())

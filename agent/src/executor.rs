@@ -15,6 +15,7 @@ use skep_proto::model::{ContainerId, HealthStatus, Labels, NodeId, TaskId};
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
 pub mod files;
+pub mod node;
 
 /// A task with its spec.
 #[derive(Debug, Clone, PartialEq)]

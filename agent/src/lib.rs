@@ -11,10 +11,8 @@
 pub mod agent;
 pub mod collect;
 pub mod executor;
-pub mod host;
 pub mod network;
 pub mod reports;
-pub mod run;
 pub mod session;
 pub mod state;
 pub mod task;

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_agent::run::network::Encryption;
 use skep_agent::session::SessionStatus;
 use skep_identity::LiveIdentity;
 use skep_network::NodeNetwork;
 use skep_proto::model::NodeDescription;
 use skep_proto::model::node::WireGuard;
+use skep_runner::network::Encryption;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

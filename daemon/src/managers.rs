@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use skep_agent::run::containers::networks::attachments::ClusterError;
 use skep_agent::session::SessionStatus;
+use skep_containers::networks::attachments::ClusterError;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::NodeRole;
 use tokio::sync::watch;

@@ -11,11 +11,6 @@ use anyhow::Context;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_agent::network::{Network, NetworkError as ViewError};
-use skep_agent::run::network::{
-    Bridge, BridgeRequest, Encryption, Examined, Link, LinkOptions, LinkTo, LinkedNetwork, NameLink, Sandbox,
-    SandboxError, SandboxRequest, Sharing,
-};
-use skep_agent::run::{NetworkLayer, Owner};
 use skep_network::config::twin_net;
 use skep_network::mac::Mac;
 use skep_network::{
@@ -29,6 +24,11 @@ use skep_proto::model::engine::PortBinding;
 use skep_proto::model::network::Subnet;
 use skep_proto::model::view::NetworkView;
 use skep_proto::model::{NetworkId, NodeId};
+use skep_runner::network::{
+    Bridge, BridgeRequest, Encryption, Examined, Link, LinkOptions, LinkTo, LinkedNetwork, NameLink, Sandbox,
+    SandboxError, SandboxRequest, Sharing,
+};
+use skep_runner::{NetworkLayer, Owner};
 
 use super::config::Config;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use skep_agent::run::containers::networks::attachments::ClusterError;
 use skep_backend::ControlError;
+use skep_containers::networks::attachments::ClusterError;
 use skep_proto::wire::volumes::Names;
 use skep_proto::wire::volumes::volumes_client::VolumesClient;
 

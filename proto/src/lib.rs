@@ -7,7 +7,9 @@
 
 pub mod convert;
 mod error;
+pub mod glob;
 pub mod model;
+pub mod path;
 pub mod template;
 pub mod text;
 pub mod wire;

@@ -3,12 +3,11 @@
 //! Entry points: [`containers::Containers`], [`logs::read`], [`images::Images`], [`volumes::Volumes`].
 
 pub mod archive;
-pub mod build;
 pub mod containers;
-mod disk;
+pub mod disk;
 pub mod images;
 pub mod log_drivers;
 pub mod logs;
-mod remove;
+pub mod remove;
 pub mod runtime;
 pub mod volumes;

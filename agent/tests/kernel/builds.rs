@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
-use skep_agent::run::containers::networks::attachments::NoCluster;
-use skep_agent::run::containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_backend::BoxDuplex;
 use skep_backend::build::{
     BuildClient, BuildError, BuildErrorKind, BuildEvent, BuildEvents, BuildRequest, Builder, Built, ClientFiles,
     Context, NoCache, PruneCache, Question, Selection, Step, StepOptions,
 };
 use skep_backend::engine::Engine;
+use skep_containers::networks::attachments::NoCluster;
+use skep_containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_proto::model::container::RegistryAuth;
 use skep_test_support::eventually_async;
 use skep_test_support::programs::busybox_archive;

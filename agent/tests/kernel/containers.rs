@@ -6,11 +6,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use skep_agent::run::Owner;
-use skep_agent::run::containers::networks::attachments::NoCluster;
-use skep_agent::run::containers::{EngineParts, NodeEngine, NodeFacts};
-use skep_agent::run::network::{NetworkLayer, SandboxRequest};
 use skep_backend::engine::{AttachStreams, Attached, Engine, EngineError, WaitCondition};
+use skep_containers::networks::attachments::NoCluster;
+use skep_containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::engine::{
     ContainerConfig, ContainerRestart, ContainerStatus, ExecConfig, LocalNetwork, LogQuery, NetworkMode, OutputStream,
@@ -19,6 +17,8 @@ use skep_proto::model::engine::{
 use skep_proto::model::service::Protocol;
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec};
+use skep_runner::Owner;
+use skep_runner::network::{NetworkLayer, SandboxRequest};
 use skep_test_support::programs::busybox_archive;
 use skep_test_support::{PATIENCE, eventually_async};
 

@@ -8,10 +8,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
-use skep_agent::run::network::{
-    Bridge, BridgeRequest, Encryption, NetworkLayer, Sandbox, SandboxError, SandboxRequest,
-};
-use skep_agent::run::{Owner, Runner, RunnerParts};
 use skep_engine::containers::{Config, Containers};
 use skep_engine::images::{Digest, Download, ImageError, ImagePeers, Images, ImagesConfig, PeerImage};
 use skep_engine::runtime::cgroups::Cgroups;
@@ -21,6 +17,8 @@ use skep_engine::volumes::Volumes;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::PortBinding;
 use skep_proto::model::image_transfer::OfferedImage;
+use skep_runner::network::{Bridge, BridgeRequest, Encryption, NetworkLayer, Sandbox, SandboxError, SandboxRequest};
+use skep_runner::{Owner, Runner, RunnerParts};
 use skep_test_support::mounts::unmount_below;
 use skep_test_support::programs::shim;
 use skep_test_support::run;

@@ -186,7 +186,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::overview::testing::World;
+    use crate::state::testing::World;
 
     #[test]
     fn a_token_is_valid_until_it_expires_and_only_as_a_whole() {

@@ -1,35 +1,25 @@
-//! The API between the faces of skep and the rest, in model types.
+//! The traits between skep's APIs and the rest, in model types. No HTTP here.
 //!
 //! [`control`] is the cluster, [`state`] a version of all of it, [`engine`] this node's containers, [`build`] its image
-//! builds, [`events`] what happens to them. [`Backend`] joins
-//! them and holds the use cases that all faces share: finding a container's node ([`locate`]), the logs of a service's
-//! tasks ([`logs`]), the doctor's checks on all nodes ([`doctor`]), and what is wrong in the cluster ([`findings`]), which
-//! [`observer`] makes once for all readers. No HTTP here.
+//! builds, [`events`] what happens to them. [`Backend`] joins them, and has the few use cases that call several of them
+//! for all APIs, such as finding a container's node ([`locate`]) and merging the logs of a service ([`logs`]).
 
 pub mod access;
 pub mod actions;
 pub mod build;
 pub mod control;
 pub mod counters;
-pub mod doctor;
 pub mod engine;
 pub mod events;
-pub mod findings;
-pub mod history;
 pub mod image_pins;
 pub mod image_places;
 pub mod image_transfer;
 pub mod limits;
 pub mod locate;
 pub mod logs;
-pub mod metrics;
-pub mod notifications;
-pub mod observer;
-pub mod overview;
 pub mod quantity;
 pub mod remote;
 pub mod state;
-pub mod top;
 pub mod usage;
 pub mod volumes;
 

@@ -1,5 +1,8 @@
 //! The cluster's state as one consistent version, for faces that show much of it and follow its changes.
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

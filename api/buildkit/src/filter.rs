@@ -2,7 +2,7 @@
 
 use std::io;
 
-use skep_dockerfile::Ignore;
+use skep_proto::glob::Ignore;
 
 use crate::transfer::{Sink, go_mode};
 use crate::wire::Stat;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use skep_backend::build::{BuildError, BuildErrorKind, ClientFiles, Selection};
-use skep_dockerfile::clean_path;
+use skep_proto::path::clean_relative;
 
 use crate::Face;
 use crate::transfer::{self, Sink, go_mode};
@@ -41,7 +41,7 @@ impl ClientFiles for SessionFiles {
     async fn read(&self, path: &str, limit: usize) -> Result<Option<Bytes>, BuildError> {
         let session = self.face.sessions.get(&self.session).await?;
         let invalid = |text: String| BuildError::new(BuildErrorKind::Invalid, text);
-        let mut wanted = clean_path(path);
+        let mut wanted = clean_relative(path);
         for _ in 0..MAX_LINKS {
             // Clients take the path for a pattern.
             let selected = Selection { include: vec![wanted.replace('[', "[[]")], ..Selection::default() };
@@ -113,8 +113,8 @@ impl Sink for Content {
                 let parent = stat.path.rsplit_once('/').map_or("", |(parent, _)| parent);
                 let target = format!("{parent}/{}{rest}", stat.linkname);
                 let is_outside =
-                    stat.linkname.starts_with('/') || !clean_path(&format!("\0/{target}")).starts_with('\0');
-                self.found = if is_outside { Found::Outside } else { Found::Link(clean_path(&target)) };
+                    stat.linkname.starts_with('/') || !clean_relative(&format!("\0/{target}")).starts_with('\0');
+                self.found = if is_outside { Found::Outside } else { Found::Link(clean_relative(&target)) };
                 return Ok(false);
             }
             _ => return Ok(false),

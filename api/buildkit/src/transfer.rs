@@ -9,7 +9,7 @@ use std::io;
 
 use futures_util::StreamExt;
 use skep_backend::build::{BuildError, BuildErrorKind, Selection};
-use skep_dockerfile::Ignore;
+use skep_proto::glob::Ignore;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;

@@ -28,7 +28,7 @@ use http::header::HOST;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use skep_backend::BoxDuplex;
-use skep_backend::observer::Observer;
+use skep_observe::observer::Observer;
 use skep_proto::model::{ServiceId, Timestamp};
 use tokio::io::{AsyncRead, AsyncWrite};
 

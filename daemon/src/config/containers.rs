@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use skep_agent::run::ContainerDefaults;
 use skep_engine::runtime::programs::Runtimes;
 use skep_network::config::{AddressPool, DefaultBridge};
 use skep_network::{Addressing, BridgeOptions, BridgeSpec6};
 use skep_proto::model::container::{DnsConfig, Ulimit};
+use skep_runner::ContainerDefaults;
 
 use super::{Problems, Settings, parse_bytes};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use axum::body::Bytes;
 use futures_util::StreamExt;
-use skep_agent::run::containers::networks::attachments::ClusterError;
+use skep_containers::networks::attachments::ClusterError;
 use skep_engine::images::{Digest, Download, ImageError, ImagePeers, PartSet, PeerImage, PeerNode};
 use skep_identity::{Connector, Expect};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_agent::host;
+use skep_containers::host;
 use skep_identity::{LiveIdentity, Validity};
 use skep_network::LinkMonitor;
 use skep_proto::model::doctor::Check;

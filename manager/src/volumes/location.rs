@@ -60,7 +60,7 @@ pub fn explain(state: &State, volume: &TaskVolume, nodes: &[NodeRef], refused: &
     waiting(volume, &format!("is on {}: {refused}", names(state, nodes)))
 }
 
-/// `skep_backend::findings` reads the beginning of this text.
+/// `skep_observe::findings` reads the beginning of this text.
 fn waiting(volume: &TaskVolume, why: &str) -> String {
     let name = &volume.name;
     let label = if volume.is_pinned {

@@ -124,19 +124,6 @@ impl fmt::Debug for RegistryAuth {
 /// Label of volumes with a generated name, on which `docker volume prune` relies.
 pub const ANONYMOUS_VOLUME: &str = "com.docker.volume.anonymous";
 
-/// A path from the root without `.`, `..` and doubled or trailing slashes.
-pub fn clean_path(path: &str) -> String {
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
-}
-
 /// A file system mounted into a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {

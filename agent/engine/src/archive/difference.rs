@@ -55,7 +55,7 @@ struct Found {
 
 impl Difference<'_> {
     fn next(&mut self) -> Result<Option<Found>, ArchiveError> {
-        while let Some(node) = self.upper.next()? {
+        while let Some(node) = self.upper.next_node()? {
             let path = self.upper.path().to_vec();
             if self.opaque.as_ref().is_some_and(|dir| !is_within(&path, dir)) {
                 self.opaque = None;

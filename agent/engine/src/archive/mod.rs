@@ -19,7 +19,7 @@ pub use node::Node;
 pub use pack::{Packer, pack_tree};
 pub use resolve::{Place, resolve, resolve_parent};
 pub use stream::{Download, produce};
-pub(crate) use walk::Walk;
+pub use walk::Walk;
 pub use writer::TarWriter;
 
 pub use crate::images::archive::{Upload, UploadReader, feed};

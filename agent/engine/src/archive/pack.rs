@@ -142,7 +142,7 @@ pub fn pack_tree(
             Some(name) => [name, b"/"].concat(),
         };
         let mut walk = Walk::new(top)?;
-        while let Some(node) = walk.next()? {
+        while let Some(node) = walk.next_node()? {
             go_on()?;
             packer.add(&node, &[&prefix[..], walk.path()].concat())?;
             if node.is_dir() {

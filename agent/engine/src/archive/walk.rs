@@ -59,7 +59,7 @@ impl<'a> Walk<'a> {
     }
 
     /// The next node; `None` at the end. Skips what was removed in the meantime.
-    pub fn next(&mut self) -> Result<Option<Node>, ArchiveError> {
+    pub fn next_node(&mut self) -> Result<Option<Node>, ArchiveError> {
         loop {
             let Some(level) = self.levels.last_mut() else { return Ok(None) };
             self.path.truncate(level.length);
@@ -110,7 +110,7 @@ mod tests {
         let root = Node::new(root).unwrap();
         let mut walk = Walk::new(&root).unwrap();
         let mut paths = Vec::new();
-        while let Some(node) = walk.next().unwrap() {
+        while let Some(node) = walk.next_node().unwrap() {
             paths.push(String::from_utf8(walk.path().to_vec()).unwrap());
             if node.is_dir() {
                 walk.enter(node).unwrap();

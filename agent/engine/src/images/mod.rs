@@ -33,7 +33,7 @@ mod registry;
 mod remove;
 mod resolve;
 mod save;
-pub(crate) mod unpack;
+pub mod unpack;
 
 use std::path::PathBuf;
 use std::sync::Arc;

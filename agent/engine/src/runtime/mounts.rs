@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use skep_proto::model::container::{Mount, MountKind, clean_path};
+use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::engine::ResolvedMount;
 use skep_proto::model::isolation::Isolation;
+use skep_proto::path::clean_absolute;
 
 use super::spec::{INIT, Input, SpecError};
 
@@ -73,7 +74,7 @@ pub fn mounts(input: &Input<'_>) -> Vec<Value> {
 }
 
 fn bind(source: &Path, target: &str, options: &[&str]) -> Value {
-    json!({"destination": clean_path(target), "type": "bind", "source": source, "options": options})
+    json!({"destination": clean_absolute(target), "type": "bind", "source": source, "options": options})
 }
 
 /// The client's mounts and the engine's files in `/etc`. Parents are mounted before the mounts below them.
@@ -89,7 +90,7 @@ fn given(input: &Input<'_>) -> Vec<Value> {
         (&input.etc.hosts, "/etc/hosts"),
         (&input.etc.resolv_conf, "/etc/resolv.conf"),
     ];
-    let is_free = |target: &str| input.mounts.iter().all(|mount| clean_path(&mount.target) != target);
+    let is_free = |target: &str| input.mounts.iter().all(|mount| clean_absolute(&mount.target) != target);
     let etc = etc.into_iter().filter(|(source, target)| !source.as_os_str().is_empty() && is_free(target));
     let options: &[&str] = if spec.read_only { &["rbind", "rprivate", "ro"] } else { &["rbind", "rprivate"] };
     let etc = etc.map(|(source, target)| bind(source, target, options));
@@ -132,7 +133,7 @@ const REPLACEABLE: [&str; 11] = [
 /// [`SpecError::InsideProc`].
 pub fn check_targets(mounts: &[ResolvedMount]) -> Result<(), SpecError> {
     let is_refused = |target: &String| target.strip_prefix("/proc/").is_some_and(|file| !REPLACEABLE.contains(&file));
-    let refused = mounts.iter().map(|mount| clean_path(&mount.target)).find(is_refused);
+    let refused = mounts.iter().map(|mount| clean_absolute(&mount.target)).find(is_refused);
     refused.map_or(Ok(()), |target| Err(SpecError::InsideProc(target)))
 }
 
@@ -150,5 +151,5 @@ fn tmpfs(mount: &ResolvedMount, requested: Option<&Mount>) -> Value {
     }
     options.push(format!("mode={:o}", if wanted.mode == 0 { 0o1777 } else { wanted.mode }));
     options.extend(wanted.options);
-    json!({"destination": clean_path(&mount.target), "type": "tmpfs", "source": "tmpfs", "options": options})
+    json!({"destination": clean_absolute(&mount.target), "type": "tmpfs", "source": "tmpfs", "options": options})
 }

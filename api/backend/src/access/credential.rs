@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
     use crate::access::document;
-    use crate::overview::testing::World;
+    use crate::state::testing::World;
 
     #[test]
     fn a_credential_ends_with_its_time_and_its_document() {

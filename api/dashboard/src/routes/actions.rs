@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use http::header::REFERER;
 use http::{HeaderMap, StatusCode};
 use skep_backend::access::Role;
-use skep_backend::actions;
+use skep_observe::undo::undo;
 use skep_proto::model::action::Action;
 
 use super::{failed, html};
@@ -60,7 +60,7 @@ pub async fn perform(
     if result.is_ok() {
         tracing::info!(by = %session.name, command, "an action of the dashboard");
     }
-    let result = result.map(|()| actions::undo(&action, &before.overview)).map_err(|error| plain(&error.to_string()));
+    let result = result.map(|()| undo(&action, &before.overview)).map_err(|error| plain(&error.to_string()));
     let is_removed = result.is_ok() && matches!(action, Action::Remove { .. });
     app.keep_note(&session, Note { command, result });
     Redirect::to(if is_removed { "/services" } else { back(&headers) }).into_response()

@@ -12,7 +12,8 @@ use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use serde_json::json;
 use skep_backend::access::{self, Role};
-use skep_backend::{Backend, ControlError, metrics, notifications, top};
+use skep_backend::{Backend, ControlError};
+use skep_observe::{metrics, notifications, top};
 use skep_proto::model::Timestamp;
 use skep_proto::model::load::LoadQuery;
 

@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use http::StatusCode;
 use serde::Deserialize;
 use skep_backend::logs::ServiceLogItem;
-use skep_backend::overview::Overview;
+use skep_observe::overview::Overview;
 use skep_proto::model::engine::{LogQuery, OutputStream};
 
 use super::failed;

@@ -9,8 +9,8 @@ use http::header::{CONTENT_ENCODING, VARY};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use maud::Markup;
 use skep_backend::access::Role;
-use skep_backend::observer::Snapshot;
-use skep_backend::overview::ServiceOverview;
+use skep_observe::observer::Snapshot;
+use skep_observe::overview::ServiceOverview;
 use skep_proto::model::load::INTERVAL;
 use skep_proto::model::{ContainerId, TaskState};
 
@@ -143,7 +143,7 @@ pub async fn doctor(State(app): State<App>, Extension(session): Extension<Sessio
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
-    let answer = app.observer.backend().diagnose(None).await.map_err(|error| error.to_string());
+    let answer = skep_observe::doctor::diagnose(app.observer.backend(), None).await.map_err(|error| error.to_string());
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/nodes", loads: &loads };
     respond_once(&headers, &view::shell(&cx, "Checks", false, &view::nodes::checks(&answer)))

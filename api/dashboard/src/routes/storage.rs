@@ -9,7 +9,7 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use http::HeaderMap;
 use skep_backend::Backend;
-use skep_backend::observer::Snapshot;
+use skep_observe::observer::Snapshot;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::{NodeId, Timestamp};
 

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use skep_backend::access::Role;
-use skep_backend::overview::{Condition, Overview, Slot};
 use skep_backend::quantity::{bytes, cpus};
+use skep_observe::overview::{Condition, Overview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::load::{KEPT, LoadPoint};
 use skep_proto::model::{Task, Timestamp};

@@ -3,10 +3,10 @@
 use maud::{Markup, html};
 use serde_json::Value;
 use skep_backend::access::Role;
-use skep_backend::overview::{ServiceOverview, image_name};
 use skep_backend::quantity::{bytes, count, cpus};
 use skep_docker_json::visible;
 use skep_manifest::plan;
+use skep_observe::overview::{ServiceOverview, image_name};
 use skep_proto::model::action::Action;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::finding::Subject;

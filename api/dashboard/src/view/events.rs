@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use maud::{Markup, html};
-use skep_backend::history::Entry;
+use skep_observe::history::Entry;
 use skep_proto::model::finding::Subject;
 
 use super::{Context, command, when};

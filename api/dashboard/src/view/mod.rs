@@ -19,8 +19,8 @@ use std::collections::HashMap;
 
 use maud::{DOCTYPE, Markup, html};
 use skep_backend::access::Role;
-use skep_backend::observer::Snapshot;
-use skep_backend::overview::Overview;
+use skep_observe::observer::Snapshot;
+use skep_observe::overview::Overview;
 use skep_proto::model::load::LoadPoint;
 
 use crate::live::piece;

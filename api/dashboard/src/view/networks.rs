@@ -1,7 +1,7 @@
 //! Who reaches whom: networks are lines, services hang on them, and the topmost line is the world outside.
 
 use maud::{Markup, html};
-use skep_backend::overview::{Overview, ServiceOverview};
+use skep_observe::overview::{Overview, ServiceOverview};
 use skep_proto::model::Network;
 use skep_proto::model::network::INGRESS_VNI;
 

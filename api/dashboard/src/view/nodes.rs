@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use maud::{Markup, html};
 use skep_backend::access::Role;
-use skep_backend::overview::{NodeOverview, Overview, Slot};
 use skep_backend::quantity::{bytes, cpus, number};
+use skep_observe::overview::{NodeOverview, Overview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::doctor::{Diagnosis, Outcome};
 use skep_proto::model::{Availability, NodeState};

@@ -4,9 +4,9 @@ use std::cmp::Ordering;
 
 use maud::{Markup, html};
 use skep_backend::access::Role;
-use skep_backend::findings;
-use skep_backend::overview::{Condition, NodeOverview, Overview, ServiceOverview, Slot};
 use skep_backend::quantity::{count, number};
+use skep_observe::findings;
+use skep_observe::overview::{Condition, NodeOverview, Overview, ServiceOverview, Slot};
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Finding, Subject};
 

@@ -2,9 +2,9 @@
 
 use maud::{Markup, html};
 use skep_backend::access::Role;
-use skep_backend::findings::end_of;
-use skep_backend::overview::{Condition, ServiceOverview, Slot};
 use skep_backend::quantity::bytes;
+use skep_observe::findings::end_of;
+use skep_observe::overview::{Condition, ServiceOverview, Slot};
 use skep_proto::model::action::{Action, shell_word};
 use skep_proto::model::finding::Subject;
 use skep_proto::model::service::UpdateState;

@@ -1,8 +1,8 @@
 //! All services, by stack.
 
 use maud::{Markup, html};
-use skep_backend::overview::{Condition, Overview, ServiceOverview};
 use skep_backend::quantity::{count, number};
+use skep_observe::overview::{Condition, Overview, ServiceOverview};
 use skep_proto::model::ServiceMode;
 use skep_proto::model::service::{Protocol, PublishMode};
 

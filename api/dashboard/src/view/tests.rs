@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use skep_backend::findings::{self, Outputs};
-use skep_backend::observer::Loads;
-use skep_backend::overview::testing::World;
+use skep_observe::findings::{self, Outputs};
+use skep_observe::observer::Loads;
+use skep_observe::overview::testing::{Observed, World};
 use skep_proto::model::TaskState;
 
 use super::*;
@@ -29,7 +29,7 @@ fn snapshot() -> Snapshot {
     let overview = world.overview();
     let outputs: Outputs = [(world.services[0].id, vec![BOLD.to_owned()])].into();
     let findings = findings::find(&overview, &outputs);
-    let history = skep_backend::history::history(&overview, &[]);
+    let history = skep_observe::history::history(&overview, &[]);
     Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads: Arc::new(Loads::default()) }
 }
 
@@ -95,7 +95,7 @@ fn pages_of_a_thousand_nodes_stay_small() {
         }
     }
     let overview = world.overview();
-    let history = skep_backend::history::history(&overview, &[]);
+    let history = skep_observe::history::history(&overview, &[]);
     let (findings, loads) = (Vec::new(), Arc::new(Loads::default()));
     let large = Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads };
     for page in pages(&large, Role::Admin) {

@@ -65,7 +65,7 @@ pub(super) fn show(container: &Container, host: &HostConfig) -> Vec<json::MountP
             None => "",
         };
         (!tmpfs.contains(&target)).then(|| json::MountPoint {
-            kind: resolved.kind,
+            kind: resolved.kind.to_owned(),
             name: resolved.name.clone(),
             source: resolved.source.display().to_string(),
             destination: target.clone(),

@@ -154,7 +154,7 @@ pub(super) fn ports(container: &Container) -> Vec<json::Port> {
             ip: port.host_ip.map_or_else(|| "0.0.0.0".into(), |ip| ip.to_string()),
             private_port: port.container_port,
             public_port: port.host_port.unwrap_or(0),
-            kind: service::protocol_word(port.protocol),
+            kind: service::protocol_word(port.protocol).to_owned(),
         })
         .collect();
     let published: HashSet<_> = container.ports.iter().map(|port| (port.protocol, port.container_port)).collect();
@@ -168,7 +168,7 @@ pub(super) fn ports(container: &Container) -> Vec<json::Port> {
             ip: String::new(),
             private_port: *port,
             public_port: 0,
-            kind: service::protocol_word(*protocol),
+            kind: service::protocol_word(*protocol).to_owned(),
         });
     declared.chain(bound).collect()
 }

@@ -62,7 +62,7 @@ fn read_volume_options(options: json::VolumeOptions) -> VolumeOptions {
 
 /// An absolute path without `.`, `..` and doubled or trailing slashes. Other paths stay as they are.
 pub(super) fn clean(path: &str) -> String {
-    if path.starts_with('/') { skep_proto::model::container::clean_path(path) } else { path.to_owned() }
+    if path.starts_with('/') { skep_proto::path::clean_absolute(path) } else { path.to_owned() }
 }
 
 pub fn show(mount: &Mount) -> json::Mount {

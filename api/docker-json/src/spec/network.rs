@@ -218,7 +218,7 @@ pub fn show_cluster(network: &Network, containers: &[&Container]) -> json::Netwo
     json::Network {
         name: spec.annotations.name.clone(),
         created: rfc3339(network.meta.created_at),
-        scope: "swarm",
+        scope: "swarm".to_owned(),
         driver: driver_name(spec),
         enable_ipv4: None,
         enable_ipv6: spec.ipv6,
@@ -247,7 +247,7 @@ pub fn show_local(network: &LocalNetwork, containers: &[&Container]) -> json::Ne
         name: network.name.clone(),
         id: network.id.clone(),
         created: rfc3339(network.created_at),
-        scope: "local",
+        scope: "local".to_owned(),
         driver: network.driver.clone(),
         enable_ipv4: None,
         enable_ipv6: network.ipv6,
@@ -292,7 +292,7 @@ pub fn with_mesh_subnets(mut shown: json::Network, subnets: &[IpNet]) -> json::N
 pub fn show_predefined(name: &str) -> json::Network {
     let driver = if name == "none" { "null" } else { name };
     let network = LocalNetwork { id: name.into(), name: name.into(), driver: driver.into(), ..LocalNetwork::default() };
-    json::Network { scope: "swarm", containers: None, ..show_local(&network, &[]) }
+    json::Network { scope: "swarm".to_owned(), containers: None, ..show_local(&network, &[]) }
 }
 
 fn endpoints(network: &str, containers: &[&Container]) -> BTreeMap<String, json::EndpointResource> {
@@ -352,7 +352,7 @@ pub fn show_inside_task(network: &Network) -> json::ClusterNetwork {
                     })
                     .collect(),
             }),
-            scope: "swarm",
+            scope: "swarm".to_owned(),
         },
         driver_state: driver(&driver_name(spec), &driver_state(network)),
         ipam_options: Some(json::IpamOptions {

@@ -80,17 +80,17 @@ pub fn show(status: &NodeStatus) -> json::Node {
         },
         status: json::NodeStatus {
             state: match node.state {
-                NodeState::Unknown => "unknown",
-                NodeState::Down => "down",
-                NodeState::Ready => "ready",
-                NodeState::Disconnected => "disconnected",
+                NodeState::Unknown => "unknown".to_owned(),
+                NodeState::Down => "down".to_owned(),
+                NodeState::Ready => "ready".to_owned(),
+                NodeState::Disconnected => "disconnected".to_owned(),
             },
             message: node.message.clone(),
             addr: node.address.map(|a| a.to_string()).unwrap_or_default(),
         },
         manager_status: status.manager.map(|m| json::ManagerStatus {
             leader: m.leader,
-            reachability: if m.reachable { "reachable" } else { "unreachable" },
+            reachability: if m.reachable { "reachable".to_owned() } else { "unreachable".to_owned() },
             addr: m.address.to_string(),
         }),
     }

@@ -106,12 +106,12 @@ pub fn show_service(status: &ServiceStatus, counts: bool) -> json::Service {
         },
         update_status: service.update_status.as_ref().map(|update| json::UpdateStatus {
             state: match update.state {
-                UpdateState::Updating => "updating",
-                UpdateState::Paused => "paused",
-                UpdateState::Completed => "completed",
-                UpdateState::RollbackStarted => "rollback_started",
-                UpdateState::RollbackPaused => "rollback_paused",
-                UpdateState::RollbackCompleted => "rollback_completed",
+                UpdateState::Updating => "updating".to_owned(),
+                UpdateState::Paused => "paused".to_owned(),
+                UpdateState::Completed => "completed".to_owned(),
+                UpdateState::RollbackStarted => "rollback_started".to_owned(),
+                UpdateState::RollbackPaused => "rollback_paused".to_owned(),
+                UpdateState::RollbackCompleted => "rollback_completed".to_owned(),
             },
             started_at: rfc3339(update.started_at),
             completed_at: update.completed_at.map(rfc3339),

@@ -14,7 +14,7 @@ pub fn show(name: &str, id: &str, measured: Option<&Measured>) -> json::Stats {
     let before = measured.and_then(|measured| measured.before.as_deref());
     let time = |of: Option<&Measurement>| of.map_or_else(|| NO_TIME.to_owned(), |of| log_timestamp(of.at_nanos));
     json::Stats {
-        os_type: "linux",
+        os_type: "linux".to_owned(),
         name: format!("/{name}"),
         id: id.to_owned(),
         read: time(now),
@@ -55,7 +55,7 @@ fn memory(now: &Measurement) -> json::Memory {
     json::Memory {
         usage: memory.used,
         max_usage: memory.peak,
-        stats: memory.details.iter().copied().collect(),
+        stats: memory.details.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect(),
         failcnt: memory.failures,
         limit: memory.limit,
     }

@@ -24,7 +24,7 @@ pub fn show(view: &TaskView) -> json::Task {
         node_id: task.node.map(|id| id.to_string()).unwrap_or_default(),
         status: json::TaskStatus {
             timestamp: rfc3339(task.status.at),
-            state: task.status.state.as_str(),
+            state: task.status.state.as_str().to_owned(),
             message: task.status.message.clone(),
             err: task.status.error.clone(),
             container_status: named.then(|| json::ContainerStatus {
@@ -34,7 +34,7 @@ pub fn show(view: &TaskView) -> json::Task {
             }),
             port_status: json::PortStatus { ports: task.status.host_ports.iter().map(service::show_port).collect() },
         },
-        desired_state: view.desired().as_str(),
+        desired_state: view.desired().as_str().to_owned(),
         job_iteration: view.job_iteration.map(|index| ObjectVersion { index }),
         networks_attachments: task
             .attachments

@@ -29,7 +29,7 @@ impl<'de> Deserialize<'de> for Words {
 }
 
 /// `POST /containers/create`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ContainerCreate {
     pub hostname: String,
@@ -61,14 +61,14 @@ pub struct ContainerCreate {
     pub networking_config: NetworkingConfig,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkingConfig {
     pub endpoints_config: BTreeMap<String, EndpointConfig>,
 }
 
 /// How a container connects to a network.
-#[derive(Debug, Default, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct EndpointConfig {
     #[serde(rename = "IPAMConfig")]
@@ -86,7 +86,7 @@ pub struct EndpointConfig {
     pub endpoint_id: String,
 }
 
-#[derive(Debug, Default, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct EndpointIpam {
     #[serde(rename = "IPv4Address")]
@@ -97,24 +97,24 @@ pub struct EndpointIpam {
     pub link_local_ips: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ContainerCreated {
     pub id: String,
     pub warnings: Vec<String>,
 }
 
 /// The answer to `POST /containers/{id}/update`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ContainerUpdated {
     /// Null without any.
     pub warnings: Option<Vec<String>>,
 }
 
 /// The configuration of a container or image (Engine API, `ContainerConfig`).
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 #[allow(clippy::struct_excessive_bools)]
 pub struct Config {
     pub hostname: String,
@@ -150,8 +150,8 @@ pub struct Config {
 }
 
 /// `GET /containers/{id}/json`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ContainerInspect {
     pub id: String,
     pub created: String,
@@ -165,11 +165,11 @@ pub struct ContainerInspect {
     pub log_path: String,
     pub name: String,
     pub restart_count: u32,
-    pub driver: &'static str,
-    pub platform: &'static str,
-    pub mount_label: &'static str,
-    pub process_label: &'static str,
-    pub app_armor_profile: &'static str,
+    pub driver: String,
+    pub platform: String,
+    pub mount_label: String,
+    pub process_label: String,
+    pub app_armor_profile: String,
     #[serde(rename = "ExecIDs")]
     pub exec_ids: Option<Vec<String>>,
     pub host_config: HostConfig,
@@ -183,11 +183,11 @@ pub struct ContainerInspect {
     pub network_settings: NetworkSettings,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 #[allow(clippy::struct_excessive_bools)]
 pub struct State {
-    pub status: &'static str,
+    pub status: String,
     pub running: bool,
     pub paused: bool,
     pub restarting: bool,
@@ -203,16 +203,16 @@ pub struct State {
     pub health: Option<Health>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Health {
-    pub status: &'static str,
+    pub status: String,
     pub failing_streak: u32,
     pub log: Vec<HealthcheckResult>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct HealthcheckResult {
     pub start: String,
     pub end: String,
@@ -220,11 +220,11 @@ pub struct HealthcheckResult {
     pub output: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct MountPoint {
     #[serde(rename = "Type")]
-    pub kind: &'static str,
+    pub kind: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     pub source: String,
@@ -237,8 +237,8 @@ pub struct MountPoint {
     pub propagation: String,
 }
 
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct NetworkSettings {
     pub bridge: String,
     #[serde(rename = "SandboxID")]
@@ -260,8 +260,8 @@ pub struct NetworkSettings {
     pub networks: BTreeMap<String, EndpointSettings>,
 }
 
-#[derive(Debug, Default, Clone, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct BridgeEndpoint {
     #[serde(rename = "EndpointID")]
     pub endpoint_id: String,
@@ -280,7 +280,8 @@ pub struct BridgeEndpoint {
 }
 
 /// The requested addresses.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct EndpointIpamView {
     #[serde(rename = "IPv4Address", skip_serializing_if = "String::is_empty")]
     pub ipv4_address: String,
@@ -290,7 +291,8 @@ pub struct EndpointIpamView {
     pub link_local_ips: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct EndpointSettings {
     #[serde(rename = "IPAMConfig")]
     pub ipam_config: Option<EndpointIpamView>,
@@ -318,8 +320,8 @@ pub struct PortBinding {
 }
 
 /// An element of `GET /containers/json`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ContainerSummary {
     pub id: String,
     pub names: Vec<String>,
@@ -334,29 +336,29 @@ pub struct ContainerSummary {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size_root_fs: Option<u64>,
     pub labels: BTreeMap<String, String>,
-    pub state: &'static str,
+    pub state: String,
     pub status: String,
     pub host_config: SummaryHostConfig,
     pub network_settings: SummaryNetworks,
     pub mounts: Vec<MountPoint>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct SummaryHostConfig {
     pub network_mode: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct SummaryNetworks {
     pub networks: BTreeMap<String, EndpointSettings>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Port {
     #[serde(rename = "IP", skip_serializing_if = "String::is_empty")]
     pub ip: String,
@@ -364,38 +366,38 @@ pub struct Port {
     #[serde(skip_serializing_if = "is_default")]
     pub public_port: u16,
     #[serde(rename = "Type")]
-    pub kind: &'static str,
+    pub kind: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct WaitResult {
     pub error: Option<WaitError>,
     pub status_code: i32,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct WaitError {
     pub message: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Top {
     pub processes: Vec<Vec<String>>,
     pub titles: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ContainersPruned {
     pub containers_deleted: Option<Vec<String>>,
     pub space_reclaimed: u64,
 }
 
 /// `POST /containers/{id}/exec`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[allow(clippy::struct_excessive_bools)]
 pub struct ExecCreate {
@@ -420,7 +422,7 @@ pub struct ExecCreated {
 }
 
 /// `POST /exec/{id}/start`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ExecStart {
     pub detach: bool,
@@ -429,7 +431,8 @@ pub struct ExecStart {
     pub console_size: Option<[u16; 2]>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ExecInspect {
     #[serde(rename = "ID")]
     pub id: String,
@@ -455,7 +458,8 @@ pub struct ExecInspect {
     pub pid: u32,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ExecProcess {
     pub tty: bool,
     pub entrypoint: String,

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::container::Config;
 use super::is_default;
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ImageSummary {
     pub containers: i64,
     pub created: i64,
@@ -24,8 +24,8 @@ pub struct ImageSummary {
     pub virtual_size: Option<u64>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ImageInspect {
     pub id: String,
     pub repo_tags: Vec<String>,
@@ -49,30 +49,30 @@ pub struct ImageInspect {
     pub metadata: ImageMetadata,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct GraphDriver {
     pub data: Option<BTreeMap<String, String>>,
-    pub name: &'static str,
+    pub name: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct RootFs {
     #[serde(rename = "Type")]
-    pub kind: &'static str,
+    pub kind: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub layers: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ImageMetadata {
-    pub last_tag_time: &'static str,
+    pub last_tag_time: String,
 }
 
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct HistoryItem {
     pub comment: String,
     pub created: i64,
@@ -83,22 +83,23 @@ pub struct HistoryItem {
 }
 
 /// An element of the answer to `DELETE /images/{name}`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub enum ImageDeleted {
     Untagged(String),
     Deleted(String),
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ImagesPruned {
     pub images_deleted: Option<Vec<ImageDeleted>>,
     pub space_reclaimed: u64,
 }
 
 /// A line of a progress stream (`jsonmessage.JSONMessage`).
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Progress {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub stream: String,
@@ -116,7 +117,8 @@ pub struct Progress {
     pub error: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ProgressDetail {
     #[serde(skip_serializing_if = "is_default")]
     pub current: u64,
@@ -125,8 +127,8 @@ pub struct ProgressDetail {
 }
 
 /// The last object of a push (moby `api/types`, `PushResult`).
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Pushed {
     pub tag: String,
     pub digest: String,
@@ -134,7 +136,8 @@ pub struct Pushed {
 }
 
 /// A result of `GET /images/search` (Engine API, `ImageSearchResponseItem`).
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SearchResult {
     pub star_count: u64,
     pub is_official: bool,
@@ -143,12 +146,14 @@ pub struct SearchResult {
     pub description: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ErrorDetail {
     pub message: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Distribution {
     #[serde(rename = "Descriptor")]
     pub descriptor: Descriptor,
@@ -156,7 +161,8 @@ pub struct Distribution {
     pub platforms: Vec<OciPlatform>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Descriptor {
     #[serde(rename = "mediaType")]
     pub media_type: String,
@@ -164,7 +170,8 @@ pub struct Descriptor {
     pub size: u64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct OciPlatform {
     pub architecture: String,
     pub os: String,

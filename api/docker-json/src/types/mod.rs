@@ -25,15 +25,16 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// `Version` of a cluster object.
-#[derive(Debug, Clone, Copy, Default, Serialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ObjectVersion {
     #[serde(rename = "Index", skip_serializing_if = "is_default")]
     pub index: u64,
 }
 
 /// Version and times of a cluster object.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Meta {
     pub version: ObjectVersion,
     pub created_at: String,
@@ -51,7 +52,8 @@ impl From<skep_proto::model::Meta> for Meta {
 }
 
 /// `{"ID": …}`, the answer to most requests that create a cluster object.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct CreatedId {
     #[serde(rename = "ID")]
     pub id: String,

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::service::Driver;
 use super::{Meta, is_default};
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Network {
     pub name: String,
     pub id: String,
     pub created: String,
-    pub scope: &'static str,
+    pub scope: String,
     pub driver: String,
     #[serde(rename = "EnableIPv4", skip_serializing_if = "Option::is_none")]
     pub enable_ipv4: Option<bool>,
@@ -39,19 +39,21 @@ pub struct Network {
     pub status: Option<NetworkStatus>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct NetworkStatus {
     #[serde(rename = "IPAM")]
     pub ipam: IpamStatus,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct IpamStatus {
     pub subnets: BTreeMap<String, SubnetStatus>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SubnetStatus {
     #[serde(rename = "IPsInUse")]
     pub in_use: u64,
@@ -59,16 +61,16 @@ pub struct SubnetStatus {
     pub available: u64,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Peer {
     pub name: String,
     #[serde(rename = "IP")]
     pub ip: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ServiceInfo {
     #[serde(rename = "VIP")]
     pub vip: String,
@@ -78,8 +80,8 @@ pub struct ServiceInfo {
     pub tasks: Vec<NetworkTask>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct NetworkTask {
     pub name: String,
     #[serde(rename = "EndpointID")]
@@ -116,8 +118,8 @@ pub struct ConfigFrom {
     pub network: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct EndpointResource {
     pub name: String,
     #[serde(rename = "EndpointID")]
@@ -130,7 +132,7 @@ pub struct EndpointResource {
 }
 
 /// `POST /networks/create`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkCreate {
     pub name: String,
@@ -156,15 +158,15 @@ pub struct NetworkCreate {
     pub labels: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct NetworkCreated {
     pub id: String,
     pub warning: String,
 }
 
 /// `POST /networks/{id}/connect`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkConnect {
     pub container: String,
@@ -172,22 +174,22 @@ pub struct NetworkConnect {
 }
 
 /// `POST /networks/{id}/disconnect`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkDisconnect {
     pub container: String,
     pub force: bool,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct NetworksPruned {
     pub networks_deleted: Option<Vec<String>>,
 }
 
 /// A network inside a task's attachments.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ClusterNetwork {
     #[serde(rename = "ID")]
     pub id: String,
@@ -199,8 +201,8 @@ pub struct ClusterNetwork {
     pub ipam_options: Option<IpamOptions>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ClusterNetworkSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
@@ -215,11 +217,11 @@ pub struct ClusterNetworkSpec {
     pub ingress: bool,
     #[serde(rename = "IPAMOptions", skip_serializing_if = "Option::is_none")]
     pub ipam_options: Option<IpamOptions>,
-    pub scope: &'static str,
+    pub scope: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct IpamOptions {
     pub driver: Driver,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -227,8 +229,8 @@ pub struct IpamOptions {
 }
 
 /// A subnet of a network inside a task, which has other keys than [`IpamConfig`].
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ClusterIpamConfig {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub subnet: String,

@@ -518,8 +518,8 @@ pub struct NetworkAttachment {
 }
 
 /// As lists and inspections show it.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Service {
     #[serde(rename = "ID")]
     pub id: String,
@@ -537,8 +537,8 @@ pub struct Service {
     pub job_status: Option<JobStatus>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Endpoint {
     pub spec: EndpointSpec,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -547,7 +547,8 @@ pub struct Endpoint {
     pub virtual_ips: Vec<VirtualIp>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct VirtualIp {
     #[serde(rename = "NetworkID")]
     pub network_id: String,
@@ -555,33 +556,34 @@ pub struct VirtualIp {
     pub addr: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct UpdateStatus {
-    pub state: &'static str,
+    pub state: String,
     pub started_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<String>,
     pub message: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ServiceStatus {
     pub running_tasks: u64,
     pub desired_tasks: u64,
     pub completed_tasks: u64,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct JobStatus {
     pub job_iteration: super::ObjectVersion,
     pub last_execution: String,
 }
 
 /// `POST /services/create`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ServiceCreated {
     #[serde(rename = "ID")]
     pub id: String,
@@ -590,7 +592,8 @@ pub struct ServiceCreated {
 }
 
 /// `POST /services/{id}/update`. `null` without warnings.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ServiceUpdated {
     #[serde(rename = "Warnings")]
     pub warnings: Option<Vec<String>>,

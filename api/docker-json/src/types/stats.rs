@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::is_default;
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Stats {
     /// Since API 1.52; older clients ignore it.
-    pub os_type: &'static str,
+    pub os_type: String,
     /// With a leading slash.
     pub name: String,
     pub id: String,
@@ -28,7 +29,8 @@ pub struct Stats {
     pub networks: BTreeMap<String, Network>,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Pids {
     #[serde(skip_serializing_if = "is_default")]
     pub current: u64,
@@ -37,7 +39,8 @@ pub struct Pids {
 }
 
 /// Version 2 counts only bytes; the other lists are null there.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct BlockIo {
     pub io_service_bytes_recursive: Option<Vec<BlockIoEntry>>,
     pub io_serviced_recursive: Option<Vec<BlockIoEntry>>,
@@ -49,7 +52,8 @@ pub struct BlockIo {
     pub sectors_recursive: Option<Vec<BlockIoEntry>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct BlockIoEntry {
     pub major: u64,
     pub minor: u64,
@@ -57,7 +61,8 @@ pub struct BlockIoEntry {
     pub value: u64,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Cpu {
     pub cpu_usage: CpuUsage,
     #[serde(skip_serializing_if = "is_default")]
@@ -68,7 +73,8 @@ pub struct Cpu {
 }
 
 /// In nanoseconds.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct CpuUsage {
     pub total_usage: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -77,28 +83,31 @@ pub struct CpuUsage {
     pub usage_in_usermode: u64,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Throttling {
     pub periods: u64,
     pub throttled_periods: u64,
     pub throttled_time: u64,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Memory {
     #[serde(skip_serializing_if = "is_default")]
     pub usage: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub max_usage: u64,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub stats: BTreeMap<&'static str, u64>,
+    pub stats: BTreeMap<String, u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub failcnt: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub limit: u64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Network {
     pub rx_bytes: u64,
     pub rx_packets: u64,

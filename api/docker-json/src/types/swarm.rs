@@ -71,8 +71,8 @@ pub struct EncryptionConfig {
 }
 
 /// `GET /swarm`. `docker info` has it too, without the tokens.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Swarm {
     #[serde(rename = "ID")]
     pub id: String,
@@ -89,8 +89,8 @@ pub struct Swarm {
     pub join_tokens: Option<JoinTokens>,
 }
 
-#[derive(Debug, Clone, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct TlsInfo {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub trust_root: String,
@@ -102,15 +102,15 @@ pub struct TlsInfo {
     pub cert_issuer_public_key: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct JoinTokens {
     pub worker: String,
     pub manager: String,
 }
 
 /// `POST /swarm/init`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct InitRequest {
     pub listen_addr: String,
@@ -126,7 +126,7 @@ pub struct InitRequest {
 }
 
 /// `POST /swarm/join`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JoinRequest {
     pub listen_addr: String,
@@ -138,14 +138,14 @@ pub struct JoinRequest {
 }
 
 /// `POST /swarm/unlock`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UnlockRequest {
     pub unlock_key: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct UnlockKey {
     pub unlock_key: String,
 }
@@ -160,8 +160,8 @@ pub struct NodeSpec {
     pub availability: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Node {
     #[serde(rename = "ID")]
     pub id: String,
@@ -174,8 +174,8 @@ pub struct Node {
     pub manager_status: Option<ManagerStatus>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct NodeDescription {
     pub hostname: String,
     pub platform: super::service::Platform,
@@ -185,7 +185,8 @@ pub struct NodeDescription {
     pub tls_info: TlsInfo,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct NodeResources {
     #[serde(rename = "NanoCPUs", skip_serializing_if = "is_default")]
     pub nano_cpus: i64,
@@ -195,8 +196,8 @@ pub struct NodeResources {
     pub generic_resources: Vec<GenericResource>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct EngineDescription {
     pub engine_version: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -205,30 +206,30 @@ pub struct EngineDescription {
     pub plugins: Vec<PluginDescription>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct PluginDescription {
     #[serde(rename = "Type")]
     pub kind: String,
     pub name: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct NodeStatus {
-    pub state: &'static str,
+    pub state: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub addr: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct ManagerStatus {
     #[serde(skip_serializing_if = "is_default")]
     pub leader: bool,
-    pub reachability: &'static str,
+    pub reachability: String,
     pub addr: String,
 }
 
@@ -247,8 +248,8 @@ pub struct FileSpec {
     pub templating: Option<Driver>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct File {
     #[serde(rename = "ID")]
     pub id: String,
@@ -258,13 +259,13 @@ pub struct File {
 }
 
 /// `Swarm` in `GET /info`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct SwarmInfo {
     #[serde(rename = "NodeID")]
     pub node_id: String,
     pub node_addr: String,
-    pub local_node_state: &'static str,
+    pub local_node_state: String,
     pub control_available: bool,
     pub error: String,
     pub remote_managers: Option<Vec<RemoteManager>>,
@@ -275,10 +276,11 @@ pub struct SwarmInfo {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Swarm>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<&'static str>,
+    pub warnings: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct RemoteManager {
     #[serde(rename = "NodeID")]
     pub node_id: String,

@@ -9,8 +9,8 @@ use super::image::ImageSummary;
 use super::swarm::SwarmInfo;
 use super::volume::Volume;
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct SystemVersion {
     pub platform: PlatformName,
     pub components: Vec<Component>,
@@ -20,28 +20,28 @@ pub struct SystemVersion {
     pub min_api_version: String,
     pub git_commit: String,
     pub go_version: String,
-    pub os: &'static str,
-    pub arch: &'static str,
+    pub os: String,
+    pub arch: String,
     pub kernel_version: String,
     pub build_time: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct PlatformName {
     pub name: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Component {
-    pub name: &'static str,
+    pub name: String,
     pub version: String,
-    pub details: BTreeMap<&'static str, String>,
+    pub details: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 #[allow(clippy::struct_excessive_bools)]
 pub struct SystemInfo {
     #[serde(rename = "ID")]
@@ -51,7 +51,7 @@ pub struct SystemInfo {
     pub containers_paused: u64,
     pub containers_stopped: u64,
     pub images: u64,
-    pub driver: &'static str,
+    pub driver: String,
     pub driver_status: Vec<[String; 2]>,
     pub plugins: Plugins,
     pub memory_limit: bool,
@@ -77,7 +77,7 @@ pub struct SystemInfo {
     pub n_goroutines: u64,
     pub system_time: String,
     pub logging_driver: String,
-    pub cgroup_driver: &'static str,
+    pub cgroup_driver: String,
     pub cgroup_version: String,
     pub n_events_listener: u64,
     pub kernel_version: String,
@@ -85,9 +85,9 @@ pub struct SystemInfo {
     #[serde(rename = "OSVersion")]
     pub os_version: String,
     #[serde(rename = "OSType")]
-    pub os_type: &'static str,
+    pub os_type: String,
     pub architecture: String,
-    pub index_server_address: &'static str,
+    pub index_server_address: String,
     pub registry_config: RegistryConfig,
     #[serde(rename = "NCPU")]
     pub ncpu: u64,
@@ -100,13 +100,13 @@ pub struct SystemInfo {
     pub name: String,
     pub labels: Vec<String>,
     pub experimental_build: bool,
-    pub server_version: &'static str,
+    pub server_version: String,
     pub runtimes: BTreeMap<String, Runtime>,
     pub default_runtime: String,
     pub swarm: SwarmInfo,
     pub live_restore_enabled: bool,
-    pub isolation: &'static str,
-    pub init_binary: &'static str,
+    pub isolation: String,
+    pub init_binary: String,
     pub containerd_commit: Commit,
     pub runc_commit: Commit,
     pub init_commit: Commit,
@@ -117,23 +117,23 @@ pub struct SystemInfo {
     pub warnings: Option<Vec<String>>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct FirewallBackend {
-    pub driver: &'static str,
+    pub driver: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Plugins {
     pub volume: Vec<String>,
-    pub network: Vec<&'static str>,
-    pub authorization: Option<Vec<&'static str>>,
-    pub log: Vec<&'static str>,
+    pub network: Vec<String>,
+    pub authorization: Option<Vec<String>>,
+    pub log: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct RegistryConfig {
     #[serde(rename = "AllowNondistributableArtifactsCIDRs")]
     pub nondistributable_cidrs: Vec<String>,
@@ -145,8 +145,8 @@ pub struct RegistryConfig {
     pub mirrors: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct IndexConfig {
     pub name: String,
     pub mirrors: Vec<String>,
@@ -154,12 +154,14 @@ pub struct IndexConfig {
     pub official: bool,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Runtime {
     pub path: String,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Commit {
     #[serde(rename = "ID")]
     pub id: String,
@@ -168,7 +170,7 @@ pub struct Commit {
 }
 
 /// `POST /auth`, whose keys are lower case.
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", default)]
 pub struct AuthConfig {
     #[serde(alias = "Username")]
@@ -181,15 +183,15 @@ pub struct AuthConfig {
     pub identitytoken: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct AuthStatus {
     pub identity_token: String,
     pub status: String,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct DiskUsage {
     pub layers_size: u64,
     pub images: Vec<ImageSummary>,
@@ -200,8 +202,8 @@ pub struct DiskUsage {
 }
 
 /// The disk usage of one kind of objects, since API 1.52. Sizes are in bytes.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct KindUsage {
     pub active_count: usize,
     pub total_count: usize,
@@ -210,14 +212,15 @@ pub struct KindUsage {
 }
 
 /// A record of the build cache.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct BuildCache {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(rename = "Parents", skip_serializing_if = "Vec::is_empty")]
     pub parents: Vec<String>,
     #[serde(rename = "Type")]
-    pub kind: &'static str,
+    pub kind: String,
     #[serde(rename = "Description")]
     pub description: String,
     #[serde(rename = "InUse")]
@@ -236,9 +239,40 @@ pub struct BuildCache {
     pub usage_count: u64,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct BuildsPruned {
     pub caches_deleted: Option<Vec<String>>,
     pub space_reclaimed: u64,
+}
+
+/// A line of `GET /events` (Engine API, `EventMessage`). The first three fields come from API 1.21; Docker keeps them
+/// up to 1.51 for containers and images.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EventMessage {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    #[serde(rename = "Type")]
+    pub kind: String,
+    #[serde(rename = "Action")]
+    pub action: String,
+    #[serde(rename = "Actor")]
+    pub actor: Actor,
+    pub scope: String,
+    pub time: u64,
+    #[serde(rename = "timeNano")]
+    pub time_nano: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Actor {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub attributes: BTreeMap<String, String>,
 }

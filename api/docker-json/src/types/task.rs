@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::network::ClusterNetwork;
 use super::service::{PortConfig, TaskSpec};
 use super::{Meta, is_default};
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Task {
     #[serde(rename = "ID")]
     pub id: String,
@@ -26,18 +26,18 @@ pub struct Task {
     #[serde(rename = "NodeID", skip_serializing_if = "String::is_empty")]
     pub node_id: String,
     pub status: TaskStatus,
-    pub desired_state: &'static str,
+    pub desired_state: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_iteration: Option<super::ObjectVersion>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub networks_attachments: Vec<Attachment>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct TaskStatus {
     pub timestamp: String,
-    pub state: &'static str,
+    pub state: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -47,7 +47,8 @@ pub struct TaskStatus {
     pub port_status: PortStatus,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ContainerStatus {
     #[serde(rename = "ContainerID")]
     pub container_id: String,
@@ -57,14 +58,15 @@ pub struct ContainerStatus {
     pub exit_code: i32,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct PortStatus {
     #[serde(rename = "Ports", skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortConfig>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Attachment {
     pub network: ClusterNetwork,
     pub addresses: Vec<String>,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct Volume {
     pub created_at: String,
     pub driver: String,
@@ -13,28 +13,28 @@ pub struct Volume {
     pub mountpoint: String,
     pub name: String,
     pub options: Option<BTreeMap<String, String>>,
-    pub scope: &'static str,
+    pub scope: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage_data: Option<UsageData>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct UsageData {
     pub ref_count: i64,
     /// In bytes; -1 when unknown.
     pub size: i64,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct VolumeList {
     pub volumes: Vec<Volume>,
     pub warnings: Option<Vec<String>>,
 }
 
 /// `POST /volumes/create`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct VolumeCreate {
     pub name: String,
@@ -43,8 +43,8 @@ pub struct VolumeCreate {
     pub labels: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 pub struct VolumesPruned {
     pub volumes_deleted: Option<Vec<String>>,
     pub space_reclaimed: u64,

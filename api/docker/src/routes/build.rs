@@ -283,7 +283,7 @@ pub(super) async fn cache(engine: &Arc<dyn Engine>) -> Result<Vec<json::BuildCac
     let show = |record: CacheRecord| json::BuildCache {
         id: record.id,
         parents: record.parents,
-        kind: record.kind,
+        kind: record.kind.to_owned(),
         description: record.description,
         in_use: record.in_use,
         shared: record.shared,

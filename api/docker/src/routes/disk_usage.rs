@@ -54,12 +54,12 @@ fn sums(usage: &json::DiskUsage) -> [(json::KindUsage, Value); 4] {
         sum(&usage.images, |image| (image.containers > 0, image.size.saturating_sub(bytes(image.shared_size))));
     // Images share layers.
     images.0.total_size = usage.layers_size;
-    let is_active = |state| ["running", "paused", "restarting"].contains(&state);
+    let is_active = |state: &str| ["running", "paused", "restarting"].contains(&state);
     let of_volume = |data: &UsageData| (data.ref_count > 0, bytes(data.size));
     let records = usage.build_cache.as_deref().unwrap_or_default();
     [
         images,
-        sum(&usage.containers, |container| (is_active(container.state), container.size_rw.map_or(0, bytes))),
+        sum(&usage.containers, |container| (is_active(&container.state), container.size_rw.map_or(0, bytes))),
         sum(&usage.volumes, |volume| volume.usage_data.as_ref().map(of_volume).unwrap_or_default()),
         sum(records, |record| (record.in_use, if record.shared { 0 } else { record.size })),
     ]

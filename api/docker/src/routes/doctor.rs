@@ -55,5 +55,5 @@ struct ClusterQuery {
 
 /// `GET /skep/doctor`: the findings of all nodes, or of one (`node`, by id, unique prefix or host name).
 async fn cluster(State(app): State<App>, Query(query): Query<ClusterQuery>) -> Result<axum::Json<Diagnosis>, ApiError> {
-    Ok(axum::Json(app.backend.diagnose(query.node.as_deref()).await?))
+    Ok(axum::Json(skep_observe::doctor::diagnose(&app.backend, query.node.as_deref()).await?))
 }

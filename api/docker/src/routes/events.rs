@@ -11,9 +11,10 @@ use axum::response::Response;
 use axum::routing::get;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::HeaderMap;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use skep_backend::events::{Behind, Event, EventFeed, EventKind};
 use skep_docker_json::time::parse_time;
+use skep_docker_json::types::system::{Actor, EventMessage};
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Query};
@@ -76,7 +77,7 @@ async fn follow(
     if version < ApiVersion(1, 52) {
         return Ok(ndjson(wanted.map(|event| show(&event)).boxed()));
     }
-    let messages = wanted.map(|event| Message { status: None, id: None, from: None, ..show(&event) });
+    let messages = wanted.map(|event| EventMessage { status: None, id: None, from: None, ..show(&event) });
     Ok(negotiated(&headers, messages.boxed()))
 }
 
@@ -146,47 +147,17 @@ fn nanos(event: &Event) -> u64 {
     event.at.0.saturating_mul(NANOS_PER_MS)
 }
 
-/// The JSON of an event (Engine API, `EventMessage`). The first three fields come from API 1.21; Docker keeps them up
-/// to 1.51 for containers and images.
-#[derive(Serialize)]
-struct Message {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    status: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    from: Option<String>,
-    #[serde(rename = "Type")]
-    kind: &'static str,
-    #[serde(rename = "Action")]
-    action: String,
-    #[serde(rename = "Actor")]
-    actor: Actor,
-    scope: &'static str,
-    time: u64,
-    #[serde(rename = "timeNano")]
-    time_nano: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Actor {
-    #[serde(rename = "ID")]
-    id: String,
-    attributes: std::collections::BTreeMap<String, String>,
-}
-
-fn show(event: &Event) -> Message {
+fn show(event: &Event) -> EventMessage {
     let is_old = matches!(event.kind, EventKind::Container | EventKind::Image);
     let from = event.attributes.get("image").filter(|_| event.kind == EventKind::Container);
-    Message {
+    EventMessage {
         status: is_old.then(|| event.action.clone()),
         id: is_old.then(|| event.id.clone()),
         from: from.cloned(),
-        kind: event.kind.as_str(),
+        kind: event.kind.as_str().to_owned(),
         action: event.action.clone(),
         actor: Actor { id: event.id.clone(), attributes: event.attributes.clone() },
-        scope: event.kind.scope(),
+        scope: event.kind.scope().to_owned(),
         time: event.at.0 / 1000,
         time_nano: nanos(event),
     }

@@ -197,9 +197,9 @@ pub(super) fn inspect(
         os: image.os.clone(),
         size: image.size,
         virtual_size: (version <= LAST_VIRTUAL_SIZE).then_some(image.size),
-        graph_driver: json::GraphDriver { data: graph_data(folders), name: "overlay2" },
-        root_fs: json::RootFs { kind: "layers", layers: image.layers.clone() },
-        metadata: json::ImageMetadata { last_tag_time: ZERO },
+        graph_driver: json::GraphDriver { data: graph_data(folders), name: "overlay2".to_owned() },
+        root_fs: json::RootFs { kind: "layers".to_owned(), layers: image.layers.clone() },
+        metadata: json::ImageMetadata { last_tag_time: ZERO.to_owned() },
     }
 }
 

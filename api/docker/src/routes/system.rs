@@ -65,7 +65,7 @@ const ARCH: &str = if cfg!(target_arch = "x86_64") {
 async fn version(State(app): State<App>) -> Result<axum::Json<json::SystemVersion>, ApiError> {
     let info = app.engine().info().await?;
     let host = &app.host;
-    let details = BTreeMap::from([
+    let details = [
         ("ApiVersion", MAX_VERSION.to_string()),
         ("Arch", ARCH.to_owned()),
         ("BuildTime", host.build_time.clone()),
@@ -76,15 +76,16 @@ async fn version(State(app): State<App>) -> Result<axum::Json<json::SystemVersio
         ("KernelVersion", info.kernel.clone()),
         ("MinAPIVersion", MIN_VERSION.to_string()),
         ("Os", "linux".to_owned()),
-    ]);
+    ];
+    let details = details.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
     Ok(axum::Json(json::SystemVersion {
         platform: json::PlatformName { name: format!("skep {}", host.version) },
         components: vec![
-            json::Component { name: "Engine", version: ENGINE_VERSION.to_owned(), details },
+            json::Component { name: "Engine".to_owned(), version: ENGINE_VERSION.to_owned(), details },
             json::Component {
-                name: "skep",
+                name: "skep".to_owned(),
                 version: host.version.clone(),
-                details: BTreeMap::from([("GitCommit", host.git_commit.clone())]),
+                details: BTreeMap::from([("GitCommit".to_owned(), host.git_commit.clone())]),
             },
         ],
         version: ENGINE_VERSION.to_owned(),
@@ -92,8 +93,8 @@ async fn version(State(app): State<App>) -> Result<axum::Json<json::SystemVersio
         min_api_version: MIN_VERSION.to_string(),
         git_commit: host.git_commit.clone(),
         go_version: String::new(),
-        os: "linux",
-        arch: ARCH,
+        os: "linux".to_owned(),
+        arch: ARCH.to_owned(),
         kernel_version: info.kernel,
         build_time: host.build_time.clone(),
     }))
@@ -114,16 +115,30 @@ fn show_info(info: EngineInfo, swarm: &SwarmStatus, version: ApiVersion) -> json
         containers_paused: paused,
         containers_stopped: stopped,
         images: info.images,
-        driver: "overlay2",
+        driver: "overlay2".to_owned(),
         driver_status: vec![
             ["Backing Filesystem".into(), info.backing_filesystem],
             ["Supports d_type".into(), "true".into()],
         ],
         plugins: json::Plugins {
             volume: std::iter::once("local".to_owned()).chain(info.volume_plugins).collect(),
-            network: vec!["bridge", "host", "ipvlan", "macvlan", "null", "overlay"],
+            network: vec![
+                "bridge".to_owned(),
+                "host".to_owned(),
+                "ipvlan".to_owned(),
+                "macvlan".to_owned(),
+                "null".to_owned(),
+                "overlay".to_owned(),
+            ],
             authorization: None,
-            log: vec!["fluentd", "gelf", "journald", "json-file", "local", "syslog"],
+            log: vec![
+                "fluentd".to_owned(),
+                "gelf".to_owned(),
+                "journald".to_owned(),
+                "json-file".to_owned(),
+                "local".to_owned(),
+                "syslog".to_owned(),
+            ],
         },
         memory_limit: info.limits.memory,
         swap_limit: info.limits.swap,
@@ -144,15 +159,15 @@ fn show_info(info: EngineInfo, swarm: &SwarmStatus, version: ApiVersion) -> json
         n_goroutines: info.usage.1,
         system_time: rfc3339(info.now),
         logging_driver: if info.logging_driver.is_empty() { "json-file".to_owned() } else { info.logging_driver },
-        cgroup_driver: "cgroupfs",
+        cgroup_driver: "cgroupfs".to_owned(),
         cgroup_version: info.cgroup_version,
         n_events_listener: 0,
         kernel_version: info.kernel,
         operating_system: info.operating_system,
         os_version: info.os_version,
-        os_type: "linux",
+        os_type: "linux".to_owned(),
         architecture: info.architecture,
-        index_server_address: "https://index.docker.io/v1/",
+        index_server_address: "https://index.docker.io/v1/".to_owned(),
         registry_config: registry_config(&info.insecure_registries, info.registry_mirrors),
         ncpu: info.cpus,
         mem_total: info.memory,
@@ -164,7 +179,7 @@ fn show_info(info: EngineInfo, swarm: &SwarmStatus, version: ApiVersion) -> json
         name: info.name,
         labels: info.labels.iter().map(|(k, v)| format!("{k}={v}")).collect(),
         experimental_build: false,
-        server_version: ENGINE_VERSION,
+        server_version: ENGINE_VERSION.to_owned(),
         runtimes: std::iter::once(("runc".to_owned(), "skep-shim".to_owned()))
             .chain(info.runtimes)
             .map(|(name, path)| (name, json::Runtime { path }))
@@ -172,13 +187,14 @@ fn show_info(info: EngineInfo, swarm: &SwarmStatus, version: ApiVersion) -> json
         default_runtime: if info.default_runtime.is_empty() { "runc".to_owned() } else { info.default_runtime },
         swarm: show_swarm(swarm),
         live_restore_enabled: true,
-        isolation: "",
-        init_binary: "",
+        isolation: "".to_owned(),
+        init_binary: "".to_owned(),
         containerd_commit: json::Commit::default(),
         runc_commit: json::Commit::default(),
         init_commit: json::Commit::default(),
         security_options: info.security_options,
-        firewall_backend: (version >= ApiVersion(1, 49)).then_some(json::FirewallBackend { driver: "nftables" }),
+        firewall_backend: (version >= ApiVersion(1, 49))
+            .then_some(json::FirewallBackend { driver: "nftables".to_owned() }),
         warnings: (!info.warnings.is_empty()).then_some(info.warnings),
     }
 }
@@ -223,7 +239,7 @@ fn show_swarm(status: &SwarmStatus) -> json_swarm::SwarmInfo {
     json_swarm::SwarmInfo {
         node_id: status.node.map(|n| n.to_string()).unwrap_or_default(),
         node_addr: status.address.map(|a| a.to_string()).unwrap_or_default(),
-        local_node_state: state_word(status.state),
+        local_node_state: state_word(status.state).to_owned(),
         control_available: status.is_manager,
         error: status.error.clone(),
         remote_managers: (!status.managers.is_empty()).then(|| {
@@ -236,7 +252,11 @@ fn show_swarm(status: &SwarmStatus) -> json_swarm::SwarmInfo {
         nodes: status.counts.as_ref().map_or(0, |c| c.nodes),
         managers: status.counts.as_ref().map_or(0, |c| c.managers),
         cluster: status.counts.as_ref().map(|c| cluster::show(&c.cluster, false)),
-        warnings: if status.counts.as_ref().is_some_and(|c| c.managers == 2) { vec![TWO_MANAGERS] } else { Vec::new() },
+        warnings: if status.counts.as_ref().is_some_and(|c| c.managers == 2) {
+            vec![TWO_MANAGERS.to_owned()]
+        } else {
+            Vec::new()
+        },
     }
 }
 

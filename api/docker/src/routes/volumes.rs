@@ -139,7 +139,7 @@ pub(crate) fn show(volume: &Volume, version: ApiVersion) -> json::Volume {
         mountpoint: volume.mountpoint.display().to_string(),
         name: volume.name.clone(),
         options: some(&volume.options),
-        scope: if volume.is_global { "global" } else { "local" },
+        scope: if volume.is_global { "global".to_owned() } else { "local".to_owned() },
         usage_data: None,
     }
 }

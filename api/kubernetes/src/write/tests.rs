@@ -106,7 +106,7 @@ fn collection(kind: &Kind) -> String {
 /// A node, the Deployment `web` with a pod, and the service `shop_db` of docker.
 async fn shop() -> Fake {
     let mut fake = Fake::default();
-    fake.nodes = skep_backend::overview::testing::World::new(&["m1"]).nodes.into_iter().map(Arc::new).collect();
+    fake.nodes = skep_backend::state::testing::World::new(&["m1"]).nodes.into_iter().map(Arc::new).collect();
     for (kind, name) in [("Namespace", "shop"), ("Deployment", "web"), ("Deployment", "db")] {
         store(&mut fake, Role::Admin, "POST", &collection(known(kind)), &example(known(kind), name)).await;
     }

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use skep_dockerfile::Ignore;
 use skep_manifest::Stack;
+use skep_proto::glob::Ignore;
 
 use super::interrupt::{self, Interrupt};
 use super::{ApplyCommand, apply, builds, read};

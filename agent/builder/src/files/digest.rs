@@ -1,0 +1,196 @@
+//! Digests of files as the build's cache compares them: everything that a layer keeps, but not the times.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::io::{self, Read};
+
+use super::known::KnownFiles;
+use super::sources::{Filter, Source};
+use skep_engine::archive::{ArchiveError, Node};
+use skep_engine::images::unpack::Kind;
+
+/// Raised when a rule changes, so that the cache is lost and never wrong.
+const FORMAT: &str = "skep.build.2";
+/// Bytes that are read at once.
+const BUFFER: usize = 128 << 10;
+
+/// A digest of several values in their order.
+#[derive(Debug, Clone)]
+pub struct Fingerprint(sha2::Sha256);
+
+impl Fingerprint {
+    pub fn new(kind: &str) -> Self {
+        use sha2::Digest as _;
+        Self(sha2::Sha256::new()).and(FORMAT).and(kind)
+    }
+
+    /// The key of a step, from all fields of the value that describes it. The code that executes a step gets this value
+    /// and nothing else, so an input is either in the key or marked as [`Unkeyed`].
+    pub fn of(kind: &str, step: &impl Hash) -> Self {
+        let mut fields = Fields(Self::new(kind));
+        step.hash(&mut fields);
+        fields.0
+    }
+
+    /// Adds a value. Its length is part of it, so that two values never look like two others.
+    #[must_use]
+    pub fn and(mut self, value: impl AsRef<[u8]>) -> Self {
+        self.add(value.as_ref());
+        self
+    }
+
+    pub fn add(&mut self, value: &[u8]) {
+        use sha2::Digest as _;
+        self.0.update((value.len() as u64).to_be_bytes());
+        self.0.update(value);
+    }
+
+    pub fn finish(self) -> String {
+        use sha2::Digest as _;
+        hex::encode(self.0.finalize())
+    }
+}
+
+/// Adds each field of a value to a fingerprint. Another compiler may write other bytes, which only loses the cache.
+struct Fields(Fingerprint);
+
+impl std::hash::Hasher for Fields {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.add(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        use sha2::Digest as _;
+        self.0.0.clone().finalize()[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    }
+}
+
+/// An input of a step that is deliberately no part of its key. Each use says why.
+#[derive(Debug, Clone, Default)]
+pub struct Unkeyed<T>(pub T);
+
+impl<T> Hash for Unkeyed<T> {
+    fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
+}
+
+/// The digest of sources with everything below them, without what `filter` excludes. Files in `known` are not read again.
+///
+/// # Errors
+/// When a file cannot be read; `go_on` is asked before each.
+pub fn digest(
+    sources: &[Source],
+    filter: &Filter,
+    with_owner: bool,
+    known: Option<&KnownFiles>,
+    go_on: &dyn Fn() -> io::Result<()>,
+) -> Result<String, ArchiveError> {
+    let mut hasher =
+        Hasher { made: Fingerprint::new("files"), with_owner, known, links: HashMap::new(), buffer: vec![0; BUFFER] };
+    for source in sources {
+        if filter.excludes(source, b"") && !source.node.is_dir() {
+            continue;
+        }
+        // The name counts: it becomes that of the copy.
+        hasher.made.add(&source.kept);
+        hasher.add(&source.node, b"")?;
+        if source.node.is_dir() {
+            filter.walk(source, go_on, |node, path| hasher.add(node, path))?;
+        }
+    }
+    Ok(hasher.made.finish())
+}
+
+struct Hasher<'a> {
+    made: Fingerprint,
+    /// The owner is copied, too.
+    with_owner: bool,
+    known: Option<&'a KnownFiles>,
+    /// Numbers of the files with several names, by device and inode: a layer keeps them as one file.
+    links: HashMap<(u64, u64), usize>,
+    buffer: Vec<u8>,
+}
+
+impl Hasher<'_> {
+    fn add(&mut self, node: &Node, path: &[u8]) -> Result<(), ArchiveError> {
+        let Some(entry) = node.entry(path.to_vec())? else { return Ok(()) };
+        let owner = if self.with_owner { (entry.uid, entry.gid) } else { (0, 0) };
+        let metadata = format!("{:?} {:o} {owner:?} {:?} {}", entry.kind, entry.mode, entry.device, entry.size);
+        self.made.add(path);
+        self.made.add(metadata.as_bytes());
+        self.made.add(&entry.link);
+        if !node.is_dir() && node.stat().st_nlink > 1 {
+            let next = self.links.len();
+            let number = *self.links.entry((node.stat().st_dev, node.stat().st_ino)).or_insert(next);
+            self.made.add(format!("link {number}").as_bytes());
+        }
+        for (name, value) in &entry.xattrs {
+            self.made.add(name);
+            self.made.add(value);
+        }
+        if entry.kind != Kind::File || entry.size == 0 {
+            return Ok(());
+        }
+        let digest = match self.known {
+            Some(known) => known.digest(node.stat(), || self.read(node))?,
+            None => self.read(node)?,
+        };
+        self.made.add(hex::encode(digest).as_bytes());
+        Ok(())
+    }
+
+    /// The digest of a file's content.
+    fn read(&mut self, node: &Node) -> Result<[u8; 32], ArchiveError> {
+        let mut file = node.read()?;
+        let mut content = Fingerprint::new("content");
+        loop {
+            match file.read(&mut self.buffer) {
+                Ok(0) => break,
+                Ok(n) => {
+                    use sha2::Digest as _;
+                    content.0.update(&self.buffer[..n]);
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        use sha2::Digest as _;
+        Ok(content.0.finalize().into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
+
+    use skep_proto::glob::Ignore;
+
+    use super::*;
+    use crate::files::{Wildcards, find, open_folder};
+
+    fn of(root: &Path, pattern: &str) -> String {
+        let sources = find(&open_folder(root).unwrap(), pattern, Wildcards::Names, &Ignore::default()).unwrap();
+        digest(&sources, &Filter::default(), false, None, &|| Ok(())).unwrap()
+    }
+
+    #[test]
+    fn content_names_and_modes_count_and_times_do_not() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("d")).unwrap();
+        let file = root.path().join("d/a");
+        fs::write(&file, "one").unwrap();
+        let first = of(root.path(), "d");
+        let times = fs::FileTimes::new().set_modified(std::time::UNIX_EPOCH);
+        fs::File::options().write(true).open(&file).unwrap().set_times(times).unwrap();
+        assert_eq!(of(root.path(), "d"), first);
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
+        let executable = of(root.path(), "d");
+        fs::write(&file, "two").unwrap();
+        let changed = of(root.path(), "d");
+        fs::rename(&file, root.path().join("d/b")).unwrap();
+        let renamed = of(root.path(), "d");
+        let all = [&first, &executable, &changed, &renamed];
+        assert!((0..4).all(|a| (0..a).all(|b| all[a] != all[b])), "{all:?}");
+    }
+}

@@ -1,0 +1,232 @@
+//! Fetches git repositories for build contexts and `ADD`, with the node's own `git`.
+//!
+//! Strangers write both the address and the repository. So git runs without any configuration, hook, filter, helper or
+//! prompt, speaks only the address's own protocol, and connects only to addresses that were checked. Submodules are
+//! fetched here, one by one, because `git submodule` would connect to wherever they point.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use skep_dockerfile::{GitAddress, GitScheme};
+
+use super::git_command::{Git, GitError};
+use skep_engine::images::{public_addresses, public_target};
+
+/// Submodules of submodules that are fetched.
+const MAX_DEPTH: usize = 5;
+/// What git asks a web server for first.
+const FIRST: &str = "/info/refs?service=git-upload-pack";
+/// First release that has `http.curloptResolve`, by which git connects only to the addresses that were checked.
+const PINS_ADDRESSES: (u32, u32) = (2, 37);
+
+/// What a client gives for private repositories.
+#[derive(Default)]
+pub struct GitAccess {
+    /// Value of the header `Authorization` for web servers.
+    pub authorization: Option<String>,
+    /// Socket of the client's SSH agent.
+    pub ssh_agent: Option<PathBuf>,
+}
+
+impl GitAccess {
+    /// The header for an access token, in the form that GitHub, GitLab and others take.
+    pub fn token(token: &str) -> String {
+        basic(&format!("x-access-token:{token}"))
+    }
+}
+
+/// Fetches a repository, one commit deep, into the empty directory `work`. Returns the folder with its files.
+///
+/// # Errors
+/// [`GitError`].
+pub async fn fetch_git(
+    address: &GitAddress,
+    access: &GitAccess,
+    keeps_git: bool,
+    work: &Path,
+) -> Result<PathBuf, GitError> {
+    let tree = work.join("tree");
+    tokio::fs::create_dir_all(&tree).await?;
+    let fetch = Fetch { access, work, host: &address.host };
+    let git = fetch.repository(address, &tree, 0).await?;
+    if keeps_git {
+        git.run(&["config", "core.bare", "false"]).await?;
+        git.run(&["config", "remote.origin.url", &address.to_string()]).await?;
+        tokio::fs::rename(&git.dir, tree.join(".git")).await?;
+    }
+    let mut folder = tree;
+    for part in address.folder.split('/').filter(|part| !matches!(*part, "" | ".")) {
+        folder.push(part);
+        // A link could lead out of the repository.
+        if !tokio::fs::symlink_metadata(&folder).await.is_ok_and(|found| found.is_dir()) {
+            return Err(GitError::Invalid(format!("{address} has no folder {:?}", address.folder)));
+        }
+    }
+    Ok(folder)
+}
+
+struct Fetch<'a> {
+    access: &'a GitAccess,
+    work: &'a Path,
+    /// The only one that gets what the client gave.
+    host: &'a str,
+}
+
+impl Fetch<'_> {
+    /// Fetches a repository and its submodules.
+    fn repository<'a>(
+        &'a self,
+        address: &'a GitAddress,
+        tree: &'a Path,
+        depth: usize,
+    ) -> BoxFuture<'a, Result<Git, GitError>> {
+        async move {
+            let dir = self.work.join(format!("git-{:016x}", rand::random::<u64>()));
+            let mut git = Git::new(dir, tree.to_owned());
+            git.run(&["init", "-q", "--bare", "--template="]).await?;
+            self.connect(address, &mut git).await?;
+            let commit = fetch_commit(&git, address).await?;
+            if !commit.starts_with(&address.commit.to_ascii_lowercase()) {
+                let text = format!("{address} has the commit {commit}, expected: {}", address.commit);
+                return Err(GitError::Invalid(text));
+            }
+            git.run(&["checkout", "-q", "--force", "--detach", &commit]).await?;
+            for (path, module) in submodules(&git, address, &commit).await? {
+                if depth == MAX_DEPTH {
+                    return Err(GitError::Invalid(format!("{address} has submodules in more than {MAX_DEPTH} levels")));
+                }
+                // git has made the directory, and all above it: the commit has them as such.
+                self.repository(&module, &tree.join(path), depth + 1).await?;
+            }
+            Ok(git)
+        }
+        .boxed()
+    }
+
+    /// Lets git connect to the address, and to nothing else.
+    async fn connect(&self, address: &GitAddress, git: &mut Git) -> Result<(), GitError> {
+        let refused = |error: skep_engine::images::ImageError| GitError::Invalid(skep_proto::chain(&error));
+        let is_client_s = address.host == self.host;
+        match address.scheme {
+            GitScheme::Https | GitScheme::Http => {
+                let first = format!("{}{FIRST}", address.to_string().trim_end_matches('/'));
+                let first = public_target(&first).await.map_err(refused)?;
+                // Some servers send strangers to a page for logins.
+                let found = first.strip_suffix(FIRST).and_then(|url| GitAddress::parse(url).ok());
+                let found = found.unwrap_or_else(|| address.clone());
+                let port = found.port.unwrap_or(found.scheme.port());
+                let pinned = public_addresses(&found.host, port).await.map_err(refused)?;
+                if found.host.parse::<std::net::IpAddr>().is_err() {
+                    git.require(PINS_ADDRESSES).await?;
+                    let pinned: Vec<String> = pinned.iter().map(|pin| bracketed(pin.ip())).collect();
+                    git.set("http.curloptResolve", format!("{}:{port}:{}", found.host, pinned.join(",")));
+                }
+                let login = (!address.login.is_empty()).then(|| basic(&address.login));
+                let given = self.access.authorization.clone().filter(|_| is_client_s);
+                // Not after a redirect to another host, nor to one that would send it in the clear.
+                let is_safe =
+                    found.host == address.host && (found.scheme == address.scheme || found.scheme == GitScheme::Https);
+                if let Some(value) = login.or(given).filter(|_| is_safe) {
+                    git.set("http.extraHeader", format!("Authorization: {value}"));
+                }
+                git.allow(if found.scheme == GitScheme::Https { "https" } else { "http" });
+                git.set("remote.origin.url", found.to_string());
+            }
+            GitScheme::Ssh => {
+                let port = address.port.unwrap_or(address.scheme.port());
+                let pinned = public_addresses(&address.host, port).await.map_err(refused)?[0].ip();
+                let name = if port == 22 { address.host.clone() } else { format!("[{}]:{port}", address.host) };
+                // The key of the host must be known to the node: there is nobody who could be asked. Keys of the node's own
+                // users are not for strangers.
+                git.env(
+                    "GIT_SSH_COMMAND",
+                    format!(
+                        "ssh -F /dev/null -oIdentityFile=none -oUserKnownHostsFile=none -oBatchMode=yes \
+                         -oStrictHostKeyChecking=yes -oConnectTimeout=15 -oHostName={pinned} '-oHostKeyAlias={name}'"
+                    ),
+                );
+                git.env("GIT_SSH_VARIANT", "ssh");
+                if let Some(agent) = self.access.ssh_agent.as_ref().filter(|_| is_client_s) {
+                    git.env("SSH_AUTH_SOCK", agent.display().to_string());
+                }
+                git.allow("ssh");
+                let login = if address.login.is_empty() { "git" } else { &address.login };
+                git.set("remote.origin.url", address.to_string().replacen("ssh://", &format!("ssh://{login}@"), 1));
+            }
+            GitScheme::Git => {
+                let port = address.port.unwrap_or(address.scheme.port());
+                let pinned = public_addresses(&address.host, port).await.map_err(refused)?[0];
+                git.env("GIT_OVERRIDE_VIRTUAL_HOST", address.host.clone());
+                git.allow("git");
+                git.set("remote.origin.url", format!("git://{pinned}{}", address.path));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn basic(login: &str) -> String {
+    format!("basic {}", BASE64_STANDARD.encode(login))
+}
+
+fn bracketed(address: std::net::IpAddr) -> String {
+    if address.is_ipv6() { format!("[{address}]") } else { address.to_string() }
+}
+
+/// Fetches what the address names; returns its commit.
+async fn fetch_commit(git: &Git, address: &GitAddress) -> Result<String, GitError> {
+    const FETCH: [&str; 4] = ["fetch", "-q", "--no-tags", "--no-recurse-submodules"];
+    let wanted = if address.reference.is_empty() { "HEAD" } else { &address.reference };
+    let is_commit = wanted.len() >= 4 && wanted.chars().all(|c| c.is_ascii_hexdigit());
+    let mut fetched = git.run(&[&FETCH[..], &["--depth=1", "origin", wanted]].concat()).await;
+    // Web servers that only have files cannot send a part of the history.
+    if matches!(&fetched, Err(GitError::Failed(text)) if text.contains("shallow")) {
+        fetched = git.run(&[&FETCH[..], &["origin", wanted]].concat()).await;
+    }
+    let found = match fetched {
+        Ok(_) => "FETCH_HEAD",
+        // Not all servers send a commit by its id, and none by a part of it.
+        Err(GitError::Failed(_)) if is_commit => {
+            let all = ["origin", "+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*"];
+            git.run(&[&FETCH[..], &all].concat()).await.map_err(|error| error.about(address))?;
+            wanted
+        }
+        Err(error) => return Err(error.about(address)),
+    };
+    let commit = git.run(&["rev-parse", "--verify", &format!("{found}^{{commit}}")]).await;
+    Ok(commit.map_err(|error| error.about(address))?.trim().to_owned())
+}
+
+/// The submodules of a commit: their paths and repositories.
+async fn submodules(git: &Git, address: &GitAddress, commit: &str) -> Result<Vec<(String, GitAddress)>, GitError> {
+    let file = format!("{commit}:.gitmodules");
+    if git.run(&["cat-file", "-e", &file]).await.is_err() {
+        return Ok(Vec::new());
+    }
+    let listed = git.run(&["config", "-z", "--blob", &file, "--list"]).await.map_err(|error| error.about(address))?;
+    let value = |wanted: &str| {
+        let mut entries = listed.split('\0').filter_map(|entry| entry.split_once('\n'));
+        entries.find(|(key, _)| *key == wanted).map(|(_, value)| value)
+    };
+    let names = listed.split('\0').filter_map(|entry| entry.split_once('\n')?.0.strip_suffix(".path"));
+    let mut found = Vec::new();
+    for name in names {
+        let (Some(path), Some(url)) = (value(&format!("{name}.path")), value(&format!("{name}.url"))) else { continue };
+        let entry = git.run(&["ls-tree", "-z", "--full-tree", commit, "--", path]).await?;
+        let Some((pin, at)) =
+            entry.trim_end_matches('\0').strip_prefix("160000 commit ").and_then(|e| e.split_once('\t'))
+        else {
+            continue;
+        };
+        if at != path {
+            continue;
+        }
+        let module = address.submodule(url, pin);
+        let wrong = |text| GitError::Invalid(format!("the submodule {path} of {address} cannot be fetched: {text}"));
+        found.push((path.to_owned(), module.map_err(wrong)?));
+    }
+    Ok(found)
+}

@@ -1,0 +1,24 @@
+//! What image builds do to files: finding the sources of `COPY`, their digests, and layers made of them. The build's
+//! cache. All functions on files block.
+
+mod cache;
+mod copy;
+mod digest;
+mod git;
+mod git_command;
+mod known;
+mod mode;
+mod mounted;
+mod pack;
+mod sources;
+
+pub use cache::{Cache, CacheEntry, Folder, NewEntry, Prune};
+pub use copy::{Copy, Target, fixed_owner, is_archive, make_directories, owner};
+pub use digest::{Fingerprint, Unkeyed, digest};
+pub use git::{GitAccess, fetch_git};
+pub use git_command::GitError;
+pub use known::KnownFiles;
+pub use mode::ChangeMode;
+pub use mounted::{mount_layers, remove_mounted};
+pub use pack::pack_context;
+pub use sources::{Filter, Source, Wildcards, find, open_folder, unpack_context};

@@ -1,0 +1,313 @@
+//! Attachments of plain containers to networks of the cluster: requested from the managers at a start, ended after the
+//! end.
+//!
+//! A lost message or an unreachable manager can leave a stale attachment. To correct that, the managers are sent all
+//! attachments of this node's containers from time to time.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ipnet::IpNet;
+use skep_backend::EngineError;
+use skep_proto::chain;
+use skep_proto::model::engine::{ContainerConfig, LocalNetwork, NetworkEndpoint, NetworkMode};
+use skep_proto::model::{ContainerId, Network, NetworkId};
+
+use super::plan::{self, names};
+use crate::{NodeEngine, errors};
+use skep_runner::network::{LinkTo, Sandbox};
+use skep_runner::{Owner, is_live};
+
+/// How long the end of a container waits for its attachments to end. After that they end in the background.
+const DETACH: Duration = Duration::from_secs(2);
+
+/// The engine's access to the managers.
+pub type Cluster = Arc<dyn ClusterNetworks>;
+
+/// The calls to the managers that plain containers need.
+#[async_trait]
+pub trait ClusterNetworks: Send + Sync + 'static {
+    /// A network by id, name or unique prefix of an id; `None` when there is none, or no cluster.
+    async fn network(&self, reference: &str) -> Result<Option<Network>, ClusterError>;
+
+    /// Whether the operator has removed the routing mesh, by the latest message of the managers.
+    fn is_mesh_removed(&self) -> bool;
+
+    /// Attaches a container to a network and returns its addresses. Repeating it returns the same ones.
+    async fn attach(&self, request: &AttachmentRequest) -> Result<Vec<IpNet>, ClusterError>;
+
+    /// Ends all attachments of a container, or the one to a network.
+    async fn detach(&self, container: ContainerId, network: Option<NetworkId>) -> Result<(), ClusterError>;
+
+    /// Sends all attachments of the node's containers, with their addresses and the ids of networks.
+    async fn sync_attachments(&self, attachments: &[AttachmentRequest]) -> Result<(), ClusterError>;
+}
+
+/// A container to be attached to a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AttachmentRequest {
+    /// The network's id or name.
+    pub network: String,
+    pub container: ContainerId,
+    pub name: String,
+    pub aliases: Vec<String>,
+    /// The requested IPv4 address; `None` for any.
+    pub address: Option<Ipv4Addr>,
+    /// The requested IPv6 address; `None` for any.
+    pub address6: Option<Ipv6Addr>,
+}
+
+impl AttachmentRequest {
+    pub(super) fn new(
+        config: &ContainerConfig,
+        hostname: &str,
+        endpoint: &NetworkEndpoint,
+        network: NetworkId,
+    ) -> Self {
+        let further = names(config, hostname).into_iter().filter(|name| *name != config.name);
+        Self {
+            network: network.to_string(),
+            container: config.id,
+            name: config.name.clone(),
+            aliases: further.chain(endpoint.aliases.iter().cloned()).collect(),
+            address: None,
+            address6: None,
+        }
+        .at(&endpoint.addresses)
+    }
+
+    /// Requests the first address of each family.
+    fn at(self, addresses: &[IpAddr]) -> Self {
+        let v4 = |address: &IpAddr| if let IpAddr::V4(v4) = address { Some(*v4) } else { None };
+        let v6 = |address: &IpAddr| if let IpAddr::V6(v6) = address { Some(*v6) } else { None };
+        Self { address: addresses.iter().find_map(v4), address6: addresses.iter().find_map(v6), ..self }
+    }
+}
+
+/// Why the managers did not do what was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// They refused: gRPC's name of the status code, and their text.
+    #[error("rpc error: code = {code} desc = {text}")]
+    Refused {
+        /// `PermissionDenied`, `NotFound`, …
+        code: String,
+        text: String,
+    },
+    /// None answered in time.
+    #[error("no manager of the cluster answers: {0}")]
+    Unreachable(String),
+}
+
+/// The attachment of a container to a network that its configuration names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attachment {
+    /// The network's name in the configuration.
+    pub reference: String,
+    pub network: NetworkId,
+    /// Empty until the container is started.
+    pub addresses: Vec<IpNet>,
+}
+
+/// The attachments that a sandbox has, by the names in the configuration.
+pub(super) fn existing(config: &ContainerConfig, sandbox: &Sandbox) -> Vec<Attachment> {
+    let NetworkMode::Networks(endpoints) = &config.network else { return Vec::new() };
+    let of_link = |link: &skep_runner::network::Link| {
+        let LinkTo::Cluster { id, name } = &link.to else { return None };
+        let endpoint = endpoints.iter().find(|endpoint| names_network(endpoint, *id, name))?;
+        Some(Attachment { reference: endpoint.network.clone(), network: *id, addresses: link.addresses.clone() })
+    };
+    sandbox.links.iter().filter_map(of_link).collect()
+}
+
+/// Whether an endpoint names the network of the cluster with that id and name.
+pub(super) fn names_network(endpoint: &NetworkEndpoint, id: NetworkId, name: &str) -> bool {
+    let by_id = || !endpoint.network.is_empty() && id.to_string().starts_with(&endpoint.network);
+    endpoint.network == name || by_id()
+}
+
+/// Endpoints of the container on networks that are not this node's.
+fn cluster_endpoints<'a>(config: &'a ContainerConfig, local: &[LocalNetwork]) -> Vec<&'a NetworkEndpoint> {
+    let NetworkMode::Networks(endpoints) = &config.network else { return Vec::new() };
+    endpoints.iter().filter(|endpoint| plan::find(local, &endpoint.network).is_none()).collect()
+}
+
+fn not_attached(network: &str, error: ClusterError) -> EngineError {
+    match error {
+        ClusterError::Refused { code, .. } if code == "NotFound" => EngineError::NoSuchNetwork(network.to_owned()),
+        // Docker's words.
+        ClusterError::Refused { ref code, .. } if code == "PermissionDenied" => {
+            EngineError::Forbidden(format!("Could not attach to network {network}: {error}"))
+        }
+        ClusterError::Refused { .. } => {
+            EngineError::Conflict(format!("Could not attach to network {network}: {error}"))
+        }
+        ClusterError::Unreachable(_) => {
+            errors::internal(format!("Could not attach to network {network}: {error}"), error)
+        }
+    }
+}
+
+impl NodeEngine {
+    /// Finds the networks of the cluster that a new container names, and checks that it may join them.
+    pub(crate) async fn check_networks(
+        &self,
+        config: &ContainerConfig,
+        local: &[LocalNetwork],
+    ) -> Result<Vec<Attachment>, EngineError> {
+        let mut attachments = Vec::new();
+        for endpoint in cluster_endpoints(config, local) {
+            let reference = &endpoint.network;
+            let network = self.cluster_network(reference).await?;
+            if !network.spec.attachable {
+                let text = format!("network {reference} not manually attachable");
+                let refused = ClusterError::Refused { code: "PermissionDenied".into(), text };
+                return Err(not_attached(reference, refused));
+            }
+            attachments.push(Attachment { reference: reference.clone(), network: network.id, addresses: Vec::new() });
+        }
+        Ok(attachments)
+    }
+
+    /// Attaches a container that is being started. The caller holds `attaching` until its sandbox exists.
+    pub(crate) async fn attach_to_networks(
+        &self,
+        config: &ContainerConfig,
+        hostname: &str,
+        local: &[LocalNetwork],
+    ) -> Result<Vec<Attachment>, EngineError> {
+        let mut attachments = Vec::new();
+        for endpoint in cluster_endpoints(config, local) {
+            let network = self.cluster_network(&endpoint.network).await?.id;
+            attachments.push(self.attach_to_network(config, hostname, endpoint, network).await?);
+        }
+        Ok(attachments)
+    }
+
+    async fn cluster_network(&self, reference: &str) -> Result<Network, EngineError> {
+        let found = self.inner.cluster.network(reference).await.map_err(|error| not_attached(reference, error))?;
+        found.ok_or_else(|| EngineError::NoSuchNetwork(reference.to_owned()))
+    }
+
+    pub(super) async fn attach_to_network(
+        &self,
+        config: &ContainerConfig,
+        hostname: &str,
+        endpoint: &NetworkEndpoint,
+        network: NetworkId,
+    ) -> Result<Attachment, EngineError> {
+        self.attached().insert(config.id);
+        let request = AttachmentRequest::new(config, hostname, endpoint, network);
+        let addresses = self.inner.cluster.attach(&request).await;
+        let addresses = addresses.map_err(|error| not_attached(&endpoint.network, error))?;
+        Ok(Attachment { reference: endpoint.network.clone(), network, addresses })
+    }
+
+    /// Ends the attachments of a container that has ended.
+    pub(crate) async fn detach_from_networks(&self, id: ContainerId) {
+        if !self.attached().remove(&id) {
+            return;
+        }
+        let this = self.clone();
+        let detaching = tokio::spawn(async move {
+            let _lock = this.runner.lock(Owner::Container(id)).await;
+            let _attaching = this.inner.attaching.read().await;
+            // It may have been started again.
+            if this.runner.containers.inspect(id).is_ok_and(|container| is_live(container.state.status)) {
+                this.attached().insert(id);
+                return;
+            }
+            this.detach_from_network(id, None).await;
+        });
+        // A client that removes the network next expects it to be unused. Managers that do not answer must not delay it
+        // for long.
+        if let Ok(Err(error)) = tokio::time::timeout(DETACH, detaching).await {
+            tracing::error!(%error, "detaching a container");
+        }
+    }
+
+    /// Ends the attachment to a network, or all. What fails is corrected by the next synchronisation.
+    pub(super) async fn detach_from_network(&self, id: ContainerId, network: Option<NetworkId>) {
+        if let Err(error) = self.inner.cluster.detach(id, network).await {
+            tracing::warn!(container.id = %id, error = %chain(&error),
+                "cannot release an address on a network of the cluster; tried again within a minute");
+            self.inner.attachments_stale.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Sends the managers all attachments of this node's plain containers.
+    pub(crate) async fn sync_attachments(&self) {
+        let _alone = self.inner.attaching.write().await;
+        let sandboxes = self.runner.network.sandboxes().await;
+        let mut attachments = Vec::new();
+        // Also of those that do not run yet: a container gets its sandbox before its process.
+        for container in self.runner.containers.select(|config| config.task.is_none()) {
+            let Some(sandbox) = sandboxes.iter().find(|s| s.owner == Owner::of(&container.config)) else { continue };
+            for link in &sandbox.links {
+                let LinkTo::Cluster { id, name } = &link.to else { continue };
+                let endpoint = endpoint_of(&container.config, *id, name);
+                let addresses: Vec<IpAddr> = link.addresses.iter().map(IpNet::addr).collect();
+                let request = AttachmentRequest::new(&container.config, &container.process.hostname, &endpoint, *id);
+                attachments.push(request.at(&addresses));
+                self.attached().insert(container.config.id);
+            }
+        }
+        self.inner.attachments_stale.store(false, Ordering::Relaxed);
+        if let Err(error) = self.inner.cluster.sync_attachments(&attachments).await {
+            self.inner.attachments_stale.store(true, Ordering::Relaxed);
+            match &error {
+                // Usual after a start: there is no session yet.
+                ClusterError::Unreachable(_) => {
+                    tracing::debug!(error = %chain(&error), "the managers do not have the attachments of containers yet")
+                }
+                ClusterError::Refused { .. } => tracing::error!(error = %chain(&error),
+                    "a container's address on a network of the cluster is in use elsewhere; restart the container"),
+            }
+        }
+    }
+
+    /// Networks of the cluster that this node uses, as the managers describe them.
+    pub(crate) async fn cluster_networks(&self) -> Result<Vec<Network>, EngineError> {
+        let mut found = Vec::new();
+        for id in self.runner.network.overlays() {
+            let network = self.inner.cluster.network(&id.to_string()).await;
+            found.extend(network.map_err(|error| errors::internal(error.to_string(), error))?);
+        }
+        Ok(found)
+    }
+}
+
+/// The endpoint that an attachment was made for.
+fn endpoint_of(config: &ContainerConfig, id: NetworkId, name: &str) -> NetworkEndpoint {
+    let NetworkMode::Networks(endpoints) = &config.network else { return NetworkEndpoint::default() };
+    endpoints.iter().find(|endpoint| names_network(endpoint, id, name)).cloned().unwrap_or_default()
+}
+
+/// The networks of a node that is in no cluster.
+pub struct NoCluster;
+
+#[async_trait]
+impl ClusterNetworks for NoCluster {
+    async fn network(&self, _: &str) -> Result<Option<Network>, ClusterError> {
+        Ok(None)
+    }
+
+    fn is_mesh_removed(&self) -> bool {
+        false
+    }
+
+    async fn attach(&self, request: &AttachmentRequest) -> Result<Vec<IpNet>, ClusterError> {
+        Err(ClusterError::Refused { code: "NotFound".into(), text: format!("network {} not found", request.network) })
+    }
+
+    async fn detach(&self, _: ContainerId, _: Option<NetworkId>) -> Result<(), ClusterError> {
+        Ok(())
+    }
+
+    async fn sync_attachments(&self, _: &[AttachmentRequest]) -> Result<(), ClusterError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,275 @@
+//! An existing container joins or leaves a network (`docker network connect`, `disconnect`), or changes its name on
+//! them.
+//!
+//! Its networks are part of its configuration, so that a restart of the container or of the daemon keeps them. The
+//! sandbox of a running container is changed to match; links that stay are not touched.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use skep_backend::EngineError;
+use skep_proto::model::engine::{Container, ContainerConfig, LocalNetwork, NetworkEndpoint, NetworkMode};
+use skep_proto::model::{ContainerId, Network};
+
+use super::attachments::{Attachment, existing, names_network};
+use super::plan::{self, BRIDGE, HOST, NONE};
+use crate::{NodeEngine, errors};
+use skep_runner::network::{LinkTo, Sandbox};
+use skep_runner::{Connection, Owner, etc, is_live};
+
+/// Docker's words (moby runconfig/errors.go).
+const SHARED: &str =
+    "container sharing network namespace with another container or host cannot be connected to any other network";
+const NODES_OWN: &str = "container cannot be disconnected from host network or connected to host network";
+const PRIVATE: &str =
+    "container cannot be connected to multiple networks with one of the networks in private (none) mode";
+const ALIASES: &str = "network-scoped alias is supported only for containers in user defined networks";
+
+const LINKS: &str = "links to containers on the default bridge are made with the container: use docker run --link";
+
+/// The network that a client named.
+enum Target {
+    Local(LocalNetwork),
+    Cluster(Network),
+}
+
+impl Target {
+    fn name(&self) -> &str {
+        match self {
+            Self::Local(network) => &network.name,
+            Self::Cluster(network) => &network.spec.annotations.name,
+        }
+    }
+
+    fn is_named_by(&self, endpoint: &NetworkEndpoint) -> bool {
+        let by = |name: &str, id: &str| endpoint.network == name || id.starts_with(&endpoint.network);
+        !endpoint.network.is_empty()
+            && match self {
+                Self::Local(network) => by(&network.name, &network.id),
+                Self::Cluster(network) => by(&network.spec.annotations.name, &network.id.to_string()),
+            }
+    }
+}
+
+/// The networks of a container that has its own sandbox.
+///
+/// # Errors
+/// In Docker's words, for a container without a sandbox and for a task's container.
+fn own_networks(config: &ContainerConfig) -> Result<Vec<NetworkEndpoint>, EngineError> {
+    if let Some(owner) = &config.task {
+        return Err(EngineError::Conflict(format!(
+            "container {} belongs to task {}: its networks are its service's; use docker service update --network-add or \
+             --network-rm",
+            config.name, owner.task
+        )));
+    }
+    let invalid = |text: &str| Err(EngineError::Invalid(text.to_owned()));
+    match &config.network {
+        NetworkMode::Bridge => Ok(vec![NetworkEndpoint { network: BRIDGE.to_owned(), ..NetworkEndpoint::default() }]),
+        NetworkMode::Host => invalid(NODES_OWN),
+        NetworkMode::None => invalid(PRIVATE),
+        NetworkMode::Container(_) | NetworkMode::ContainerNamed(_) | NetworkMode::Sandbox(_) => invalid(SHARED),
+        NetworkMode::Networks(endpoints) => match &endpoints[..] {
+            [only] if only.network == HOST => invalid(NODES_OWN),
+            [only] if only.network == NONE => invalid(PRIVATE),
+            all => Ok(all.to_vec()),
+        },
+    }
+}
+
+/// Whether the network may be joined with these settings.
+fn check_target(target: &Target, endpoint: &NetworkEndpoint) -> Result<(), EngineError> {
+    let invalid = |text: &str| Err(EngineError::Invalid(text.to_owned()));
+    match target {
+        Target::Local(network) if network.name == HOST => invalid(NODES_OWN),
+        Target::Local(network) if network.name == NONE => invalid(PRIVATE),
+        Target::Local(network) if network.name == BRIDGE && !endpoint.aliases.is_empty() => invalid(ALIASES),
+        Target::Local(network) if network.name == BRIDGE && !endpoint.links.is_empty() => invalid(LINKS),
+        Target::Cluster(network) if !network.spec.attachable => {
+            let name = &network.spec.annotations.name;
+            Err(EngineError::Forbidden(format!(
+                "Could not attach to network {name}: network {name} not manually attachable"
+            )))
+        }
+        Target::Local(_) | Target::Cluster(_) => Ok(()),
+    }
+}
+
+impl NodeEngine {
+    /// Before a container gets addresses: keeps those that other containers request for them, even while they are
+    /// stopped.
+    pub(crate) fn keep_fixed_addresses(&self, config: &ContainerConfig) {
+        let requested = |config: &ContainerConfig| match &config.network {
+            NetworkMode::Networks(all) => all.iter().flat_map(|endpoint| endpoint.addresses.clone()).collect(),
+            _ => Vec::new(),
+        };
+        // The default bridge has no fixed addresses.
+        if matches!(config.network, NetworkMode::Networks(_)) {
+            self.runner.network.keep_addresses(self.runner.containers.gather(requested));
+        }
+    }
+
+    async fn target(&self, reference: &str, local: &[LocalNetwork]) -> Result<Target, EngineError> {
+        if let Some(network) = plan::find(local, reference) {
+            return Ok(Target::Local(network.clone()));
+        }
+        let found = self.inner.cluster.network(reference).await;
+        let found = found.map_err(|error| errors::internal(error.to_string(), error))?;
+        found.map(Target::Cluster).ok_or_else(|| EngineError::NoSuchNetwork(reference.to_owned()))
+    }
+
+    pub(crate) async fn connect_network(&self, id: ContainerId, wanted: NetworkEndpoint) -> Result<(), EngineError> {
+        let _lock = self.runner.lock(Owner::Container(id)).await;
+        let container = self.runner.containers.inspect(id).map_err(errors::container)?;
+        let local = self.networks();
+        let target = self.target(&wanted.network, &local).await?;
+        let mut endpoints = own_networks(&container.config)?;
+        check_target(&target, &wanted)?;
+        let live = is_live(container.state.status);
+        let known = endpoints.iter().position(|endpoint| target.is_named_by(endpoint));
+        if known.is_some() && live {
+            let (name, network) = (&container.config.name, target.name());
+            let text = format!("endpoint with name {name} already exists in network {network}");
+            return Err(EngineError::Forbidden(text));
+        }
+        let endpoint = NetworkEndpoint { network: target.name().to_owned(), ..wanted };
+        match known {
+            Some(at) => endpoints[at] = endpoint.clone(),
+            None => endpoints.push(endpoint.clone()),
+        }
+        let config = ContainerConfig { network: NetworkMode::Networks(endpoints), ..container.config.clone() };
+        if !live {
+            // Networks that exclude each other are refused at once and not at the start.
+            let attachments = self.check_networks(&config, &local).await?;
+            plan::connection(&config, "", &local, &attachments)?;
+            return self.runner.containers.set_network(id, config.network).map_err(errors::container);
+        }
+        self.keep_fixed_addresses(&config);
+        let _attaching = self.inner.attaching.read().await;
+        let joined = match &target {
+            Target::Local(_) => None,
+            Target::Cluster(network) => {
+                let hostname = &container.process.hostname;
+                Some(self.attach_to_network(&config, hostname, &endpoint, network.id).await?)
+            }
+        };
+        let reshaped = self.reshape(&config, &container, &local, joined.as_ref()).await;
+        if let (Err(_), Some(attachment)) = (&reshaped, &joined) {
+            self.detach_from_network(id, Some(attachment.network)).await;
+        }
+        reshaped?;
+        self.runner.containers.set_network(id, config.network).map_err(errors::container)?;
+        self.publish_target("connect", id, &target);
+        Ok(())
+    }
+
+    pub(crate) async fn disconnect_network(&self, id: ContainerId, reference: &str) -> Result<(), EngineError> {
+        let _lock = self.runner.lock(Owner::Container(id)).await;
+        let container = self.runner.containers.inspect(id).map_err(errors::container)?;
+        let local = self.networks();
+        let mut endpoints = own_networks(&container.config)?;
+        let live = is_live(container.state.status);
+        // By the name in its configuration first: that needs no manager, so that a container can leave while none
+        // answers.
+        let named = endpoints.iter().position(|endpoint| endpoint.network == reference);
+        let (at, target) = match named.filter(|_| plan::find(&local, reference).is_none()) {
+            Some(at) => (Some(at), None),
+            None => {
+                let target = self.target(reference, &local).await?;
+                (endpoints.iter().position(|endpoint| target.is_named_by(endpoint)), Some(target))
+            }
+        };
+        let name = target.as_ref().map_or(reference, Target::name).to_owned();
+        // Terraform looks for these words.
+        let not_connected = || EngineError::Conflict(format!("container {id} is not connected to the network {name}"));
+        let gone = endpoints.remove(at.ok_or_else(not_connected)?);
+        let config = ContainerConfig { network: NetworkMode::Networks(endpoints), ..container.config.clone() };
+        if !live {
+            return self.runner.containers.set_network(id, config.network).map_err(errors::container);
+        }
+        let _attaching = self.inner.attaching.read().await;
+        let sandbox = self.sandbox_of(&container).await?;
+        let left = sandbox.links.iter().find_map(|link| match &link.to {
+            LinkTo::Cluster { id, name } if names_network(&gone, *id, name) => Some((*id, name.clone())),
+            LinkTo::Cluster { .. } | LinkTo::Bridge(_) | LinkTo::Node => None,
+        });
+        self.reshape(&config, &container, &local, None).await?;
+        self.runner.containers.set_network(id, config.network).map_err(errors::container)?;
+        if let Some((network, name)) = &left {
+            self.detach_from_network(id, Some(*network)).await;
+            self.publish_overlay("disconnect", id, &network.to_string(), name);
+        } else if let Some(target) = &target {
+            self.publish_target("disconnect", id, target);
+        }
+        Ok(())
+    }
+
+    /// Updates the names of a running container on its networks, after it was renamed.
+    pub(crate) async fn update_names(&self, id: ContainerId) -> Result<(), EngineError> {
+        let _lock = self.runner.lock(Owner::Container(id)).await;
+        let container = self.runner.containers.inspect(id).map_err(errors::container)?;
+        if !is_live(container.state.status) || own_networks(&container.config).is_err() {
+            return Ok(());
+        }
+        let _attaching = self.inner.attaching.read().await;
+        let local = self.networks();
+        let sandbox = self.reshape(&container.config, &container, &local, None).await?;
+        // Other nodes receive the name from the managers, which get it with the next synchronisation.
+        if sandbox.links.iter().any(|link| matches!(link.to, LinkTo::Cluster { .. })) {
+            self.inner.attachments_stale.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    async fn sandbox_of(&self, container: &Container) -> Result<Sandbox, EngineError> {
+        let lost =
+            || EngineError::Conflict(format!("the network of container {} is lost; restart it", container.config.name));
+        self.runner.network.sandbox(Owner::of(&container.config)).await.ok_or_else(lost)
+    }
+
+    /// Changes the sandbox of a running container to match `config`. It keeps its attachments to networks of the
+    /// cluster, and gets `joined`.
+    async fn reshape(
+        &self,
+        config: &ContainerConfig,
+        container: &Container,
+        local: &[LocalNetwork],
+        joined: Option<&Attachment>,
+    ) -> Result<Sandbox, EngineError> {
+        let before = self.sandbox_of(container).await?;
+        let attachments: Vec<Attachment> = existing(config, &before).into_iter().chain(joined.cloned()).collect();
+        let hostname = &container.process.hostname;
+        let Connection::Sandbox(request) = plan::connection(config, hostname, local, &attachments)? else {
+            return Err(EngineError::Invalid(SHARED.to_owned()));
+        };
+        let after = self.runner.network.reshape_sandbox(request).await;
+        let after = after.map_err(|error| errors::connecting(&config.name, error))?;
+        if let Err(error) = rewrite_hosts(&container.etc.hosts, &etc::own_names(container), &before, &after).await {
+            tracing::warn!(container.id = %config.id, %error, "a container's /etc/hosts still has its old addresses");
+        }
+        Ok(after)
+    }
+
+    fn publish_target(&self, action: &str, id: ContainerId, target: &Target) {
+        match target {
+            Target::Local(network) => self.publish_connection(action, id, network),
+            Target::Cluster(network) => {
+                self.publish_overlay(action, id, &network.id.to_string(), &network.spec.annotations.name);
+            }
+        }
+    }
+}
+
+/// Removes old addresses of the container from `/etc/hosts` and adds new ones; lines of the container's own stay. The
+/// file is written in place, because it is mounted in the container.
+async fn rewrite_hosts(path: &Path, names: &str, before: &Sandbox, after: &Sandbox) -> std::io::Result<()> {
+    let text = tokio::fs::read_to_string(path).await?;
+    let (before, after): (Vec<IpAddr>, Vec<IpAddr>) =
+        (before.own_addresses().collect(), after.own_addresses().collect());
+    let changed = etc::move_hosts(&text, names, &before, &after);
+    if changed == text {
+        return Ok(());
+    }
+    tokio::fs::write(path, changed).await
+}

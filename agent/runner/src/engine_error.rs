@@ -1,0 +1,105 @@
+//! Errors of the node's parts as errors of the API. Texts are kept; they are Docker's where clients match them.
+
+use skep_backend::EngineError;
+use skep_engine::containers::ContainerError;
+use skep_engine::images::{ImageError, Reference};
+use skep_engine::volumes::VolumeError;
+use skep_proto::chain;
+
+use crate::RunError;
+use crate::network::SandboxError;
+
+/// A failure of the node while doing `context`.
+pub fn internal(
+    context: impl Into<String>,
+    source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> EngineError {
+    EngineError::Internal { context: context.into(), source: source.into() }
+}
+
+impl From<RunError> for EngineError {
+    fn from(error: RunError) -> Self {
+        match error {
+            RunError::Invalid(text) => Self::Invalid(text),
+            RunError::Image(error) => image(error),
+            RunError::Volume(error) => volume(error),
+            RunError::Sandbox(error) => sandbox(error),
+            RunError::Container(error) => container(error),
+            RunError::Read { .. } | RunError::Stopping => {
+                let context = error.to_string();
+                internal(context, error)
+            }
+        }
+    }
+}
+
+pub fn container(error: ContainerError) -> EngineError {
+    match error {
+        ContainerError::NotFound(reference) => EngineError::NoSuchContainer(reference),
+        ContainerError::NoSuchExec(id) => EngineError::NoSuchExec(id),
+        ContainerError::NoSuchFile(path) => EngineError::NoSuchFile { path, container: String::new() },
+        ContainerError::ReadOnly(text) => EngineError::Forbidden(text.to_owned()),
+        ContainerError::Conflict(text) => EngineError::Conflict(text),
+        ContainerError::Invalid(text) => EngineError::Invalid(text),
+        ContainerError::StartFailed(text) => EngineError::StartFailed(text),
+        ContainerError::Internal { context, source } => internal(context, source),
+    }
+}
+
+pub fn image(error: ImageError) -> EngineError {
+    match error {
+        // With its tag, as Docker: clients pull what is named.
+        ImageError::NotFound(reference) => {
+            let parsed = reference.parse::<Reference>();
+            EngineError::NoSuchImage(parsed.map_or(reference, |parsed| parsed.familiar()))
+        }
+        ImageError::InUse(text) => EngineError::Conflict(text),
+        ImageError::InvalidReference(_)
+        | ImageError::Invalid(_)
+        | ImageError::AmbiguousId(_)
+        | ImageError::Malformed(_)
+        | ImageError::Archive { .. } => EngineError::Invalid(chain(&error)),
+        ImageError::NoManifest(text) | ImageError::AccessDenied(text) => EngineError::NotInRegistry(text),
+        ImageError::Registry(_) | ImageError::Refused(_) | ImageError::WrongDigest { .. } => {
+            EngineError::Registry(error.to_string())
+        }
+        ImageError::Unauthorized(text) => EngineError::Unauthorized(text),
+        ImageError::Unsupported(what) => EngineError::Unsupported(what),
+        ImageError::Storage { context, source } => internal(context, source),
+    }
+}
+
+pub fn volume(error: VolumeError) -> EngineError {
+    match error {
+        VolumeError::NotFound(name) => EngineError::NoSuchVolume(name),
+        VolumeError::InvalidName(_) | VolumeError::InvalidOption(_) => EngineError::Invalid(error.to_string()),
+        VolumeError::NoSuchDriver(_) => EngineError::NoSuchPlugin(error.to_string()),
+        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } => EngineError::Conflict(error.to_string()),
+        // Only the kernel's reason tells the client what to correct.
+        VolumeError::Mount { .. } => {
+            let text = chain(&error);
+            internal(text, error)
+        }
+        VolumeError::Plugin { .. } => internal(error.to_string(), error),
+        VolumeError::Storage { context, source } => internal(context, source),
+    }
+}
+
+pub fn sandbox(error: SandboxError) -> EngineError {
+    match error {
+        SandboxError::Taken(text) | SandboxError::InUse(text) => EngineError::Conflict(text),
+        SandboxError::Invalid(text) => EngineError::Invalid(text),
+        SandboxError::NoSuchBridge(name) => EngineError::NoSuchNetwork(name),
+        SandboxError::Unavailable(source) | SandboxError::Failed(source) => internal("making a sandbox", source),
+    }
+}
+
+/// The container `name` cannot be connected at its start.
+pub fn connecting(name: &str, error: SandboxError) -> EngineError {
+    match error {
+        SandboxError::Taken(text) => EngineError::NotConnected(format!(
+            "driver failed programming external connectivity on endpoint {name}: {text}"
+        )),
+        other => sandbox(other),
+    }
+}

@@ -1,0 +1,171 @@
+//! Images of tasks: when a registry is asked again, and when unused ones are removed.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, WeakShared};
+use skep_engine::images::{CollectPolicy, ImagePeers, ImageRef, Images, PullPolicy};
+use skep_proto::model::ContainerSpec;
+use skep_proto::model::container::RegistryAuth;
+use skep_proto::model::pod::Pull;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::NodeExecutor;
+use crate::executor::ExecutorError;
+use skep_runner::RunError;
+
+/// How long a registry's answer on a tag is valid, so that a hundred replicas ask once. Docker's agents ask for each.
+const TAG_VALID_FOR: Duration = Duration::from_secs(60);
+/// Unused images are removed when more than this share of the disk is used, as the kubelet does.
+const FULL: f64 = 0.85;
+/// Only images that were not used for this time are removed.
+const UNUSED_FOR: Duration = Duration::from_secs(3600);
+
+/// When a registry was last asked about each tag.
+#[derive(Default)]
+pub(super) struct TagChecks(Mutex<HashMap<String, Instant>>);
+
+impl TagChecks {
+    /// A tag may have moved since it was pulled; a digest cannot.
+    fn policy(&self, image: &str) -> PullPolicy {
+        if image.contains('@') {
+            return PullPolicy::IfNotPresent;
+        }
+        let now = Instant::now();
+        let mut checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        checks.retain(|_, at| now.duration_since(*at) < TAG_VALID_FOR);
+        if checks.contains_key(image) {
+            return PullPolicy::IfNotPresent;
+        }
+        checks.insert(image.to_owned(), now);
+        PullPolicy::Always
+    }
+}
+
+/// Images on their way. All tasks of a service that start together on this node wait for the same one.
+#[derive(Default)]
+pub(super) struct Fetches(Mutex<HashMap<String, WeakShared<BoxFuture<'static, ()>>>>);
+
+impl Fetches {
+    async fn join(&self, image: &str, fetch: impl FnOnce() -> BoxFuture<'static, ()>) {
+        let running = {
+            let mut fetches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            fetches.retain(|_, fetch| fetch.upgrade().is_some_and(|fetch| fetch.peek().is_none()));
+            let known = fetches.get(image).and_then(WeakShared::upgrade);
+            known.unwrap_or_else(|| {
+                let new = fetch().shared();
+                fetches.extend(new.downgrade().map(|fetch| (image.to_owned(), fetch)));
+                new
+            })
+        };
+        running.await;
+    }
+}
+
+/// Whether another node provided the image.
+async fn fetch_from_peers(images: &Images, peers: &dyn ImagePeers, image: &str) -> bool {
+    images.fetch_from_peers(peers, image).await.unwrap_or_else(|error| {
+        warn!(image, error = %skep_proto::chain(&error), "other nodes do not provide the image; asking its registry");
+        false
+    })
+}
+
+impl NodeExecutor {
+    pub(super) async fn resolve_image(&self, spec: &ContainerSpec) -> Result<ImageRef, ExecutorError> {
+        let policy = match spec.pod.as_ref().and_then(|pod| pod.pull) {
+            Some(Pull::Never) => PullPolicy::Never,
+            Some(Pull::IfNotPresent) => PullPolicy::IfNotPresent,
+            Some(Pull::Always) | None => self.tag_checks.policy(&spec.image),
+        };
+        let (images, auth) = (&self.runner.images, spec.registry_auth.as_ref());
+        if policy == PullPolicy::Never {
+            return Ok(images.resolve(&spec.image, policy, auth).await.map_err(RunError::from)?);
+        }
+        // A digest stands for the same content everywhere, and other nodes are nearer than a registry.
+        if spec.image.contains('@') {
+            if images.get(&spec.image).is_err() {
+                self.fetches.join(&spec.image, || self.fetch(&spec.image, spec.registry_auth.clone())).await;
+            }
+            return Ok(images.resolve(&spec.image, policy, auth).await.map_err(RunError::from)?);
+        }
+        match images.resolve(&spec.image, policy, auth).await {
+            Ok(image) => Ok(image),
+            Err(_) if fetch_from_peers(images, &*self.peers, &spec.image).await => {
+                Ok(images.resolve(&spec.image, PullPolicy::IfNotPresent, auth).await.map_err(RunError::from)?)
+            }
+            Err(error) => Err(RunError::from(error).into()),
+        }
+    }
+
+    /// Gets an image from other nodes, or else from its registry. The caller sees whether it is there, and why not.
+    fn fetch(&self, image: &str, auth: Option<RegistryAuth>) -> BoxFuture<'static, ()> {
+        let (images, peers, image) = (self.runner.images.clone(), self.peers.clone(), image.to_owned());
+        let fetch = async move {
+            if !fetch_from_peers(&images, &*peers, &image).await
+                && let Err(error) = images.resolve(&image, PullPolicy::IfNotPresent, auth.as_ref()).await
+            {
+                warn!(image, error = %skep_proto::chain(&error), "the registry does not provide the image");
+            }
+        };
+        fetch.boxed()
+    }
+
+    /// Removes unused images when the disk is nearly full.
+    pub(super) async fn collect_images(&self) -> Result<(), ExecutorError> {
+        let root = self.root.clone();
+        let used = tokio::task::spawn_blocking(move || used_share(&root))
+            .await
+            .map_err(|_| RunError::Stopping)?
+            .map_err(|error| ExecutorError::Temporary(format!("cannot see how full the disk is: {error}")))?;
+        if used < FULL {
+            return Ok(());
+        }
+        warn!(used_percent = (used * 100.0).round(), "the disk is nearly full; unused images are removed");
+        let collected =
+            self.runner.images.collect(CollectPolicy::UnusedFor(UNUSED_FOR)).await.map_err(RunError::from)?;
+        info!(images = collected.deleted.len(), bytes = collected.reclaimed, "unused images were removed");
+        Ok(())
+    }
+}
+
+/// The used share of the disk under `root`. Blocks that the file system reserves for root count neither as used nor as
+/// free, as in df(1).
+fn used_share(root: &Path) -> std::io::Result<f64> {
+    let disk = rustix::fs::statvfs(root)?;
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+    let usable = used.saturating_add(disk.f_bavail).max(1);
+    #[expect(clippy::cast_precision_loss, reason = "a share, not a count")]
+    Ok(used as f64 / usable as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn tasks_that_start_together_fetch_their_image_once() {
+        let (fetches, count) = (Fetches::default(), Arc::new(AtomicUsize::new(0)));
+        let arrived = Arc::new(tokio::sync::Notify::new());
+        let join = || {
+            let (count, arrived) = (count.clone(), arrived.clone());
+            let fetch = async move {
+                arrived.notified().await;
+                count.fetch_add(1, Ordering::SeqCst);
+            };
+            fetches.join("web@sha256:1", || fetch.boxed())
+        };
+        let arrive = async { arrived.notify_one() };
+        tokio::join!(join(), join(), join(), arrive);
+        assert_eq!(count.load(Ordering::SeqCst), 1);
+        // It may have failed.
+        tokio::join!(join(), async { arrived.notify_one() });
+        assert_eq!(count.load(Ordering::SeqCst), 2);
+    }
+}

@@ -1,0 +1,232 @@
+//! Runs tasks on this node: [`NodeExecutor`] implements [`Executor`] with the [`Runner`].
+//!
+//! What is made is named after the task, so that each operation finds what an earlier one, or an earlier process, left.
+
+mod files;
+mod images;
+mod lifecycle;
+mod plan;
+mod pod;
+mod resources;
+mod restart;
+mod scratch;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use async_trait::async_trait;
+use futures_util::future::try_join_all;
+use skep_engine::containers::ContainerFile;
+use skep_engine::images::{ImagePeers, ImageRef};
+use skep_proto::model::engine::Container;
+use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId};
+use tokio::sync::Semaphore;
+
+use self::pod::watchers::Watchers;
+pub use self::scratch::SCRATCH;
+use skep_proto::chain;
+
+use crate::executor::files::Files;
+use crate::executor::{Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
+use skep_runner::{Connection, Owner, RunError, Runner};
+
+/// What the executor works with.
+pub struct ExecutorParts {
+    pub runner: Runner,
+    /// Other nodes that may have a task's image.
+    pub peers: Arc<dyn ImagePeers>,
+    pub node: NodeId,
+    /// For templates.
+    pub description: NodeDescription,
+    /// Secrets and configs of the node's tasks.
+    pub files: Files,
+    /// The daemon's root directory, whose disk must not fill.
+    pub root: PathBuf,
+    /// Containers of tasks that are created or started at a time.
+    pub parallel_starts: usize,
+    /// Named generic resources of the node, as (kind, name).
+    pub named_resources: Vec<(String, String)>,
+}
+
+/// Runs tasks on this node.
+pub struct NodeExecutor {
+    runner: Runner,
+    peers: Arc<dyn ImagePeers>,
+    node: NodeId,
+    description: NodeDescription,
+    files: Files,
+    root: PathBuf,
+    named_resources: Vec<(String, String)>,
+    starts: Arc<Semaphore>,
+    prepared: Mutex<BTreeMap<TaskId, Prepared>>,
+    tag_checks: images::TagChecks,
+    fetches: images::Fetches,
+    /// One task at a time chooses among the named resources.
+    choosing: tokio::sync::Mutex<()>,
+    watchers: Watchers,
+    restart_pauses: restart::Pauses,
+}
+
+/// The result of preparing a task. It exists only in this process: another one prepares again and finds the same.
+#[derive(Clone)]
+struct Prepared {
+    /// One for each container, which holds its layers.
+    images: Vec<ImageRef>,
+    connection: Connection,
+    /// The containers with their templates expanded, and the files for each.
+    containers: Vec<(ContainerSpec, Vec<ContainerFile>)>,
+}
+
+impl NodeExecutor {
+    pub fn new(parts: ExecutorParts) -> Self {
+        let ExecutorParts { runner, peers, node, description, files, root, parallel_starts, named_resources } = parts;
+        Self {
+            runner,
+            peers,
+            node,
+            description,
+            files,
+            root,
+            named_resources,
+            starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
+            prepared: Mutex::default(),
+            tag_checks: images::TagChecks::default(),
+            fetches: images::Fetches::default(),
+            choosing: tokio::sync::Mutex::default(),
+            watchers: Watchers::default(),
+            restart_pauses: restart::Pauses::default(),
+        }
+    }
+
+    fn prepared(&self) -> MutexGuard<'_, BTreeMap<TaskId, Prepared>> {
+        // Changed by single inserts and removals.
+        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn prepared_of(&self, unit: &TaskUnit) -> Result<Prepared, ExecutorError> {
+        let prepared = self.prepared().get(&unit.task.id).cloned();
+        prepared.ok_or_else(|| ExecutorError::Temporary("the task is not prepared".into()))
+    }
+
+    /// The containers of a task that exist, with those that its spec no longer names.
+    fn containers_of(&self, task: TaskId) -> Vec<Container> {
+        self.runner.containers.select(|config| Owner::of(config) == Owner::Task(task))
+    }
+}
+
+#[async_trait]
+impl Executor for NodeExecutor {
+    async fn tasks(&self) -> Result<Vec<TaskId>, ExecutorError> {
+        let containers = self.runner.containers.list(true);
+        let sandboxes = self.runner.network.sandboxes().await;
+        let owners = containers.iter().map(|found| Owner::of(&found.config)).chain(sandboxes.iter().map(|s| s.owner));
+        let mut tasks: Vec<TaskId> = owners
+            .filter_map(|owner| match owner {
+                Owner::Task(task) => Some(task),
+                Owner::Container(_) => None,
+            })
+            .chain(scratch::tasks(&self.runner.volumes))
+            .collect();
+        tasks.sort_unstable();
+        tasks.dedup();
+        Ok(tasks)
+    }
+
+    async fn observe(&self, unit: &TaskUnit) -> Result<Containers, ExecutorError> {
+        self.observe_and_stop(unit).await
+    }
+
+    async fn prepare(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        let specs = &unit.spec.task.containers;
+        if specs.is_empty() {
+            return Err(ExecutorError::Permanent("the task has no container".into()));
+        }
+        let contents = self.files.get(&files::ids(unit)).await.map_err(|id| files::missing(unit, id))?;
+        let context = plan::context(unit, self.node, &self.description);
+        let containers = files::containers(unit, &context)?
+            .into_iter()
+            .map(|spec| files::of_container(&spec, &context, &contents).map(|files| (spec, files)))
+            .collect::<Result<_, _>>()?;
+        let images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec))).await?;
+        let mut open = Vec::new();
+        for attachment in &unit.task.attachments {
+            if !self.runner.network.is_internal(attachment.network).await.map_err(RunError::from)? {
+                open.push(attachment.network);
+            }
+        }
+        let connection = plan::connection(unit, self.node, |network| !open.contains(&network))?;
+        let connection = self.runner.connect(connection).await.map_err(RunError::from)?;
+        self.prepared().insert(unit.task.id, Prepared { images, connection, containers });
+        Ok(())
+    }
+
+    async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        let prepared = self.prepared_of(unit)?;
+        if let Some(lost) = unit.task.recorded_volumes.iter().find(|name| self.runner.volumes.get(name).is_err()) {
+            let text = format!("the volume {lost} is missing on this node, and is not created again without its data");
+            return Err(ExecutorError::Permanent(text));
+        }
+        let _permit = self.starts.acquire().await.map_err(|_| RunError::Stopping)?;
+        for index in 0..unit.spec.task.containers.len() {
+            self.create_container(unit, &prepared, index).await?;
+        }
+        Ok(())
+    }
+
+    async fn start(&self, unit: &TaskUnit) -> Result<Running, ExecutorError> {
+        self.start_next(unit).await?;
+        match self.task_state(unit).await {
+            Containers::Running(running) => Ok(running),
+            // It ran and has ended meanwhile: `wait` returns how.
+            Containers::Absent | Containers::Created | Containers::Ended(_) => {
+                Ok(self.sandbox_state(unit.task.id).await)
+            }
+        }
+    }
+
+    async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError> {
+        self.wait_for_change(unit, seen).await
+    }
+
+    async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {
+        self.stop_all(unit).await
+    }
+
+    async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
+        self.prepared().remove(&task);
+        self.watchers.forget_task(task);
+        let owner = Owner::Task(task);
+        let _lock = self.runner.lock(owner).await;
+        self.runner.release(owner, &self.containers_of(task)).await.map_err(RunError::from)?;
+        Ok(scratch::remove(&self.runner.volumes, task).await?)
+    }
+
+    async fn remove(&self, task: TaskId) -> Result<(), ExecutorError> {
+        self.prepared().remove(&task);
+        self.watchers.forget_task(task);
+        let owner = Owner::Task(task);
+        // A start in progress ends first.
+        let _lock = self.runner.lock(owner).await;
+        let containers = self.containers_of(task);
+        self.restart_pauses.forget(containers.iter().map(|container| container.config.id));
+        for container in &containers {
+            let removed = self.runner.remove(container).await;
+            removed.map_err(|error| ExecutorError::Temporary(chain(&error)))?;
+        }
+        self.runner.release(owner, &[]).await.map_err(RunError::from)?;
+        Ok(scratch::remove(&self.runner.volumes, task).await?)
+    }
+
+    async fn collect(&self, _keep: &[TaskUnit]) -> Result<(), ExecutorError> {
+        // Images of containers and prepared tasks are held by leases.
+        self.collect_images().await
+    }
+}
+
+impl From<RunError> for ExecutorError {
+    fn from(error: RunError) -> Self {
+        let text = chain(&error);
+        if error.is_temporary() { Self::Temporary(text) } else { Self::Permanent(text) }
+    }
+}

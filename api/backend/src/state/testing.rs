@@ -1,0 +1,248 @@
+//! A small cluster for tests of what is computed from its state.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use skep_proto::model::node::{ManagerMembership, NodeState};
+use skep_proto::model::service::{Endpoint, PreviousSpec};
+use skep_proto::model::{
+    Annotations, Availability, Cluster, Config, ContainerSpec, Document, Meta, Network, NetworkId, Node,
+    NodeDescription, NodeId, NodeRole, NodeSpec, Secret, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId,
+    TaskSpec, TaskState, TaskStatus, Timestamp, Version,
+};
+
+use crate::state::{ClusterState, TaskCounts};
+
+#[derive(Clone)]
+pub struct World {
+    pub now: Timestamp,
+    pub nodes: Vec<Node>,
+    pub services: Vec<Service>,
+    pub tasks: Vec<Task>,
+    pub networks: Vec<Network>,
+    /// Managers that do not answer.
+    pub unreachable: Vec<NodeId>,
+    pub documents: Vec<Arc<Document>>,
+}
+
+impl World {
+    /// Nodes whose name begins with `m` are managers; the first one leads.
+    pub fn new(nodes: &[&str]) -> Self {
+        let node = |(i, name): (usize, &&str)| {
+            let (id, index) = (NodeId(i as u128 + 1), u16::try_from(i).expect("few nodes"));
+            // From 10.0.0.1 on.
+            let address = SocketAddr::from((Ipv4Addr::from(0x0a00_0001 + u32::from(index)), 2377));
+            let is_manager = name.starts_with('m');
+            Node {
+                id,
+                meta: Meta::default(),
+                spec: NodeSpec {
+                    annotations: Annotations::default(),
+                    role: if is_manager { NodeRole::Manager } else { NodeRole::Worker },
+                    availability: Availability::Active,
+                },
+                index,
+                description: NodeDescription {
+                    hostname: (*name).to_owned(),
+                    nano_cpus: 4_000_000_000,
+                    memory: 8 << 30,
+                    ..NodeDescription::default()
+                },
+                state: NodeState::Ready,
+                message: String::new(),
+                address: Some(address.ip()),
+                manager: is_manager.then_some(ManagerMembership { raft_id: i as u64 + 1, address }),
+            }
+        };
+        Self {
+            now: Timestamp(1_800_000_000_000),
+            nodes: nodes.iter().enumerate().map(node).collect(),
+            services: Vec::new(),
+            tasks: Vec::new(),
+            networks: Vec::new(),
+            unreachable: Vec::new(),
+            documents: Vec::new(),
+        }
+    }
+
+    pub fn node(&mut self, name: &str) -> &mut Node {
+        self.nodes.iter_mut().find(|n| n.description.hostname == name).expect("the node exists")
+    }
+
+    pub fn add_service(&mut self, name: &str, replicas: u64) -> ServiceBuilder<'_> {
+        let id = ServiceId(self.services.len() as u128 + 1);
+        let container = ContainerSpec { image: format!("{name}:1"), ..ContainerSpec::default() };
+        self.services.push(Service {
+            id,
+            meta: Meta { version: Version(1), created_at: self.now, updated_at: self.now },
+            spec: ServiceSpec {
+                annotations: Annotations { name: name.to_owned(), ..Annotations::default() },
+                task: TaskSpec { containers: vec![container], ..TaskSpec::default() },
+                mode: ServiceMode::Replicated { replicas },
+                update: None,
+                rollback: None,
+                endpoint: None,
+            },
+            spec_version: 1,
+            previous: None,
+            endpoint: Endpoint::default(),
+            update_status: None,
+            pending_delete: false,
+            runs: None,
+        });
+        ServiceBuilder { world: self }
+    }
+}
+
+/// Adds to the newest service.
+pub struct ServiceBuilder<'a> {
+    world: &'a mut World,
+}
+
+impl ServiceBuilder<'_> {
+    pub fn spec(&mut self) -> &mut Service {
+        self.world.services.last_mut().expect("there is a service")
+    }
+
+    pub fn stack(mut self, name: &str) -> Self {
+        self.spec().spec.annotations.labels.insert("com.docker.stack.namespace".into(), name.into());
+        self
+    }
+
+    pub fn with(mut self, change: impl FnOnce(&mut Service)) -> Self {
+        change(self.spec());
+        self
+    }
+
+    /// Remembers the present spec as the previous one, then changes it.
+    pub fn updated(mut self, change: impl FnOnce(&mut ServiceSpec)) -> Self {
+        let service = self.spec();
+        service.previous =
+            Some(Box::new(PreviousSpec { spec: service.spec.clone(), spec_version: service.spec_version }));
+        change(&mut service.spec);
+        self
+    }
+
+    /// A task without a node where `node` is empty.
+    pub fn task(self, slot: u32, node: &str, state: TaskState) -> Self {
+        self.add(slot, node, state, 0, |_| {})
+    }
+
+    pub fn waiting(self, slot: u32, error: &str) -> Self {
+        self.add(slot, "", TaskState::Pending, 60, |status| error.clone_into(&mut status.error))
+    }
+
+    /// A task that failed some seconds ago.
+    pub fn failed(self, slot: u32, node: &str, code: i32, seconds: u64) -> Self {
+        self.add(slot, node, TaskState::Failed, seconds, |status| {
+            status.exit_code = Some(code);
+            status.error = format!("task: non-zero exit ({code})");
+        })
+    }
+
+    pub fn rejected(self, slot: u32, node: &str, error: &str, seconds: u64) -> Self {
+        self.add(slot, node, TaskState::Rejected, seconds, |status| error.clone_into(&mut status.error))
+    }
+
+    fn add(self, slot: u32, node: &str, state: TaskState, ago: u64, more: impl FnOnce(&mut TaskStatus)) -> Self {
+        let world = self.world;
+        let service = world.services.last().expect("there is a service");
+        let at = Timestamp(world.now.0 - ago * 1000);
+        let mut status = TaskStatus {
+            state,
+            at,
+            message: String::new(),
+            error: String::new(),
+            exit_code: None,
+            host_ports: Vec::new(),
+        };
+        more(&mut status);
+        world.tasks.push(Task {
+            id: TaskId(world.tasks.len() as u128 + 1),
+            meta: Meta { version: Version(1), created_at: at, updated_at: at },
+            service: Some(service.id),
+            service_name: service.spec.annotations.name.clone(),
+            service_labels: service.spec.annotations.labels.clone(),
+            slot,
+            node: world.nodes.iter().find(|n| n.description.hostname == node).map(|n| n.id),
+            spec: Arc::new(service.spec.task.clone()),
+            spec_version: service.spec_version,
+            desired: if state.is_terminal() { TaskState::Shutdown } else { TaskState::Running },
+            status,
+            attachments: Vec::new(),
+            ports: Vec::new(),
+            restart: None,
+        });
+        Self { world }
+    }
+}
+
+impl ClusterState for World {
+    fn index(&self) -> u64 {
+        1
+    }
+    fn now(&self) -> Timestamp {
+        self.now
+    }
+    fn cluster(&self) -> Option<Arc<Cluster>> {
+        None
+    }
+    fn nodes(&self) -> Vec<Arc<Node>> {
+        self.nodes.iter().cloned().map(Arc::new).collect()
+    }
+    fn node(&self, id: NodeId) -> Option<Arc<Node>> {
+        self.nodes.iter().find(|n| n.id == id).cloned().map(Arc::new)
+    }
+    fn services(&self) -> Vec<Arc<Service>> {
+        self.services.iter().cloned().map(Arc::new).collect()
+    }
+    fn service(&self, id: ServiceId) -> Option<Arc<Service>> {
+        self.services.iter().find(|s| s.id == id).cloned().map(Arc::new)
+    }
+    fn service_named(&self, name: &str) -> Option<Arc<Service>> {
+        self.services.iter().find(|s| s.spec.annotations.name == name).cloned().map(Arc::new)
+    }
+    fn task_counts(&self, service: ServiceId) -> TaskCounts {
+        let of = |state| self.tasks.iter().filter(|t| t.service == Some(service) && t.status.state == state).count();
+        let desired = match self.service(service).map(|s| s.spec.mode) {
+            Some(ServiceMode::Replicated { replicas }) => replicas,
+            Some(ServiceMode::ReplicatedJob { total_completions, .. }) => total_completions,
+            Some(ServiceMode::Global | ServiceMode::GlobalJob) => self.nodes.len() as u64,
+            None => 0,
+        };
+        TaskCounts { running: of(TaskState::Running) as u64, desired, completed: of(TaskState::Complete) as u64 }
+    }
+    fn tasks(&self) -> Vec<Task> {
+        self.tasks.clone()
+    }
+    fn tasks_of(&self, service: ServiceId) -> Vec<Task> {
+        self.tasks.iter().filter(|t| t.service == Some(service)).cloned().collect()
+    }
+    fn tasks_on(&self, node: NodeId) -> Vec<Task> {
+        self.tasks.iter().filter(|t| t.node == Some(node)).cloned().collect()
+    }
+    fn task(&self, id: TaskId) -> Option<Task> {
+        self.tasks.iter().find(|t| t.id == id).cloned()
+    }
+    fn task_ids_with_prefix(&self, prefix: &str) -> Vec<TaskId> {
+        self.tasks.iter().map(|t| t.id).filter(|id| id.to_string().starts_with(prefix)).collect()
+    }
+    fn networks(&self) -> Vec<Arc<Network>> {
+        self.networks.iter().cloned().map(Arc::new).collect()
+    }
+    fn network(&self, id: NetworkId) -> Option<Arc<Network>> {
+        self.networks.iter().find(|n| n.id == id).cloned().map(Arc::new)
+    }
+    fn secrets(&self) -> Vec<Arc<Secret>> {
+        Vec::new()
+    }
+    fn configs(&self) -> Vec<Arc<Config>> {
+        Vec::new()
+    }
+    fn document(&self, path: &str) -> Option<Arc<Document>> {
+        self.documents.iter().find(|document| document.path == path).cloned()
+    }
+    fn documents(&self, prefix: &str) -> Vec<Arc<Document>> {
+        self.documents.iter().filter(|document| document.path.starts_with(prefix)).cloned().collect()
+    }
+}

@@ -1,0 +1,131 @@
+//! `skep doctor`: every node reports its own checks, and a manager adds the comparison of clocks and of states.
+
+mod findings;
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use skep_proto::model::doctor::{Diagnosis, Member, NodeDiagnosis, Question, Report};
+use skep_proto::model::finding::Subject;
+
+use self::findings::{
+    StoredState, StoredTask, compare_clocks, compare_with_store, merge_checks_of_down_nodes, unreachable,
+};
+use crate::observer::current_findings;
+use skep_backend::control::{NodeStatus, Reference, TaskFilter};
+use skep_backend::{Backend, BackendError, ControlError, ControlPlane, RemoteError};
+
+/// How long to wait for a node's report. Its own checks wait for 20 s in all where nothing answers them.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A node's report, with the manager's clock before and after the request, in milliseconds.
+struct Answer {
+    asked: u64,
+    report: Report,
+    received: u64,
+}
+
+/// Collects the findings of all nodes, or of one (by id, unique prefix or host name). A node that is not a manager
+/// reports only its own.
+///
+/// # Errors
+/// When the nodes cannot be listed. A node that does not answer is a finding, not an error.
+pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Diagnosis, BackendError> {
+    if !backend.swarm.status().is_manager {
+        if only.is_some() {
+            return Err(backend.control().err().unwrap_or(ControlError::NotManager).into());
+        }
+        return diagnose_alone(backend).await;
+    }
+    let control = backend.control()?;
+    let nodes = control.nodes().await?;
+    let question = Question { members: nodes.iter().map(member).collect() };
+    let asked = match only {
+        Some(reference) => vec![control.node(reference).await?],
+        None => nodes,
+    };
+    let own = backend.node();
+    let own_name = question.members.iter().find(|m| Some(&m.id) == own.map(|id| id.to_string()).as_ref());
+    let own_name = own_name.map_or("this manager", |member| member.name.as_str());
+    let before = stored_tasks(&*control).await?;
+    let mut asking: FuturesOrdered<_> = asked.iter().map(|status| ask(backend, status, &question)).collect();
+    let mut answers = Vec::new();
+    while let Some(answer) = asking.next().await {
+        answers.push(answer);
+    }
+    drop(asking);
+    let nodes = question.members.iter().map(|member| member.id.clone()).collect();
+    let store = StoredState { nodes, before, after: stored_tasks(&*control).await? };
+    let findings = asked.iter().zip(answers).map(|(status, answer)| NodeDiagnosis {
+        id: status.node.id.to_string(),
+        name: status.node.description.hostname.clone(),
+        checks: match answer {
+            Err(error) => vec![unreachable(&error.to_string(), own_name)],
+            Ok(Answer { asked, report, received }) => {
+                let mut checks = report.checks;
+                if Some(status.node.id) != own {
+                    checks.insert(0, compare_clocks(asked, report.began, report.ended, received));
+                }
+                checks.extend(report.known.map(|known| compare_with_store(&known, &store)));
+                checks
+            }
+        },
+    });
+    let mut diagnosis = Diagnosis { nodes: findings.collect(), whole: only.is_none(), findings: Vec::new() };
+    if only.is_none() {
+        diagnosis.findings = current_findings(backend).await?;
+        // The checks have just found the same, or name nodes that do not answer, and say more.
+        let Diagnosis { nodes, findings, .. } = &mut diagnosis;
+        findings.retain(|finding| {
+            let Subject::Node(name) = &finding.subject else { return true };
+            let mut checks = nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.checks);
+            !finding.topic.is_empty() && !checks.any(|check| check.name == finding.topic)
+        });
+    }
+    merge_checks_of_down_nodes(&mut diagnosis);
+    Ok(diagnosis)
+}
+
+/// The findings of this node alone. It knows other managers by address, and other nodes by id only.
+async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
+    let status = backend.swarm.status();
+    let manager = |(id, address): &(skep_proto::model::NodeId, _)| Member {
+        id: id.to_string(),
+        name: id.to_string(),
+        manager: Some(*address),
+    };
+    let question = Question { members: status.managers.iter().map(manager).collect() };
+    let (report, info) = tokio::join!(backend.engine.doctor(question), backend.engine.info());
+    let id = status.node.map(|id| id.to_string()).unwrap_or_default();
+    let node = NodeDiagnosis { id, name: info?.name, checks: report?.checks };
+    Ok(Diagnosis { nodes: vec![node], whole: status.node.is_none(), findings: Vec::new() })
+}
+
+async fn ask(backend: &Backend, status: &NodeStatus, question: &Question) -> Result<Answer, RemoteError> {
+    let now = || (backend.clock)().0;
+    let id = status.node.id;
+    let asked = now();
+    let asking = async {
+        if backend.node() == Some(id) {
+            let report = backend.engine.doctor(question.clone()).await;
+            return report.map_err(|error| RemoteError::Failed(error.to_string()));
+        }
+        backend.remote.doctor(id, question).await
+    };
+    let late = || RemoteError::Failed(format!("no answer in {} s", REPORT_TIMEOUT.as_secs()));
+    let report = tokio::time::timeout(REPORT_TIMEOUT, asking).await.unwrap_or_else(|_| Err(late()))?;
+    Ok(Answer { asked, report, received: now() })
+}
+
+fn member(status: &NodeStatus) -> Member {
+    Member {
+        id: status.node.id.to_string(),
+        name: status.node.description.hostname.clone(),
+        manager: status.manager.as_ref().map(|manager| manager.address),
+    }
+}
+
+async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, ControlError> {
+    Ok(control.tasks(&TaskFilter::default()).await?.iter().map(StoredTask::from).collect())
+}

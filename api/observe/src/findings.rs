@@ -1,0 +1,103 @@
+//! What is wrong in the cluster, why, and what to do: a pure function of its state. The dashboard, `skep doctor`,
+//! `skep top`, the metrics and webhooks have the same findings.
+
+mod failure;
+mod health;
+mod nodes;
+mod placement;
+mod services;
+mod volumes;
+
+use std::collections::BTreeMap;
+
+use skep_proto::model::ServiceId;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Finding, Subject};
+
+use crate::overview::Overview;
+use skep_backend::quantity::{count, number};
+
+pub use failure::{end_of, is_stuck};
+pub use nodes::find_managers;
+
+/// The last lines of services that keep failing.
+pub type Outputs = BTreeMap<ServiceId, Vec<String>>;
+
+/// All findings, the worst first.
+pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
+    let mut found: Vec<Finding> = nodes::find_managers(overview).into_iter().collect();
+    found.extend(nodes::find_nodes(overview));
+    found.extend(health::find(overview));
+    found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
+    found.sort_by_key(|finding| std::cmp::Reverse(finding.outcome));
+    found.into_iter().map(Finding::printable).collect()
+}
+
+/// Failed tasks whose output explains a finding.
+pub fn tasks_to_read(overview: &Overview) -> Vec<&skep_proto::model::Task> {
+    overview.services.iter().filter_map(|service| services::failed_to_read(overview, service)).collect()
+}
+
+/// The cluster in one sentence.
+pub fn summary(overview: &Overview, found: &[Finding]) -> String {
+    let (services, nodes) = (overview.services.len(), overview.nodes.len());
+    let failing = found.iter().filter(|f| matches!(f.subject, Subject::Service(_)) && f.outcome == Outcome::Failed);
+    let failing = failing.count();
+    let down = overview.nodes.iter().filter(|node| node.is_lost()).count();
+    let unwell = overview.nodes.iter().filter(|node| health::has_failed(node)).count();
+    let updating = overview.services.iter().filter(|service| service.is_updating()).count();
+    let are = |n: usize| if n == 1 { "is" } else { "are" };
+    let has_leader = overview.nodes.iter().any(|node| node.manager.is_some_and(|manager| manager.leader));
+    let needs = if failing == 1 { "needs" } else { "need" };
+    match (failing, down) {
+        _ if !has_leader => "The managers have no leader: nothing can be changed".into(),
+        (0, 0) if unwell > 0 => {
+            format!("{} {} attention", count(unwell, "node"), if unwell == 1 { "needs" } else { "need" })
+        }
+        (0, 0) if services == 0 => format!("{} ready, no services yet", count(nodes, "node")),
+        (0, 0) if updating > 0 => format!("{} {} being updated", count(updating, "service"), are(updating)),
+        (0, 0) if services == 1 => format!("The only service is running on {}", count(nodes, "node")),
+        (0, 0) => format!("All {} services are running on {}", number(services), count(nodes, "node")),
+        (0, down) => format!("{} {} down, all services are running", count(down, "node"), are(down)),
+        (failing, 0) => format!("{} of {} {needs} attention", number(failing), count(services, "service")),
+        (failing, down) => format!(
+            "{} of {} {needs} attention, {} {} down",
+            number(failing),
+            count(services, "service"),
+            count(down, "node"),
+            are(down)
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::TaskState;
+
+    use super::*;
+    use crate::overview::testing::{Observed, World};
+
+    #[test]
+    fn a_cluster_that_is_well_has_no_findings() {
+        let mut world = World::new(&["m1", "w1"]);
+        let overview = world.overview();
+        assert_eq!(find(&overview, &Outputs::new()), []);
+        assert_eq!(summary(&overview, &[]), "2 nodes ready, no services yet");
+        world.add_service("web", 1).task(1, "w1", TaskState::Running);
+        world.add_service("db", 1).task(1, "w1", TaskState::Running);
+        let overview = world.overview();
+        assert_eq!(find(&overview, &Outputs::new()), []);
+        assert_eq!(summary(&overview, &[]), "All 2 services are running on 2 nodes");
+    }
+
+    #[test]
+    fn the_summary_counts_what_needs_attention() {
+        let mut world = World::new(&["m1", "w1"]);
+        world.add_service("web", 1).failed(1, "m1", 1, 5);
+        world.add_service("db", 1).task(1, "m1", TaskState::Running);
+        world.node("w1").state = skep_proto::model::NodeState::Down;
+        let overview = world.overview();
+        let found = find(&overview, &Outputs::new());
+        assert_eq!(summary(&overview, &found), "1 of 2 services needs attention, 1 node is down");
+    }
+}

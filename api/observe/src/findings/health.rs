@@ -1,0 +1,119 @@
+//! Findings from the checks that nodes repeat by themselves, and about managers that lag.
+
+use std::collections::BTreeMap;
+
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::node::NodeProblem;
+
+use super::nodes::{SINGLE, list};
+use crate::overview::{NodeOverview, Overview};
+use skep_backend::quantity::count;
+
+pub fn find(overview: &Overview) -> Vec<Finding> {
+    let mut by_check: BTreeMap<(&str, bool), Vec<(&NodeOverview, &NodeProblem)>> = BTreeMap::new();
+    // What a lost node reported last may be over.
+    for node in overview.nodes.iter().filter(|node| node.is_ready()) {
+        for problem in node.node.description.problems() {
+            by_check.entry((&problem.check, problem.failed)).or_default().push((node, problem));
+        }
+    }
+    let mut found: Vec<Finding> = overview.nodes.iter().filter(|node| lags(node)).map(lagging).collect();
+    for problems in by_check.into_values() {
+        if problems.len() > SINGLE {
+            found.push(of_several(&problems));
+        } else {
+            found.extend(problems.into_iter().map(|(node, problem)| of_node(node, problem)));
+        }
+    }
+    found
+}
+
+pub fn has_failed(node: &NodeOverview) -> bool {
+    lags(node) || (node.is_ready() && node.node.description.problems().iter().any(|problem| problem.failed))
+}
+
+/// A manager that does not answer is another finding.
+pub fn lags(node: &NodeOverview) -> bool {
+    node.manager.is_some_and(|manager| manager.reachable && manager.lags)
+}
+
+fn of_node(node: &NodeOverview, problem: &NodeProblem) -> Finding {
+    let NodeProblem { check, failed, seen, advice } = problem;
+    let is_full = node.node.description.health.as_ref().is_some_and(|health| health.disk_full);
+    let is_about_disk = matches!(check.as_str(), "storage" | "inodes");
+    Finding {
+        outcome: if *failed { Outcome::Failed } else { Outcome::Warning },
+        subject: Subject::Node(node.name().to_owned()),
+        topic: check.clone(),
+        problem: format!("Node {}, {check}: {seen}", node.name()),
+        cause: if is_full && is_about_disk { "It takes no new tasks until there is room." } else { "" }.into(),
+        output: Vec::new(),
+        advice: vec![Advice::text(advice)],
+        since: node.node.meta.updated_at,
+    }
+}
+
+/// One finding for the same problem on many nodes.
+fn of_several(problems: &[(&NodeOverview, &NodeProblem)]) -> Finding {
+    let (node, first) = problems[0];
+    let nodes: Vec<&NodeOverview> = problems.iter().map(|(node, _)| *node).collect();
+    Finding {
+        subject: Subject::Cluster,
+        problem: format!("{}, {}: {} on {}", count(nodes.len(), "node"), first.check, first.seen, node.name()),
+        cause: format!("The nodes are {}.", list(&nodes)),
+        ..of_node(node, first)
+    }
+}
+
+fn lagging(node: &NodeOverview) -> Finding {
+    let name = node.name();
+    Finding {
+        outcome: Outcome::Failed,
+        subject: Subject::Node(name.to_owned()),
+        topic: "replication".into(),
+        problem: format!("Manager {name} lags behind the leader"),
+        cause: "It answers, but lacks changes from over ten seconds ago, so it cannot stand in for another manager."
+            .into(),
+        advice: vec![Advice::text("Check its disk and its link; it catches up by itself once they are fast enough")],
+        ..Finding::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::node::NodeHealth;
+
+    use super::*;
+    use crate::overview::testing::{Observed, World};
+
+    fn fill(world: &mut World, node: &str) {
+        let seen = "0 B of 8 GiB are free".into();
+        let problems = vec![NodeProblem { check: "storage".into(), failed: true, seen, advice: "prune".into() }];
+        world.node(node).description.health = Some(NodeHealth { problems, disk_full: true, ..NodeHealth::default() });
+    }
+
+    #[test]
+    fn a_full_disk_is_a_finding_of_its_node_and_many_are_one() {
+        let mut world = World::new(&["m1", "w1", "w2"]);
+        fill(&mut world, "w1");
+        let found = find(&world.overview());
+        assert_eq!(found[0].problem, "Node w1, storage: 0 B of 8 GiB are free");
+        assert_eq!((found[0].outcome, found[0].key().as_str()), (Outcome::Failed, "finding-node-w1:storage"));
+        assert_eq!(crate::findings::summary(&world.overview(), &found), "1 node needs attention");
+        ["m1", "w2"].into_iter().for_each(|node| fill(&mut world, node));
+        let problems: Vec<String> = find(&world.overview()).into_iter().map(|finding| finding.problem).collect();
+        assert_eq!(problems, ["3 nodes, storage: 0 B of 8 GiB are free on m1"]);
+    }
+
+    #[test]
+    fn a_manager_that_lags_is_named_and_is_no_spare() {
+        let mut overview = World::new(&["m1", "m2", "m3"]).overview();
+        overview.nodes[2].manager.as_mut().unwrap().lags = true;
+        let found = crate::findings::find(&overview, &crate::findings::Outputs::new());
+        assert_eq!(
+            found.iter().map(|finding| finding.problem.as_str()).collect::<Vec<_>>(),
+            ["2 of 3 managers are reachable, no further one may fail", "Manager m3 lags behind the leader"]
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! Findings about nodes and managers.
+
+use skep_proto::model::Timestamp;
+use skep_proto::model::action::shell_word;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding, Subject};
+
+use crate::overview::{NodeOverview, Overview};
+use skep_backend::quantity::{count, number};
+
+/// More nodes than this with the same problem are one finding: they probably have one cause.
+pub const SINGLE: usize = 2;
+/// Names in a text.
+const NAMES: usize = 12;
+
+/// The managers, when no further one may fail, or too many have.
+pub fn find_managers(overview: &Overview) -> Option<Finding> {
+    let managers: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_manager()).collect();
+    let is_there = |node: &&&NodeOverview| node.manager.is_some_and(|manager| manager.reachable && !manager.lags);
+    let reachable = managers.iter().filter(is_there).count();
+    let majority = managers.len() / 2 + 1;
+    let has_leader = managers.iter().any(|node| node.manager.is_some_and(|manager| manager.leader));
+    if has_leader && (reachable == managers.len() || reachable > majority) {
+        return None;
+    }
+    let of_all = format!("{reachable} of {} are reachable", count(managers.len(), "manager"));
+    let (problem, cause) = if has_leader {
+        (
+            format!("{of_all}, no further one may fail"),
+            "If another one fails, containers continue to run, but nothing can be changed.",
+        )
+    } else {
+        (
+            format!("The managers have no leader, {of_all}"),
+            "Containers continue to run, but nothing can be changed until more than half of the managers are back.",
+        )
+    };
+    Some(Finding {
+        outcome: Outcome::Failed,
+        subject: Subject::Cluster,
+        problem,
+        cause: cause.into(),
+        advice: vec![
+            Advice::text("Start the missing managers again"),
+            Advice::command("Or make another node a manager", "docker node promote NODE"),
+        ],
+        ..Finding::default()
+    })
+}
+
+pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
+    let lost: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_lost()).collect();
+    if lost.len() > SINGLE {
+        return vec![several_down(overview, &lost)];
+    }
+    lost.into_iter().map(|node| down(overview, node)).collect()
+}
+
+fn down(overview: &Overview, node: &NodeOverview) -> Finding {
+    let name = node.name();
+    let index = overview.nodes.iter().position(|other| other.node.id == node.node.id);
+    let left = overview.services.iter().flat_map(|s| &s.slots).filter(|slot| slot.node == index).count();
+    let tasks = match left {
+        0 => "Its tasks were replaced on other nodes.".to_owned(),
+        n => format!("{} still assigned to it.", if n == 1 { "1 task is".into() } else { format!("{n} tasks are") }),
+    };
+    let description = &node.node.description;
+    let volumes = description.volumes.iter().chain(&description.local_volumes);
+    let volumes: Vec<&str> = volumes.filter(|name| !description.is_volume_empty(name)).map(String::as_str).collect();
+    let volumes = match volumes.len() {
+        0 => String::new(),
+        1..=NAMES => format!(" It has the data of the volumes {}.", volumes.join(", ")),
+        n => format!(" It has the data of {n} volumes."),
+    };
+    let log = node.node.address.map_or_else(
+        || "journalctl -u skep -n 50".to_owned(),
+        |address| format!("ssh {address} journalctl -u skep -n 50"),
+    );
+    Finding {
+        outcome: Outcome::Failed,
+        subject: Subject::Node(name.to_owned()),
+        problem: format!("Node {name} is down"),
+        cause: format!("The managers receive no heartbeats from it. {tasks}{volumes}"),
+        topic: String::new(),
+        output: Vec::new(),
+        advice: vec![
+            Advice::command("If the host is running, check its clock and read the log of its daemon", log),
+            Advice::command(
+                "If the host is gone for good, remove the node",
+                format!("docker node rm --force {}", shell_word(name)),
+            ),
+        ],
+        since: node.node.meta.updated_at,
+    }
+}
+
+fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
+    Finding {
+        outcome: Outcome::Failed,
+        subject: Subject::Cluster,
+        problem: format!("{} of {} are down", number(lost.len()), count(overview.nodes.len(), "node")),
+        cause: format!("The managers receive no heartbeats from {}.", list(lost)),
+        topic: "down".into(),
+        output: Vec::new(),
+        advice: vec![Advice::command("Check the connections between the nodes", "skep doctor")],
+        since: lost.iter().map(|node| node.node.meta.updated_at).max().unwrap_or(Timestamp(0)),
+    }
+}
+
+/// The names of the first nodes, and the number of the others.
+pub fn list(nodes: &[&NodeOverview]) -> String {
+    let names: Vec<&str> = nodes.iter().map(|node| node.name()).take(NAMES).collect();
+    let others = nodes.len().saturating_sub(NAMES);
+    let others = if others > 0 { format!(" and {}", count(others, "other")) } else { String::new() };
+    names.join(", ") + &others
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::NodeState;
+
+    use super::*;
+    use crate::overview::testing::{Observed, World};
+
+    #[test]
+    fn the_managers_are_a_finding_when_no_further_one_may_fail() {
+        let mut world = World::new(&["m1", "m2", "m3"]);
+        assert_eq!(find_managers(&world.overview()), None);
+        world.unreachable = vec![world.nodes[2].id];
+        let problem = |world: &World| find_managers(&world.overview()).map(|finding| finding.problem);
+        assert_eq!(problem(&world).as_deref(), Some("2 of 3 managers are reachable, no further one may fail"));
+        world.unreachable = world.nodes.iter().map(|node| node.id).collect();
+        assert_eq!(problem(&world).as_deref(), Some("The managers have no leader, 0 of 3 managers are reachable"));
+        assert_eq!(find_managers(&World::new(&["m1"]).overview()), None, "a single manager is a choice");
+    }
+
+    #[test]
+    fn many_lost_nodes_are_one_finding() {
+        let mut world = World::new(&["m1", "w1", "w2", "w3"]);
+        world.node("w1").state = NodeState::Down;
+        assert_eq!(find_nodes(&world.overview())[0].problem, "Node w1 is down");
+        world.node("w2").state = NodeState::Down;
+        world.node("w3").state = NodeState::Down;
+        let found = find_nodes(&world.overview());
+        assert_eq!((found.len(), found[0].problem.as_str()), (1, "3 of 4 nodes are down"));
+    }
+}

@@ -1,0 +1,162 @@
+//! Why the scheduler finds no node for a task, and what would help.
+
+use skep_proto::model::Availability;
+use skep_proto::model::action::{Action, shell_word};
+use skep_proto::model::finding::Advice;
+
+use crate::overview::{NodeOverview, Overview, ServiceOverview};
+use skep_backend::quantity::{bytes, count, cpus};
+
+/// The reason in a few words, more about it in sentences, and advice.
+pub struct Reason {
+    pub short: String,
+    pub cause: String,
+    pub advice: Vec<Advice>,
+}
+
+/// `error` is the scheduler's text: counts of the nodes that each filter refused (`manager/src/scheduler/filter.rs`).
+pub fn explain(overview: &Overview, service: &ServiceOverview, error: &str) -> Reason {
+    if let Some(reason) = super::volumes::explain(overview, service, error) {
+        return reason;
+    }
+    let cause = format!("Scheduler: {error}.");
+    if error.contains("constraints not satisfied")
+        && let Some(reason) = missing_label(overview, service, &cause)
+    {
+        return reason;
+    }
+    if error.contains("insufficient resources") {
+        return too_large(overview, service, cause);
+    }
+    if !overview.nodes.iter().any(NodeOverview::is_available) {
+        let drained = overview.nodes.iter().find(|n| n.is_ready() && n.node.spec.availability != Availability::Active);
+        let activate = |node: &NodeOverview| {
+            let action = Action::SetAvailability { node: node.name().to_owned(), availability: Availability::Active };
+            Advice::action("Let a node take tasks again", action)
+        };
+        let advice = drained.map(activate).into_iter().collect();
+        return Reason { short: "no node is available".into(), cause, advice };
+    }
+    let short = error.strip_prefix("no suitable node (").and_then(|rest| rest.strip_suffix(')')).unwrap_or(error);
+    Reason { short: short.to_owned(), cause, advice: Vec::new() }
+}
+
+/// A constraint on a label that no node has.
+fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) -> Option<Reason> {
+    service.service.spec.task.placement.constraints.iter().find_map(|constraint| {
+        let (key, value) = constraint.split_once("==")?;
+        let (key, value) = (key.trim().strip_prefix("node.labels.")?, value.trim());
+        let value_of = |node: &NodeOverview| node.node.spec.annotations.labels.get(key).cloned();
+        if overview.nodes.iter().any(|node| value_of(node).is_some_and(|found| found == value)) {
+            return None;
+        }
+        let mut others: Vec<String> =
+            overview.nodes.iter().filter_map(value_of).map(|v| format!("{key}={v}")).collect();
+        others.sort();
+        others.dedup();
+        let others = if others.is_empty() { String::new() } else { format!(" Nodes have {}.", others.join(", ")) };
+        let node = overview.nodes.iter().rfind(|node| node.is_available()).map_or("NODE", NodeOverview::name);
+        let label = shell_word(&format!("{key}={value}"));
+        Some(Reason {
+            short: format!("no node has the label {key}={value}"),
+            cause: format!("{cause}{others}"),
+            advice: vec![
+                Advice::command("Label a node", format!("docker node update --label-add {label} {}", shell_word(node))),
+                Advice::command(
+                    "Or remove the constraint",
+                    format!(
+                        "docker service update --constraint-rm {} {}",
+                        shell_word(constraint),
+                        shell_word(service.name())
+                    ),
+                ),
+            ],
+        })
+    })
+}
+
+fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> Reason {
+    let wanted = service.service.spec.task.resources.reservations.clone().unwrap_or_default();
+    let size = |n: i64| bytes(u64::try_from(n).unwrap_or(0));
+    let available = overview.nodes.iter().filter(|node| node.is_available());
+    // By what is scarce for this service.
+    let most = available.max_by_key(|node| {
+        let (cpu, memory) = node.free();
+        if wanted.nano_cpus > cpu { (cpu, memory) } else { (memory, cpu) }
+    });
+    let largest = most.map(|node| {
+        let (cpu, memory) = node.free();
+        format!(" {} has the most left: {} CPUs and {}.", node.name(), cpus(cpu), size(memory))
+    });
+    let mut needs = Vec::new();
+    if wanted.nano_cpus > 0 {
+        needs.push(format!("{} CPUs", cpus(wanted.nano_cpus)));
+    }
+    if wanted.memory > 0 {
+        needs.push(size(wanted.memory));
+    }
+    needs.extend(wanted.generic.iter().map(|(kind, n)| count(usize::try_from(*n).unwrap_or(usize::MAX), kind)));
+    let name = shell_word(service.name());
+    let reserve = if wanted.memory > 0 { "--reserve-memory 256M" } else { "--reserve-cpu 0.5" };
+    Reason {
+        short: format!("no node has {} left", needs.join(" and ")),
+        cause: format!("{cause}{}", largest.unwrap_or_default()),
+        advice: vec![
+            Advice::command("Reserve less", format!("docker service update {reserve} {name}")),
+            Advice::command("Or add a node", "docker swarm join-token worker"),
+        ],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::task::{Reservations, Resources};
+
+    use super::*;
+    use crate::overview::testing::{Observed, World};
+
+    fn reason(world: &World, error: &str) -> Reason {
+        let overview = world.overview();
+        explain(&overview, &overview.services[0], error)
+    }
+
+    #[test]
+    fn a_missing_label_is_named_with_the_commands_that_help() {
+        let mut world = World::new(&["m1", "w1"]);
+        world.node("w1").spec.annotations.labels.insert("disk".into(), "hdd".into());
+        world
+            .add_service("search", 2)
+            .with(|s| s.spec.task.placement.constraints = vec!["node.labels.disk == ssd".into()]);
+        let found = reason(&world, "no suitable node (scheduling constraints not satisfied on 2 nodes)");
+        assert_eq!(found.short, "no node has the label disk=ssd");
+        assert!(found.cause.ends_with("Nodes have disk=hdd."), "{}", found.cause);
+        let commands: Vec<&str> = found.advice.iter().map(|advice| advice.command.as_str()).collect();
+        assert_eq!(
+            commands,
+            [
+                "docker node update --label-add disk=ssd w1",
+                "docker service update --constraint-rm 'node.labels.disk == ssd' search"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_reservation_that_fits_nowhere_is_compared_with_the_node_that_has_most() {
+        let mut world = World::new(&["m1"]);
+        let reservations = Reservations { memory: 16 << 30, ..Reservations::default() };
+        let resources = Resources { limits: None, reservations: Some(reservations) };
+        world.add_service("big", 1).with(|s| s.spec.task.resources = resources);
+        let found = reason(&world, "no suitable node (insufficient resources on 1 node)");
+        assert_eq!(found.short, "no node has 16 GiB left");
+        assert!(found.cause.ends_with("m1 has the most left: 4 CPUs and 8 GiB."), "{}", found.cause);
+    }
+
+    #[test]
+    fn drained_nodes_can_be_activated() {
+        let mut world = World::new(&["m1"]);
+        world.node("m1").spec.availability = Availability::Drain;
+        world.add_service("web", 1);
+        let found = reason(&world, "no suitable node (1 node not available for new tasks)");
+        assert_eq!(found.advice[0].command, "docker node update --availability active m1");
+    }
+}

@@ -1,0 +1,256 @@
+//! Findings about services: tasks without a node, images that cannot be pulled, tasks that fail, updates that stopped.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_proto::model::action::{Action, shell_word};
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::service::{FailureAction, UpdateState};
+use skep_proto::model::{Availability, Task, TaskState, Timestamp};
+
+use super::failure::{error_of, is_stuck, missing_image, reason};
+use super::{Outputs, placement};
+use crate::overview::{Condition, Overview, ServiceOverview, is_live};
+use skep_backend::quantity::count;
+
+/// How long a rollback that happened by itself is shown.
+const ROLLBACK_SHOWN: Duration = Duration::from_secs(3600);
+/// Older failures are not counted.
+const COUNTED: Duration = Duration::from_secs(600);
+
+pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
+    let found = unplaced(overview, service)
+        .or_else(|| failing(overview, service, outputs))
+        .or_else(|| stopped_update(overview, service))?;
+    Some(Finding { subject: Subject::Service(service.name().to_owned()), ..found })
+}
+
+/// The newest failed task of a service that is failing, if it ran at all.
+pub fn failed_to_read<'a>(overview: &'a Overview, service: &ServiceOverview) -> Option<&'a Task> {
+    let is_failing = service.slots.iter().any(|slot| slot.condition == Condition::Failing);
+    let is_stopped = service.condition == Condition::Failing;
+    let last = newest_failure(overview, service).filter(|_| is_failing || is_stopped)?;
+    (last.status.state == TaskState::Failed && last.node.is_some()).then_some(last)
+}
+
+fn newest_failure<'a>(overview: &'a Overview, service: &ServiceOverview) -> Option<&'a Task> {
+    failures(overview, service).max_by_key(|task| task.status.at)
+}
+
+fn failures<'a>(overview: &'a Overview, service: &ServiceOverview) -> impl Iterator<Item = &'a Task> {
+    let tasks = &overview.tasks[service.tasks.clone()];
+    tasks.iter().filter(|task| Condition::of(task.status.state) == Condition::Failing)
+}
+
+fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
+    let waiting: Vec<&Task> = service
+        .slots
+        .iter()
+        .filter(|slot| slot.condition == Condition::Waiting)
+        .map(|slot| &overview.tasks[slot.task])
+        .filter(|task| !task.status.error.is_empty())
+        .collect();
+    let first = waiting.first()?;
+    let reason = placement::explain(overview, service, &first.status.error);
+    // The task that it would replace still runs on a drained node.
+    let is_kept = |task: &Task| {
+        let node = task.node.and_then(|id| overview.node_of(id));
+        let is_drained = node.is_some_and(|n| n.is_ready() && n.node.spec.availability == Availability::Drain);
+        is_drained && is_live(task) && task.status.state == TaskState::Running
+    };
+    let kept: BTreeSet<u32> = overview.tasks_of(service).iter().filter(|task| is_kept(task)).map(|t| t.slot).collect();
+    let (outcome, what) = if waiting.iter().all(|task| kept.contains(&task.slot)) {
+        (Outcome::Warning, "cannot leave a drained node")
+    } else {
+        (Outcome::Failed, "cannot be placed")
+    };
+    Some(Finding {
+        outcome,
+        problem: format!("{}: {} {what}, {}", service.name(), count(waiting.len(), "task"), reason.short),
+        cause: reason.cause,
+        advice: reason.advice,
+        since: waiting.iter().map(|task| task.meta.created_at).min().unwrap_or_default(),
+        ..Finding::default()
+    })
+}
+
+fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
+    let failing = service.slots.iter().filter(|slot| slot.condition == Condition::Failing);
+    let mut failing = failing.map(|slot| &overview.tasks[slot.task]).peekable();
+    failing.peek()?;
+    let last = failing.find(|task| is_stuck(task)).or_else(|| newest_failure(overview, service))?;
+    let recent: Vec<&Task> =
+        failures(overview, service).filter(|task| last.status.at.since(task.status.at) < COUNTED).collect();
+    let first = recent.iter().map(|task| task.status.at).min().unwrap_or(last.status.at);
+    let (name, word) = (service.name(), shell_word(service.name()));
+    let mut advice = Vec::new();
+    if has_other_task_spec(service) {
+        advice.push(rollback(name));
+    }
+    let (problem, cause) = if missing_image(last).is_some() {
+        advice.push(Advice::command("Use another image", format!("docker service update --image IMAGE {word}")));
+        (format!("{name}: {}", reason(last)), format!("{}.", error_of(last)))
+    } else if last.status.state != TaskState::Failed {
+        (format!("{name} cannot start: {}", error_of(last)), String::new())
+    } else {
+        if error_of(last).contains("OOMKilled") {
+            let raise = format!("docker service update --limit-memory 512M {word}");
+            advice.push(Advice::command("Raise its memory limit", raise));
+        }
+        advice.push(Advice::command("Read its logs", format!("docker service logs --tail 50 {word}")));
+        let end = reason(last);
+        let problem = match recent.len() {
+            1 => format!("{name} has failed: {end}"),
+            n => format!("{name} keeps crashing: {end}, {n} times in the last {}", span(overview.now, first)),
+        };
+        let node = last.node.and_then(|id| overview.node_of(id)).map(|node| node.name().to_owned());
+        (problem, node.map(|node| format!("The last task ran on {node}.")).unwrap_or_default())
+    };
+    let output = outputs.get(&service.service.id).filter(|_| last.status.state == TaskState::Failed);
+    let output = output.cloned().unwrap_or_default();
+    Some(Finding { outcome: Outcome::Failed, problem, cause, output, advice, since: first, ..Finding::default() })
+}
+
+fn rollback(service: &str) -> Advice {
+    Advice::action("Roll back to the previous version", Action::Rollback { service: service.to_owned() })
+}
+
+/// Minutes, rounded up.
+fn span(now: Timestamp, first: Timestamp) -> String {
+    match now.since(first).as_secs() / 60 + 1 {
+        1 => "minute".into(),
+        n => format!("{n} minutes"),
+    }
+}
+
+/// Whether a rollback would change the tasks.
+fn has_other_task_spec(service: &ServiceOverview) -> bool {
+    service.service.previous.as_ref().is_some_and(|previous| previous.spec.task != service.service.spec.task)
+}
+
+/// Whether the managers roll back a failed update. Who did it by hand knows of it.
+fn rolls_back_by_itself(service: &ServiceOverview) -> bool {
+    let previous = service.service.previous.as_ref().map(|previous| &previous.spec);
+    let mut updates = previous.into_iter().chain([&service.service.spec]).filter_map(|spec| spec.update.as_ref());
+    updates.any(|update| update.failure_action == FailureAction::Rollback)
+}
+
+fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
+    let update = service.service.update_status.as_ref()?;
+    let name = service.name();
+    let (outcome, what) = match update.state {
+        UpdateState::Paused => (Outcome::Failed, "update of"),
+        UpdateState::RollbackPaused => (Outcome::Failed, "rollback of"),
+        UpdateState::RollbackCompleted
+            if overview.now.since(update.started_at) < ROLLBACK_SHOWN && rolls_back_by_itself(service) =>
+        {
+            (Outcome::Warning, "")
+        }
+        UpdateState::Updating
+        | UpdateState::Completed
+        | UpdateState::RollbackStarted
+        | UpdateState::RollbackCompleted => return None,
+    };
+    let failure = newest_failure(overview, service);
+    let failure = failure.map(|task| format!(": {}", reason(task))).unwrap_or_default();
+    let (problem, advice) = if outcome == Outcome::Failed {
+        (format!("The {what} {name} is paused{failure}"), rollback(name))
+    } else {
+        let inspect = format!("docker service ps --no-trunc {}", shell_word(name));
+        (format!("{name} was rolled back{failure}"), Advice::command("See the errors of the new tasks", inspect))
+    };
+    let cause = "A task with the new configuration failed, so the others keep the old one.".to_owned();
+    Some(Finding { outcome, problem, cause, advice: vec![advice], since: update.started_at, ..Finding::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::service::{UpdateConfig, UpdateStatus};
+
+    use super::*;
+    use crate::overview::testing::{Observed, World};
+
+    fn only(world: &World) -> Finding {
+        let overview = world.overview();
+        let task = super::super::tasks_to_read(&overview).first().and_then(|task| task.service);
+        let outputs = task.into_iter().map(|id| (id, vec!["<b>fatal</b>".to_owned()])).collect();
+        find(&overview, overview.services.first().unwrap(), &outputs).expect("there is a finding")
+    }
+
+    #[test]
+    fn a_service_that_keeps_crashing_shows_how_often_and_its_last_output() {
+        let mut world = World::new(&["m1"]);
+        let mailer =
+            world.add_service("shop_mailer", 1).failed(1, "m1", 1, 50).failed(1, "m1", 1, 35).failed(1, "m1", 1, 20);
+        mailer.failed(1, "m1", 1, 5).task(1, "m1", TaskState::Ready);
+        let found = only(&world);
+        assert_eq!(found.problem, "shop_mailer keeps crashing: exit code 1, 4 times in the last minute");
+        assert_eq!(found.output, ["<b>fatal</b>"]);
+        assert_eq!(found.subject, Subject::Service("shop_mailer".into()));
+    }
+
+    #[test]
+    fn tasks_without_a_node_say_what_is_missing() {
+        let mut world = World::new(&["m1"]);
+        let error = "no suitable node (scheduling constraints not satisfied on 1 node)";
+        let search = world.add_service("shop_search", 2);
+        search
+            .with(|s| s.spec.task.placement.constraints = vec!["node.labels.disk==ssd".into()])
+            .waiting(1, error)
+            .waiting(2, error);
+        assert_eq!(only(&world).problem, "shop_search: 2 tasks cannot be placed, no node has the label disk=ssd");
+    }
+
+    #[test]
+    fn an_image_that_cannot_be_pulled_can_be_rolled_back() {
+        let mut world = World::new(&["m1"]);
+        let error = "pulling the image cache:8: manifest unknown";
+        let cache = world.add_service("cache", 1).updated(|spec| spec.task.containers[0].image = "cache:8".into());
+        cache.rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
+        let found = only(&world);
+        assert_eq!(found.problem, "cache: the image cache:8 cannot be pulled");
+        assert_eq!(found.advice[0].command, "docker service rollback cache");
+    }
+
+    #[test]
+    fn a_program_that_is_missing_is_named_without_the_steps_before() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("web", 1).failed(1, "m1", 1, 5);
+        world.tasks[0].status.exit_code = None;
+        world.tasks[0].status.error =
+            "starting container failed: failed to create shim task: OCI runtime create failed: \
+                                       unable to start container process: exec: \"no\": executable file not found in \
+                                       $PATH: unknown"
+                .into();
+        assert_eq!(only(&world).problem, "web has failed: exec: \"no\": executable file not found in $PATH");
+    }
+
+    #[test]
+    fn an_image_is_named_while_its_node_still_tries_to_pull_it() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("cache", 1).task(1, "m1", TaskState::Preparing);
+        world.tasks[0].status.error = "Get \"http://localhost:5999/v2/\": Connection refused".into();
+        assert_eq!(only(&world).problem, "cache: the image cache:1 cannot be pulled");
+    }
+
+    #[test]
+    fn a_paused_update_is_a_problem_and_a_manual_rollback_is_none() {
+        let mut world = World::new(&["m1"]);
+        let status = |state, message: &str| UpdateStatus {
+            state,
+            started_at: Timestamp(1_800_000_000_000),
+            completed_at: None,
+            message: message.into(),
+        };
+        let web = world.add_service("web", 1).with(|s| s.update_status = Some(status(UpdateState::Paused, "")));
+        web.task(1, "m1", TaskState::Running);
+        assert_eq!(only(&world).problem, "The update of web is paused");
+        world.services[0].update_status = Some(status(UpdateState::RollbackCompleted, "rollback completed"));
+        let overview = world.overview();
+        assert_eq!(find(&overview, &overview.services[0], &Outputs::new()), None);
+        let update = UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() };
+        world.services[0].spec.update = Some(update);
+        assert_eq!(only(&world).problem, "web was rolled back");
+    }
+}

@@ -1,0 +1,148 @@
+//! The cluster as faces show it, made once for all readers: overview, findings, history, loads.
+//!
+//! Nothing runs while nobody reads.
+
+mod loads;
+mod outputs;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::model::Timestamp;
+use skep_proto::model::finding::Finding;
+use skep_proto::model::load::LoadPoint;
+
+use self::loads::LoadReader;
+pub use self::loads::{Loads, newest_loads};
+use self::outputs::OutputReader;
+use crate::findings;
+use crate::history::{self, Entry};
+use crate::overview::Overview;
+use skep_backend::{Backend, ControlError};
+
+/// A snapshot of an unchanged state is used for this long: ages and recent failures change without a new state.
+const UNCHANGED: Duration = Duration::from_secs(5);
+/// How long a reader who looks once waits for what is read in the background, and how often it looks.
+const READING: Duration = Duration::from_secs(2);
+const READING_POLL: Duration = Duration::from_millis(20);
+/// The same for a page.
+const FIRST_LOOK: Duration = Duration::from_millis(300);
+
+/// The cluster at one time.
+pub struct Snapshot {
+    /// Grows with each snapshot, also over restarts of the daemon.
+    pub revision: u64,
+    pub made_at: Timestamp,
+    pub overview: Overview,
+    pub findings: Vec<Finding>,
+    pub history: Vec<Entry>,
+    pub loads: Arc<Loads>,
+}
+
+/// Makes snapshots. Cheap to clone.
+#[derive(Clone)]
+pub struct Observer {
+    backend: Backend,
+    inner: Arc<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Held while a snapshot is made, so that readers that come together share it.
+    latest: tokio::sync::Mutex<Option<Arc<Snapshot>>>,
+    outputs: OutputReader,
+    loads: LoadReader,
+}
+
+impl Observer {
+    pub fn new(backend: Backend) -> Self {
+        Self { backend, inner: Arc::default() }
+    }
+
+    pub fn backend(&self) -> &Backend {
+        &self.backend
+    }
+
+    /// A snapshot that is at most `max_age` old, or shows the present state.
+    ///
+    /// # Errors
+    /// When this node is not a manager.
+    pub async fn snapshot(&self, max_age: Duration) -> Result<Arc<Snapshot>, ControlError> {
+        self.renew(|age, is_same_state| age < max_age || (is_same_state && age < UNCHANGED)).await
+    }
+
+    /// The latest snapshot if `is_fine`, given its age and whether the state is still the same; else a new one.
+    async fn renew(&self, is_fine: impl Fn(Duration, bool) -> bool + Send) -> Result<Arc<Snapshot>, ControlError> {
+        let control = self.backend.control()?;
+        let mut latest = self.inner.latest.lock().await;
+        let state = control.state();
+        let now = (self.backend.clock)();
+        if let Some(latest) = &*latest
+            && is_fine(now.since(latest.made_at), latest.overview.index == state.index())
+        {
+            return Ok(latest.clone());
+        }
+        let overview = Overview::new(&*state, &control.managers().await);
+        self.inner.outputs.start(&self.backend, &overview);
+        self.inner.loads.start(&self.backend, &overview);
+        let findings = findings::find(&overview, &self.inner.outputs.known());
+        let history = history::history(&overview, &control.events().past);
+        let revision = latest.as_ref().map_or(0, |latest| latest.revision + 1).max(now.0);
+        let loads = self.inner.loads.latest();
+        let snapshot = Arc::new(Snapshot { revision, made_at: now, overview, findings, history, loads });
+        *latest = Some(snapshot.clone());
+        Ok(snapshot)
+    }
+
+    /// As [`Self::snapshot`], for a reader who looks once: waits shortly for loads and outputs.
+    ///
+    /// # Errors
+    /// As [`Self::snapshot`].
+    pub async fn complete_snapshot(&self) -> Result<Arc<Snapshot>, ControlError> {
+        let is_reading = || self.inner.outputs.is_reading() || self.inner.loads.is_reading();
+        self.snapshot_after(READING, is_reading).await
+    }
+
+    /// The present state for a page. The first reader after a while waits a moment for the last hour of the nodes.
+    ///
+    /// # Errors
+    /// As [`Self::snapshot`].
+    pub async fn page_snapshot(&self) -> Result<Arc<Snapshot>, ControlError> {
+        self.snapshot_after(FIRST_LOOK, || self.inner.loads.is_catching_up()).await
+    }
+
+    async fn snapshot_after(
+        &self,
+        limit: Duration,
+        is_reading: impl Fn() -> bool + Send,
+    ) -> Result<Arc<Snapshot>, ControlError> {
+        let snapshot = self.snapshot(Duration::ZERO).await?;
+        if !is_reading() {
+            return Ok(snapshot);
+        }
+        let deadline = tokio::time::Instant::now() + limit;
+        while is_reading() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(READING_POLL).await;
+        }
+        self.renew(|_, _| false).await
+    }
+
+    /// The last hour of containers, by id; those that do not run now are left out.
+    pub async fn container_loads(
+        &self,
+        containers: &[(skep_proto::model::NodeId, String)],
+    ) -> Vec<(String, Vec<LoadPoint>)> {
+        loads::of_containers(&self.backend, containers).await
+    }
+}
+
+/// The findings of the present state, with the output of failed tasks.
+///
+/// # Errors
+/// When this node is not a manager, or the managers have no leader.
+pub async fn current_findings(backend: &Backend) -> Result<Vec<Finding>, ControlError> {
+    let control = backend.control()?;
+    let overview = Overview::new(&*control.current_state().await?, &control.managers().await);
+    let outputs = outputs::read_all(backend, &overview).await;
+    Ok(findings::find(&overview, &outputs))
+}

@@ -1,0 +1,293 @@
+//! The cluster as operators see it: services with the tasks in their slots, and nodes with what is reserved on them.
+//!
+//! A pure function of one version of the state. Findings, pages, metrics and `skep top` are functions of it.
+
+mod slots;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+
+use skep_proto::model::node::NodeState;
+use skep_proto::model::service::{Service, ServiceMode, UpdateState};
+use skep_proto::model::{Availability, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp, schedule};
+
+use skep_backend::control::ManagerStatus;
+use skep_backend::state::{ClusterState, TaskCounts};
+
+pub use slots::{Slot, is_live};
+
+/// Label of the stack that an object belongs to, as `docker stack` sets it.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+/// The condition of a task or service, in the order of attention that it needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub enum Condition {
+    Failing,
+    /// Has no node.
+    Waiting,
+    Starting,
+    #[default]
+    Running,
+    Completed,
+    /// Nothing is to run.
+    Off,
+}
+
+impl Condition {
+    pub const ALL: [Self; 6] =
+        [Self::Failing, Self::Waiting, Self::Starting, Self::Running, Self::Completed, Self::Off];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Failing => "failing",
+            Self::Waiting => "waiting",
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Completed => "completed",
+            Self::Off => "off",
+        }
+    }
+
+    /// The condition of a task by itself.
+    pub fn of(state: TaskState) -> Self {
+        match state {
+            TaskState::New | TaskState::Pending => Self::Waiting,
+            TaskState::Assigned
+            | TaskState::Accepted
+            | TaskState::Preparing
+            | TaskState::Ready
+            | TaskState::Starting => Self::Starting,
+            TaskState::Running => Self::Running,
+            TaskState::Complete => Self::Completed,
+            TaskState::Failed | TaskState::Rejected => Self::Failing,
+            TaskState::Shutdown | TaskState::Remove | TaskState::Orphaned => Self::Off,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Overview {
+    /// Raft index of the state that it shows.
+    pub index: u64,
+    pub now: Timestamp,
+    /// Managers first, then by name.
+    pub nodes: Vec<NodeOverview>,
+    /// By stack and name; those without a stack come last.
+    pub services: Vec<ServiceOverview>,
+    /// Tasks of services, those that have ended included: by service, slot and age.
+    pub tasks: Vec<Task>,
+    /// By name.
+    pub networks: Vec<Arc<Network>>,
+    /// Positions of the nodes.
+    positions: HashMap<NodeId, usize>,
+}
+
+#[derive(Debug, Clone)]
+pub struct NodeOverview {
+    pub node: Arc<Node>,
+    /// `None` for a worker.
+    pub manager: Option<ManagerStatus>,
+    /// Nano-CPUs and bytes that live tasks reserve.
+    pub reserved: (i64, i64),
+}
+
+#[derive(Debug, Clone)]
+pub struct ServiceOverview {
+    pub service: Arc<Service>,
+    pub counts: TaskCounts,
+    /// Its tasks in [`Overview::tasks`].
+    pub tasks: Range<usize>,
+    pub slots: Vec<Slot>,
+    pub condition: Condition,
+}
+
+impl NodeOverview {
+    pub fn name(&self) -> &str {
+        &self.node.description.hostname
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.node.state == NodeState::Ready
+    }
+
+    /// Nano-CPUs and bytes that tasks can still reserve.
+    pub fn free(&self) -> (i64, i64) {
+        let description = &self.node.description;
+        ((description.nano_cpus - self.reserved.0).max(0), (description.memory - self.reserved.1).max(0))
+    }
+
+    pub fn is_lost(&self) -> bool {
+        self.node.state == NodeState::Down
+    }
+
+    pub fn is_manager(&self) -> bool {
+        self.node.spec.role == NodeRole::Manager
+    }
+
+    /// Gets new tasks.
+    pub fn is_available(&self) -> bool {
+        self.is_ready() && self.node.spec.availability == Availability::Active
+    }
+}
+
+impl ServiceOverview {
+    pub fn name(&self) -> &str {
+        &self.service.spec.annotations.name
+    }
+
+    /// Empty for a service without a stack.
+    pub fn stack(&self) -> &str {
+        self.service.spec.annotations.labels.get(STACK_LABEL).map_or("", String::as_str)
+    }
+
+    /// The name without that of the stack.
+    pub fn short_name(&self) -> &str {
+        let rest = self.name().strip_prefix(self.stack()).and_then(|rest| rest.strip_prefix('_'));
+        rest.filter(|rest| !rest.is_empty()).unwrap_or(self.name())
+    }
+
+    /// The image of its first container, without the digest.
+    pub fn image(&self) -> &str {
+        self.service.spec.task.containers.first().map_or("", |c| image_name(&c.image))
+    }
+
+    pub fn is_updating(&self) -> bool {
+        let state = self.service.update_status.as_ref().map(|update| update.state);
+        matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted))
+    }
+
+    /// Tasks that run with the current spec, during an update.
+    pub fn updated(&self, overview: &Overview) -> usize {
+        let is_new = |task: &Task| {
+            task.spec_version == self.service.spec_version
+                && task.status.state == TaskState::Running
+                && task.desired <= TaskState::Running
+        };
+        overview.tasks[self.tasks.clone()].iter().filter(|task| is_new(task)).count()
+    }
+}
+
+/// An image's reference without its digest.
+pub fn image_name(reference: &str) -> &str {
+    reference.split('@').next().unwrap_or_default()
+}
+
+/// A name's text and final number, so that `w2` comes before `w10`.
+fn natural(name: &str) -> (String, u64) {
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    (stem.to_owned(), name[stem.len()..].parse().unwrap_or(0))
+}
+
+impl Overview {
+    pub fn new(state: &dyn ClusterState, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
+        let now = state.now();
+        let mut nodes: Vec<NodeOverview> = state
+            .nodes()
+            .into_iter()
+            .map(|node| NodeOverview { manager: managers.get(&node.id).copied(), node, reserved: (0, 0) })
+            .collect();
+        nodes.sort_by_cached_key(|n| (!n.is_manager(), natural(n.name()), n.node.id));
+        let positions: HashMap<NodeId, usize> = nodes.iter().enumerate().map(|(i, n)| (n.node.id, i)).collect();
+        let (mut services, mut tasks) = (Vec::new(), Vec::new());
+        for service in state.services() {
+            let mut own = state.tasks_of(service.id);
+            own.sort_by_key(|task| (slots::place_of(task), task.meta.created_at, task.id));
+            let counts = state.task_counts(service.id);
+            for task in own.iter().filter(|task| slots::is_live(task)) {
+                let node = task.node.and_then(|id| positions.get(&id));
+                if let (Some(node), Some(reserved)) = (node, &task.spec.resources.reservations) {
+                    nodes[*node].reserved.0 += reserved.nano_cpus;
+                    nodes[*node].reserved.1 += reserved.memory;
+                }
+            }
+            let first = tasks.len();
+            let slots = slots::of_service(&own, first, &positions, counts.desired > 0, now);
+            tasks.extend(own);
+            let condition = condition(&service, counts, &slots);
+            services.push(ServiceOverview { counts, tasks: first..tasks.len(), slots, condition, service });
+        }
+        services.sort_by(|a, b| {
+            (a.stack().is_empty(), a.stack(), a.name()).cmp(&(b.stack().is_empty(), b.stack(), b.name()))
+        });
+        let mut networks = state.networks();
+        networks.sort_by(|a, b| a.spec.annotations.name.cmp(&b.spec.annotations.name));
+        Self { index: state.index(), now, nodes, services, tasks, networks, positions }
+    }
+
+    pub fn service(&self, name: &str) -> Option<&ServiceOverview> {
+        self.services.iter().find(|service| service.name() == name)
+    }
+
+    pub fn node(&self, name: &str) -> Option<&NodeOverview> {
+        self.nodes.iter().find(|node| node.name() == name)
+    }
+
+    pub fn node_of(&self, id: NodeId) -> Option<&NodeOverview> {
+        self.positions.get(&id).map(|position| &self.nodes[*position])
+    }
+
+    /// All tasks of a service, by slot and age.
+    pub fn tasks_of(&self, service: &ServiceOverview) -> &[Task] {
+        &self.tasks[service.tasks.clone()]
+    }
+
+    /// The name of a network by its id; other texts are names already.
+    pub fn network_name<'a>(&'a self, target: &'a str) -> &'a str {
+        let found = self.networks.iter().find(|network| network.id.to_string() == target);
+        found.map_or(target, |network| &network.spec.annotations.name)
+    }
+}
+
+fn condition(service: &Service, counts: TaskCounts, slots: &[Slot]) -> Condition {
+    let worst = slots.iter().map(|slot| slot.condition).min();
+    let update = service.update_status.as_ref().map(|update| update.state);
+    let is_stuck = matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+    let is_updating = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
+    let is_job = matches!(service.spec.mode, ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob);
+    match worst {
+        _ if is_stuck => Condition::Failing,
+        _ if !is_job && counts.desired == 0 && worst.is_none_or(|worst| worst > Condition::Waiting) => Condition::Off,
+        Some(Condition::Running) if !is_job && (counts.running < counts.desired || is_updating) => Condition::Starting,
+        Some(worst) => worst,
+        // It has not run yet.
+        None if is_job && service.spec.annotations.labels.contains_key(schedule::LABEL) => Condition::Off,
+        None if is_job => Condition::Completed,
+        None => Condition::Waiting,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::testing::{Observed, World};
+    use super::*;
+
+    #[test]
+    fn nodes_are_managers_first_and_sorted_as_people_count() {
+        let overview = World::new(&["w10", "w2", "m1"]).overview();
+        assert_eq!(overview.nodes.iter().map(NodeOverview::name).collect::<Vec<_>>(), ["m1", "w2", "w10"]);
+    }
+
+    #[test]
+    fn a_service_is_as_well_as_its_worst_slot() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("shop_web", 2).task(1, "m1", TaskState::Running).task(2, "m1", TaskState::Running);
+        assert_eq!(world.overview().services[0].condition, Condition::Running);
+        world.add_service("shop_db", 2).task(1, "m1", TaskState::Running).task(2, "", TaskState::Pending);
+        assert_eq!(world.overview().service("shop_db").unwrap().condition, Condition::Waiting);
+        world.add_service("idle", 0);
+        assert_eq!(world.overview().service("idle").unwrap().condition, Condition::Off);
+    }
+
+    #[test]
+    fn a_name_is_shown_without_its_stack() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("shop_web", 1).stack("shop");
+        world.add_service("alone", 1);
+        let overview = world.overview();
+        let names: Vec<_> = overview.services.iter().map(|s| (s.stack(), s.short_name())).collect();
+        assert_eq!(names, [("shop", "web"), ("", "alone")]);
+    }
+}

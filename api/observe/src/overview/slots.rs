@@ -1,0 +1,121 @@
+//! Slots: places of a service that have a task, or should have one.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use skep_proto::model::{NodeId, Task, TaskState, Timestamp};
+
+use super::Condition;
+use crate::findings::is_stuck;
+
+/// Failures in this time count against the present task of a slot.
+const RECENT: Duration = Duration::from_secs(600);
+/// A task in a slot with several recent failures must run this long to count as running.
+const STABLE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Slot {
+    /// Its present or last task, in [`super::Overview::tasks`].
+    pub task: usize,
+    /// The task's node, in [`super::Overview::nodes`].
+    pub node: Option<usize>,
+    pub condition: Condition,
+}
+
+/// Tasks with the same value follow each other: the slot, and for global services the node.
+pub fn place_of(task: &Task) -> (u32, Option<NodeId>) {
+    (task.slot, task.node.filter(|_| task.slot == 0))
+}
+
+/// Whether the task runs, or is to run.
+pub fn is_live(task: &Task) -> bool {
+    task.desired <= TaskState::Running && !task.status.state.is_terminal()
+}
+
+/// The slots of a service. `tasks` are sorted by place and age, and begin at `first` in the overview. One slot for each
+/// live task; one for a place whose last task ended without a successor, if tasks are `wanted`.
+pub fn of_service(
+    tasks: &[Task],
+    first: usize,
+    nodes: &HashMap<NodeId, usize>,
+    wanted: bool,
+    now: Timestamp,
+) -> Vec<Slot> {
+    let mut slots = Vec::new();
+    let mut at = first;
+    for place in tasks.chunk_by(|a, b| place_of(a) == place_of(b)) {
+        // Failures of another version of the service say nothing about this one.
+        let failures = |version: u64| {
+            let recent = place.iter().filter(|task| now.since(task.status.at) < RECENT && task.spec_version == version);
+            recent.filter(|task| Condition::of(task.status.state) == Condition::Failing).count()
+        };
+        let slot = |i: usize, condition| Slot {
+            task: at + i,
+            node: place[i].node.and_then(|id| nodes.get(&id).copied()),
+            condition,
+        };
+        let live: Vec<usize> = (0..place.len()).filter(|i| is_live(&place[*i])).collect();
+        for i in &live {
+            let condition = match Condition::of(place[*i].status.state) {
+                Condition::Starting if is_stuck(&place[*i]) => Condition::Failing,
+                condition => condition,
+            };
+            let is_new = condition == Condition::Starting
+                || (condition == Condition::Running && now.since(place[*i].status.at) < STABLE);
+            let keeps_failing = is_new && failures(place[*i].spec_version) > 1;
+            slots.push(slot(*i, if keeps_failing { Condition::Failing } else { condition }));
+        }
+        let last = place.len() - 1;
+        let ended = Condition::of(place[last].status.state);
+        if live.is_empty()
+            && (ended == Condition::Completed || (wanted && ended == Condition::Failing))
+            && place[last].desired != TaskState::Remove
+        {
+            slots.push(slot(last, ended));
+        }
+        at += place.len();
+    }
+    slots
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Observed, World};
+    use super::*;
+
+    fn conditions(world: &World) -> Vec<Condition> {
+        world.overview().services[0].slots.iter().map(|slot| slot.condition).collect()
+    }
+
+    #[test]
+    fn a_task_that_follows_several_failures_is_failing_until_it_is_stable() {
+        let mut world = World::new(&["m1"]);
+        let service = world.add_service("mailer", 1).failed(1, "m1", 1, 40).failed(1, "m1", 1, 20);
+        service.task(1, "m1", TaskState::Running);
+        assert_eq!(conditions(&world), [Condition::Failing]);
+        world.now.0 += 60_000;
+        assert_eq!(conditions(&world), [Condition::Running]);
+    }
+
+    #[test]
+    fn a_task_after_a_rollback_is_not_blamed_for_the_version_before_it() {
+        let mut world = World::new(&["m1"]);
+        let service = world.add_service("web", 1).failed(1, "m1", 1, 40).failed(1, "m1", 1, 20);
+        service.with(|service| service.spec_version = 2).task(1, "m1", TaskState::Running);
+        assert_eq!(conditions(&world), [Condition::Running]);
+    }
+
+    #[test]
+    fn one_failure_is_not_a_problem_once_another_task_runs() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("web", 1).failed(1, "m1", 1, 20).task(1, "m1", TaskState::Running);
+        assert_eq!(conditions(&world), [Condition::Running]);
+    }
+
+    #[test]
+    fn a_slot_whose_task_failed_without_a_successor_is_failing() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("once", 1).failed(1, "m1", 1, 20);
+        assert_eq!(conditions(&world), [Condition::Failing]);
+    }
+}
