@@ -14,6 +14,7 @@ use sha2::Sha256;
 use skep_backend::access::{self, Role, hex};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
+pub use skep_docker_json::types::extensions::Grant;
 use skep_proto::model::{Document, Timestamp, Version};
 
 /// Path of the document with the key.
@@ -112,16 +113,6 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
         return None;
     }
     digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
-}
-
-/// The session that a login link creates.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Grant {
-    pub name: String,
-    pub role: Role,
-    /// Seconds that the session lasts.
-    pub valid: u64,
 }
 
 /// Links that were made here and not used yet, by their secret. It has 192 bits, so wrong ones need no limit.

@@ -1,5 +1,6 @@
 //! A client of the Docker Engine API.
 
+mod answer;
 pub mod credentials;
 mod endpoint;
 mod hijack;
@@ -9,7 +10,7 @@ use std::io;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
@@ -18,6 +19,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+pub use answer::{for_each_line, parse};
 pub use endpoint::Endpoint;
 pub use hijack::Hijacked;
 
@@ -107,19 +109,10 @@ impl Client {
         checked(self.exchange(method, path, headers, body).await?).await
     }
 
-    /// GET of a stream of JSON lines. Calls `line` for each, until the daemon ends the stream.
-    pub async fn follow(&self, path: &str, mut line: impl FnMut(Value)) -> anyhow::Result<()> {
-        let mut body = self.open(Method::GET, path, &[], whole(Bytes::new())).await?.into_body();
-        let mut rest = BytesMut::new();
-        while let Some(frame) = body.frame().await {
-            let Ok(data) = frame.context("reading the daemon's answer")?.into_data() else { continue };
-            rest.extend_from_slice(&data);
-            while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-                let value = serde_json::from_slice(&rest.split_to(end + 1)).context("the daemon sent invalid JSON")?;
-                line(value);
-            }
-        }
-        Ok(())
+    /// GET of a stream of JSON lines. Calls `take` for each, until the daemon ends the stream.
+    pub async fn follow<T: DeserializeOwned>(&self, path: &str, mut take: impl FnMut(T)) -> anyhow::Result<()> {
+        let answer = self.open(Method::GET, path, &[], whole(Bytes::new())).await?;
+        for_each_line(answer, |line| parse(line).map(&mut take)).await
     }
 
     /// Sends a request, and returns the body of a successful response.
@@ -129,9 +122,15 @@ impl Client {
 
     /// GET of a JSON value.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let bytes = self.call(Method::GET, path, None).await?;
-        serde_json::from_slice(&bytes)
-            .with_context(|| format!("the daemon's answer to GET {path} has an unexpected form"))
+        parse(&self.call(Method::GET, path, None).await?)
+    }
+
+    /// GET of an object whose `Spec` is to be changed and sent back.
+    ///
+    /// # Errors
+    /// Also when the spec has a setting that this client does not know, and would remove.
+    pub async fn get_for_update<T: DeserializeOwned + Serialize>(&self, path: &str) -> anyhow::Result<T> {
+        answer::parse_whole_spec(&self.call(Method::GET, path, None).await?)
     }
 
     /// POST of a JSON value. Returns the body of the response.

@@ -5,12 +5,11 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use http::Method;
-use serde_json::{Value, json};
 use skep_backend::access::Role;
+use skep_docker_json::types::extensions::{Grant, LoginLink};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::text;
-use crate::client::{Client, user};
+use crate::client::{Client, parse, user};
 
 /// Used unless another program has it.
 const PORT: u16 = 7443;
@@ -64,10 +63,10 @@ pub async fn run(flags: DashboardFlags, client: &Client) -> anyhow::Result<()> {
         return Ok(());
     }
     let name = flags.name.unwrap_or_else(user);
-    let grant = json!({"Name": name, "Role": flags.role, "Valid": flags.valid.as_secs()});
-    let link: Value = serde_json::from_slice(&client.post("/skep/dashboard/links", &grant).await?)?;
+    let grant = Grant { name, role: flags.role, valid: flags.valid.as_secs() };
+    let link: LoginLink = parse(&client.post("/skep/dashboard/links", &grant).await?)?;
     if let Some(url) = flags.url {
-        println!("{}/login/{}", url.trim_end_matches('/'), text(&link["Secret"]));
+        println!("{}/login/{}", url.trim_end_matches('/'), link.secret);
         return Ok(());
     }
     let listener = match flags.port {
@@ -80,7 +79,7 @@ pub async fn run(flags: DashboardFlags, client: &Client) -> anyhow::Result<()> {
         },
     };
     let port = listener.local_addr()?.port();
-    println!("http://127.0.0.1:{port}/login/{}", text(&link["Secret"]));
+    println!("http://127.0.0.1:{port}/login/{}", link.secret);
     eprintln!("The link works once, in the next 10 minutes. Ctrl-C ends the dashboard.");
     // `SSH_CONNECTION` is the client's address and port, then the server's.
     if let Some(host) = std::env::var("SSH_CONNECTION").ok().and_then(|all| Some(all.split(' ').nth(2)?.to_owned())) {

@@ -2,8 +2,9 @@
 
 use clap::Args;
 use serde_json::Value;
+use skep_docker_json::types::system::EventMessage;
 
-use super::{filters, text};
+use super::filters;
 use crate::client::{Client, encode};
 
 /// Print events of the cluster and this node as they occur
@@ -30,18 +31,17 @@ pub async fn run(command: EventsCommand, client: &Client) -> anyhow::Result<()> 
             path += &format!("&{key}={}", encode(moment));
         }
     }
-    client.follow(&path, |event| if command.json { println!("{event}") } else { println!("{}", line(&event)) }).await
+    if command.json {
+        return client.follow(&path, |event: Value| println!("{event}")).await;
+    }
+    client.follow(&path, |event| println!("{}", line(&event))).await
 }
 
 /// Formats an event as Docker's client does: time, type, action, id, and the sorted attributes.
-fn line(event: &Value) -> String {
-    let nanos = event["timeNano"].as_i64().unwrap_or_default();
-    let at = jiff::Timestamp::from_nanosecond(i128::from(nanos)).unwrap_or_default();
-    let attributes = event["Actor"]["Attributes"].as_object();
-    let shown: Vec<String> =
-        attributes.into_iter().flatten().map(|(key, value)| format!("{key}={}", text(value))).collect();
-    let (kind, action, id) = (text(&event["Type"]), text(&event["Action"]), text(&event["Actor"]["ID"]));
-    format!("{at:.9} {kind} {action} {id} ({})", shown.join(", "))
+fn line(event: &EventMessage) -> String {
+    let at = jiff::Timestamp::from_nanosecond(event.time_nano.into()).unwrap_or_default();
+    let shown: Vec<String> = event.actor.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    format!("{at:.9} {} {} {} ({})", event.kind, event.action, event.actor.id, shown.join(", "))
 }
 
 #[cfg(test)]
@@ -54,6 +54,7 @@ mod tests {
             "Type": "service", "Action": "update", "timeNano": 1_500_000_000_i64,
             "Actor": {"ID": "abc", "Attributes": {"name": "web", "replicas.new": "3"}},
         });
+        let event = serde_json::from_value(event).unwrap();
         assert_eq!(line(&event), "1970-01-01T00:00:01.500000000Z service update abc (name=web, replicas.new=3)");
     }
 }

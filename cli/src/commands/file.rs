@@ -8,10 +8,12 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use skep_docker_json::types::CreatedId;
+use skep_docker_json::types::service::Driver;
+use skep_docker_json::types::swarm::{File, FileSpec};
 
-use super::{inspect_each, pairs, remove_each, text};
-use crate::client::Client;
+use super::{inspect_each, pairs, remove_each};
+use crate::client::{Client, parse};
 use crate::output::format::Format;
 use crate::output::human::ago;
 use crate::output::table::Table;
@@ -94,25 +96,27 @@ pub async fn run(kind: Kind, command: FileCommand, client: &Client) -> anyhow::R
     let root = kind.path();
     match command.action {
         Action::Create { name, file, label, template_driver } => {
-            let request = json!({
-                "Name": name, "Labels": pairs(&label), "Data": BASE64_STANDARD.encode(content(&file)?),
-                "Templating": template_driver.map(|driver| json!({"Name": driver})),
-            });
-            let made: Value = serde_json::from_slice(&client.post(&format!("{root}/create"), &request).await?)?;
-            println!("{}", text(&made["ID"]));
+            let request = FileSpec {
+                name,
+                labels: pairs(&label),
+                data: BASE64_STANDARD.encode(content(&file)?),
+                driver: None,
+                templating: template_driver.map(|name| Driver { name, ..Driver::default() }),
+            };
+            let made: CreatedId = parse(&client.post(&format!("{root}/create"), &request).await?)?;
+            println!("{}", made.id);
         }
         Action::Ls { format, quiet } => {
-            let mut found: Vec<Value> = client.get(root).await?;
-            found.sort_by_key(|file| text(&file["Spec"]["Name"]));
+            let mut found: Vec<File> = client.get(root).await?;
+            found.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
             if quiet {
-                found.iter().for_each(|file| println!("{}", text(&file["ID"])));
+                found.iter().for_each(|file| println!("{}", file.id));
                 return Ok(());
             }
             let now = Timestamp::now();
             let mut table = Table::new(&["ID", "NAME", "CREATED", "UPDATED"]);
-            for file in &found {
-                let (created, updated) = (ago(&text(&file["CreatedAt"]), now), ago(&text(&file["UpdatedAt"]), now));
-                table.row([text(&file["ID"]), text(&file["Spec"]["Name"]), created, updated]);
+            for File { id, meta, spec } in found {
+                table.row([id, spec.name, ago(&meta.created_at, now), ago(&meta.updated_at, now)]);
             }
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
         }

@@ -2,10 +2,11 @@
 
 use anyhow::{Context, bail};
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::service::{ConfigReference, ContainerSpec, FileTarget, SecretReference};
+use skep_docker_json::types::swarm::File;
 
 use super::file::Kind;
-use super::{filters, text};
+use super::filters;
 use crate::client::Client;
 
 /// A parsed flag.
@@ -60,27 +61,23 @@ pub fn parse(kind: Kind, flag: &str) -> anyhow::Result<FileReference> {
     Ok(read)
 }
 
-/// The references in the form of the API, with ids.
+/// The id, name and target of each flag's secret or config.
 ///
 /// # Errors
-/// When the cluster has no secret or config of that name.
-pub async fn resolve(kind: Kind, wanted: &[FileReference], client: &Client) -> anyhow::Result<Vec<Value>> {
-    if wanted.is_empty() {
+/// As [`parse`], and when the cluster has no secret or config of that name.
+async fn resolve(kind: Kind, flags: &[String], client: &Client) -> anyhow::Result<Vec<(String, String, FileTarget)>> {
+    if flags.is_empty() {
         return Ok(Vec::new());
     }
+    let wanted = flags.iter().map(|flag| parse(kind, flag)).collect::<anyhow::Result<Vec<_>>>()?;
     let names: Vec<String> = wanted.iter().map(|reference| reference.source.clone()).collect();
-    let found: Vec<Value> = client.get(&format!("{}?filters={}", kind.path(), filters(&[("name", &names)]))).await?;
-    let word = if kind == Kind::Secret { "Secret" } else { "Config" };
-    wanted
-        .iter()
-        .map(|reference| {
-            let known = found.iter().find(|file| text(&file["Spec"]["Name"]) == reference.source);
-            let known = known.with_context(|| format!("{} not found: {}", kind.word(), reference.source))?;
-            let file =
-                json!({"Name": reference.target, "UID": reference.uid, "GID": reference.gid, "Mode": reference.mode});
-            Ok(json!({"File": file, (format!("{word}ID")): known["ID"], (format!("{word}Name")): reference.source}))
-        })
-        .collect()
+    let found: Vec<File> = client.get(&format!("{}?filters={}", kind.path(), filters(&[("name", &names)]))).await?;
+    let resolve = |FileReference { source, target, uid, gid, mode }| {
+        let known = found.iter().find(|file| file.spec.name == source);
+        let known = known.with_context(|| format!("{} not found: {source}", kind.word()))?;
+        Ok((known.id.clone(), source, FileTarget { name: target, uid, gid, mode }))
+    };
+    wanted.into_iter().map(resolve).collect()
 }
 
 /// Flags of `service create`.
@@ -115,10 +112,10 @@ impl CreateFiles {
     /// Adds the references to a spec.
     ///
     /// # Errors
-    /// As [`parse`] and [`resolve`].
-    pub async fn apply(&self, spec: &mut Value, client: &Client) -> anyhow::Result<()> {
-        change(spec, Kind::Secret, &[], &self.secret, client).await?;
-        change(spec, Kind::Config, &[], &self.config, client).await
+    /// When a flag is invalid, or names what the cluster does not have.
+    pub async fn apply(&self, container: &mut ContainerSpec, client: &Client) -> anyhow::Result<()> {
+        let (secret_add, config_add) = (self.secret.clone(), self.config.clone());
+        UpdateFiles { secret_add, config_add, ..UpdateFiles::default() }.apply(container, client).await
     }
 }
 
@@ -126,38 +123,21 @@ impl UpdateFiles {
     /// Changes the references of a spec.
     ///
     /// # Errors
-    /// As [`parse`] and [`resolve`].
-    pub async fn apply(&self, spec: &mut Value, client: &Client) -> anyhow::Result<()> {
-        change(spec, Kind::Secret, &self.secret_rm, &self.secret_add, client).await?;
-        change(spec, Kind::Config, &self.config_rm, &self.config_add, client).await
+    /// When a flag is invalid, or names what the cluster does not have.
+    pub async fn apply(&self, container: &mut ContainerSpec, client: &Client) -> anyhow::Result<()> {
+        let is_at = |known: Option<&FileTarget>, new: &FileTarget| known.is_some_and(|known| known.name == new.name);
+        container.secrets.retain(|known| !self.secret_rm.contains(&known.name));
+        for (id, name, file) in resolve(Kind::Secret, &self.secret_add, client).await? {
+            container.secrets.retain(|known| !(known.name == name && is_at(known.file.as_ref(), &file)));
+            container.secrets.push(SecretReference { file: Some(file), id, name });
+        }
+        container.configs.retain(|known| !self.config_rm.contains(&known.name));
+        for (id, name, file) in resolve(Kind::Config, &self.config_add, client).await? {
+            container.configs.retain(|known| !(known.name == name && is_at(known.file.as_ref(), &file)));
+            container.configs.push(ConfigReference { file: Some(file), id, name });
+        }
+        Ok(())
     }
-}
-
-async fn change(
-    spec: &mut Value,
-    kind: Kind,
-    remove: &[String],
-    add: &[String],
-    client: &Client,
-) -> anyhow::Result<()> {
-    if remove.is_empty() && add.is_empty() {
-        return Ok(());
-    }
-    let wanted = add.iter().map(|flag| parse(kind, flag)).collect::<anyhow::Result<Vec<_>>>()?;
-    let added = resolve(kind, &wanted, client).await?;
-    let (part, name) = match kind {
-        Kind::Secret => ("Secrets", "SecretName"),
-        Kind::Config => ("Configs", "ConfigName"),
-    };
-    let list = &mut spec["TaskTemplate"]["ContainerSpec"][part];
-    let mut kept = list.as_array().cloned().unwrap_or_default();
-    kept.retain(|known| {
-        let replaced = added.iter().any(|new| new[name] == known[name] && new["File"]["Name"] == known["File"]["Name"]);
-        !replaced && !remove.iter().any(|gone| known[name] == *gone)
-    });
-    kept.extend(added);
-    *list = Value::Array(kept);
-    Ok(())
 }
 
 #[cfg(test)]

@@ -5,15 +5,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 use http::Method;
-use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::client::{Client, encode};
-use crate::output::format::Format;
-use crate::output::human::{ago, short_id};
-use crate::output::table::Table;
 
 mod apply;
 mod backup_file;
@@ -42,11 +38,13 @@ mod stack;
 mod swarm;
 mod swarm_settings;
 mod system;
+mod tasks;
 mod token;
 mod top;
 mod volume;
 
 use connection::{Connection, block_on};
+use tasks::TaskFlags;
 
 /// One cluster behind one Docker-compatible socket.
 #[derive(Debug, Parser)]
@@ -226,122 +224,29 @@ fn text_lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
     Ok(lines)
 }
 
-/// Names of objects by id. `part` is `Spec` for services and `Description` for nodes.
-fn names(objects: &[Value], part: &str) -> BTreeMap<String, String> {
-    let name = |o: &Value| if part == "Spec" { text(&o[part]["Name"]) } else { text(&o[part]["Hostname"]) };
-    objects.iter().map(|o| (text(&o["ID"]), name(o))).collect()
-}
-
-/// Flags of lists of tasks.
-#[derive(Debug, Args)]
-#[allow(clippy::struct_excessive_bools, reason = "Docker's flags")]
-struct TaskFlags {
-    /// Filter, KEY=VALUE; may be repeated
-    #[arg(short, long)]
-    filter: Vec<String>,
-    /// json, or a text with fields such as {{.Name}}
-    #[arg(long)]
-    format: Option<String>,
-    /// Print ids of services and nodes instead of names
-    #[arg(long)]
-    no_resolve: bool,
-    /// Print complete ids and errors
-    #[arg(long)]
-    no_trunc: bool,
-    /// Print only ids
-    #[arg(short, long)]
-    quiet: bool,
-}
-
-impl TaskFlags {
-    /// Prints the tasks of services or nodes: those whose `key` is one of `ids`.
-    async fn print(&self, client: &Client, key: &str, ids: Vec<String>) -> anyhow::Result<()> {
-        let format = self.format.as_deref().map(Format::parse).transpose()?;
-        let mut wanted = filter_pairs(&self.filter)?;
-        wanted.push((key.to_owned(), ids));
-        let tasks: Vec<Value> = client.get(&format!("/tasks?filters={}", filters(&wanted))).await?;
-        if self.quiet {
-            tasks.iter().for_each(|t| println!("{}", text(&t["ID"])));
-            return Ok(());
-        }
-        let (services, nodes) = match self.no_resolve {
-            true => (BTreeMap::new(), BTreeMap::new()),
-            false => {
-                let services: Vec<Value> = client.get("/services").await?;
-                let nodes: Vec<Value> = client.get("/nodes").await?;
-                (names(&services, "Spec"), names(&nodes, "Description"))
-            }
-        };
-        task_table(&tasks, &services, &nodes, self.no_trunc, format.is_none()).print_as(format.as_ref())
-    }
-}
-
-/// The table of `service ps`, `node ps` and `stack ps`. The newest task of each slot comes first, older ones follow
-/// below, indented if `indented`. An object without a name is shown by its id.
-fn task_table(
-    tasks: &[Value],
-    services: &BTreeMap<String, String>,
-    nodes: &BTreeMap<String, String>,
-    whole: bool,
-    indented: bool,
-) -> Table {
-    let now = Timestamp::now();
-    let name_of = |task: &Value| {
-        let service = services.get(&text(&task["ServiceID"])).cloned().unwrap_or_else(|| text(&task["ServiceID"]));
-        match task["Slot"].as_u64() {
-            Some(slot) if slot > 0 => format!("{service}.{slot}"),
-            _ => format!("{service}.{}", text(&task["NodeID"])),
-        }
-    };
-    let mut rows: Vec<(String, &Value)> = tasks.iter().map(|t| (name_of(t), t)).collect();
-    rows.sort_by(|(a, x), (b, y)| a.cmp(b).then_with(|| text(&y["CreatedAt"]).cmp(&text(&x["CreatedAt"]))));
-    let mut table = Table::new(&["ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS"]);
-    let mut above = String::new();
-    for (name, task) in rows {
-        let shown = if indented && name == above { format!(" \\_ {name}") } else { name.clone() };
-        let error = text(&task["Status"]["Err"]);
-        let error = match (error.is_empty(), whole || error.chars().count() <= 30) {
-            (true, _) => String::new(),
-            (false, true) => format!("\"{error}\""),
-            (false, false) => format!("\"{}…\"", error.chars().take(29).collect::<String>()),
-        };
-        let ports = task["Status"]["PortStatus"]["Ports"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let ports =
-            ports.iter().map(|p| format!("*:{}->{}/{}", p["PublishedPort"], p["TargetPort"], text(&p["Protocol"])));
-        let image = text(&task["Spec"]["ContainerSpec"]["Image"]);
-        table.row([
-            short_id(&text(&task["ID"]), whole),
-            shown,
-            if whole { image } else { image.split('@').next().unwrap_or_default().to_owned() },
-            nodes.get(&text(&task["NodeID"])).cloned().unwrap_or_else(|| text(&task["NodeID"])),
-            capitalized(&text(&task["DesiredState"])),
-            format!(
-                "{} {}",
-                capitalized(&text(&task["Status"]["State"])),
-                ago(&text(&task["Status"]["Timestamp"]), now)
-            ),
-            error,
-            ports.collect::<Vec<_>>().join(","),
-        ]);
-        above = name;
-    }
-    table
-}
-
 fn capitalized(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().map(|c| c.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
-/// A JSON object of strings as `KEY=VALUE,…`.
-fn pairs_text(object: &Value) -> String {
-    let pairs = object.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={}", text(value)));
-    pairs.collect::<Vec<_>>().join(",")
+/// Lines `KEY=VALUE` as a map; a line without `=` has an empty value.
+fn pairs(lines: &[String]) -> BTreeMap<String, String> {
+    let split = lines.iter().map(|line| line.split_once('=').unwrap_or((line, "")));
+    split.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-/// Lines `KEY=VALUE` as a JSON object; a line without `=` has an empty value.
-fn pairs(lines: &[String]) -> Map<String, Value> {
-    lines.iter().map(|line| line.split_once('=').unwrap_or((line, ""))).map(|(k, v)| (k.to_owned(), json!(v))).collect()
+/// Overwrites a setting, if its flag is given.
+fn set<T>(setting: &mut T, flag: Option<impl Into<T>>) {
+    if let Some(value) = flag {
+        *setting = value.into();
+    }
+}
+
+/// Like [`set`], for a setting in a part that exists only once something is set in it.
+fn set_in<P: Default, T>(part: &mut Option<P>, setting: fn(&mut P) -> &mut T, flag: Option<impl Into<T>>) {
+    if flag.is_some() {
+        set(setting(part.get_or_insert_default()), flag);
+    }
 }
 
 #[cfg(test)]
@@ -353,16 +258,6 @@ mod tests {
     #[test]
     fn no_two_flags_of_a_command_have_the_same_name() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn older_tasks_follow_the_newest_of_their_slot() {
-        let task = |id: &str, slot: u64, at: &str| json!({"ID": id, "ServiceID": "s", "Slot": slot, "CreatedAt": at});
-        let tasks = [task("a", 1, "2026-01-01T00:00:00Z"), task("b", 1, "2026-01-02T00:00:00Z")];
-        let names = BTreeMap::from([("s".to_owned(), "web".to_owned())]);
-        let rendered = format!("{:?}", task_table(&tasks, &names, &BTreeMap::new(), true, true));
-        assert!(rendered.find("\"b\"").unwrap() < rendered.find("\"a\"").unwrap());
-        assert!(rendered.contains(" \\\\_ web.1"));
     }
 
     #[test]

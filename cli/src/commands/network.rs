@@ -5,10 +5,13 @@ use std::net::IpAddr;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
-use serde_json::{Value, json};
+use skep_docker_json::types::container::{EndpointConfig, EndpointIpam};
+use skep_docker_json::types::network::{
+    Ipam, IpamConfig, Network, NetworkConnect, NetworkCreate, NetworkCreated, NetworkDisconnect,
+};
 
-use super::{filter_pairs, filters, inspect_each_with, pairs, remove_each, text};
-use crate::client::Client;
+use super::{filter_pairs, filters, inspect_each_with, pairs, remove_each};
+use crate::client::{Client, parse};
 use crate::output::format::Format;
 use crate::output::human::short_id;
 use crate::output::table::Table;
@@ -145,45 +148,54 @@ pub async fn run(command: NetworkCommand, client: &Client) -> anyhow::Result<()>
             opt,
             label,
         } => {
-            let ipam = ipam(&subnet, &ip_range, &gateway, &aux_address)?;
-            let request = json!({
-                "Name": name, "Driver": driver, "Attachable": attachable, "Ingress": ingress, "Internal": internal, "EnableIPv6": ipv6,
-                "IPAM": {"Driver": "default", "Config": ipam}, "Options": pairs(&opt), "Labels": pairs(&label),
-            });
-            let created: Value = serde_json::from_slice(&client.post("/networks/create", &request).await?)?;
-            println!("{}", text(&created["Id"]));
+            let config = ipam(&subnet, &ip_range, &gateway, &aux_address)?;
+            let request = NetworkCreate {
+                name,
+                driver,
+                attachable,
+                ingress,
+                internal,
+                enable_ipv6: Some(ipv6),
+                ipam: Some(Ipam { driver: "default".into(), options: None, config }),
+                options: pairs(&opt),
+                labels: pairs(&label),
+                ..NetworkCreate::default()
+            };
+            println!("{}", parse::<NetworkCreated>(&client.post("/networks/create", &request).await?)?.id);
         }
         Action::Ls { filter, format, no_trunc, quiet } => {
-            let mut networks: Vec<Value> =
+            let mut networks: Vec<Network> =
                 client.get(&format!("/networks?filters={}", filters(&filter_pairs(&filter)?))).await?;
-            networks.sort_by_key(|n| text(&n["Name"]));
+            networks.sort_by(|a, b| a.name.cmp(&b.name));
             if quiet {
-                networks.iter().for_each(|n| println!("{}", short_id(&text(&n["Id"]), no_trunc)));
+                networks.iter().for_each(|network| println!("{}", short_id(&network.id, no_trunc)));
                 return Ok(());
             }
             let mut table = Table::new(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"]);
-            for n in &networks {
-                table.row([
-                    short_id(&text(&n["Id"]), no_trunc),
-                    text(&n["Name"]),
-                    text(&n["Driver"]),
-                    text(&n["Scope"]),
-                ]);
+            for network in networks {
+                table.row([short_id(&network.id, no_trunc), network.name, network.driver, network.scope]);
             }
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
         }
         Action::Connect { network, container, alias, ip, ip6, link, driver_opt, gw_priority } => {
-            let address = ip.map(|ip| ip.to_string()).unwrap_or_default();
-            let address6 = ip6.map(|ip| ip.to_string()).unwrap_or_default();
-            let ipam = json!({"IPv4Address": address, "IPv6Address": address6});
-            let endpoint = json!({
-                "Aliases": alias, "IPAMConfig": ipam, "Links": link, "DriverOpts": pairs(&driver_opt), "GwPriority": gw_priority,
-            });
-            let request = json!({"Container": container, "EndpointConfig": endpoint});
+            let ipam_config = EndpointIpam {
+                ipv4_address: ip.map(|ip| ip.to_string()).unwrap_or_default(),
+                ipv6_address: ip6.map(|ip| ip.to_string()).unwrap_or_default(),
+                link_local_ips: Vec::new(),
+            };
+            let endpoint_config = EndpointConfig {
+                ipam_config,
+                aliases: alias,
+                links: link,
+                driver_opts: pairs(&driver_opt),
+                gw_priority,
+                ..EndpointConfig::default()
+            };
+            let request = NetworkConnect { container, endpoint_config };
             client.post(&format!("/networks/{network}/connect"), &request).await?;
         }
         Action::Disconnect { force, network, container } => {
-            let request = json!({"Container": container, "Force": force});
+            let request = NetworkDisconnect { container, force };
             client.post(&format!("/networks/{network}/disconnect"), &request).await?;
         }
         Action::Inspect { verbose, networks } => {
@@ -196,35 +208,42 @@ pub async fn run(command: NetworkCommand, client: &Client) -> anyhow::Result<()>
 }
 
 /// Assigns ranges, gateways and reserved addresses to the subnets that contain them.
-fn ipam(subnets: &[String], ranges: &[String], gateways: &[String], reserved: &[String]) -> anyhow::Result<Vec<Value>> {
-    let mut parsed: Vec<(IpNet, Value)> = Vec::new();
+fn ipam(
+    subnets: &[String],
+    ranges: &[String],
+    gateways: &[String],
+    reserved: &[String],
+) -> anyhow::Result<Vec<IpamConfig>> {
+    let mut parsed: Vec<(IpNet, IpamConfig)> = Vec::new();
     for text in subnets {
         let subnet = text.parse().with_context(|| format!("--subnet {text} is not a subnet such as 10.1.0.0/24"))?;
-        parsed.push((subnet, json!({"Subnet": text})));
+        parsed.push((subnet, IpamConfig { subnet: text.clone(), ..IpamConfig::default() }));
     }
     for text in ranges {
         let range: IpNet = text.parse().with_context(|| format!("--ip-range {text} is not a subnet"))?;
         let owner = parsed.iter_mut().find(|(subnet, _)| subnet.contains(&range));
-        owner.with_context(|| format!("--ip-range {text} is in no --subnet"))?.1["IPRange"] = json!(text);
+        owner.with_context(|| format!("--ip-range {text} is in no --subnet"))?.1.ip_range.clone_from(text);
     }
     for text in gateways {
         let gateway: IpAddr = text.parse().with_context(|| format!("--gateway {text} is not an address"))?;
         let owner = parsed.iter_mut().find(|(subnet, _)| subnet.contains(&gateway));
-        owner.with_context(|| format!("--gateway {text} is in no --subnet"))?.1["Gateway"] = json!(text);
+        owner.with_context(|| format!("--gateway {text} is in no --subnet"))?.1.gateway.clone_from(text);
     }
     for text in reserved {
         let wrong = || format!("--aux-address {text} is not NAME=ADDRESS");
         let (name, address) = text.split_once('=').with_context(wrong)?;
         let address: IpAddr = address.parse().with_context(wrong)?;
         let owner = parsed.iter_mut().find(|(subnet, _)| subnet.contains(&address));
-        owner.with_context(|| format!("--aux-address {text} is in no --subnet"))?.1["AuxiliaryAddresses"][name] =
-            json!(address);
+        let (_, config) = owner.with_context(|| format!("--aux-address {text} is in no --subnet"))?;
+        config.auxiliary_addresses.insert(name.to_owned(), address.to_string());
     }
     Ok(parsed.into_iter().map(|(_, config)| config).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -236,7 +255,7 @@ mod tests {
             json!({"Subnet": "10.1.0.0/24", "Gateway": "10.1.0.9", "AuxiliaryAddresses": {"nas": "10.1.0.7"}}),
             json!({"Subnet": "fd01::/64", "IPRange": "fd01::/80", "Gateway": "fd01::9"}),
         ];
-        assert_eq!(made, wanted);
+        assert_eq!(json!(made), json!(wanted));
         assert!(ipam(&subnets, &[], &owned(&["fd02::1"]), &[]).is_err());
         assert!(ipam(&owned(&["x"]), &[], &[], &[]).is_err());
     }

@@ -5,12 +5,16 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_docker_json::types::service::Service;
+use skep_docker_json::types::swarm::{Node, NodeSpec};
+use skep_docker_json::types::system::SystemInfo;
+use skep_docker_json::types::task::Task;
 use skep_proto::model::node::{ALLOW_LABEL, Allowance};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
 
-use super::{TaskFlags, capitalized, filter_pairs, filters, text};
+use super::{TaskFlags, capitalized, filter_pairs, filters, pairs, set};
 use crate::client::Client;
 use crate::output::format::Format;
 use crate::output::table::Table;
@@ -121,9 +125,9 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Ls { filter, format, quiet } => list(client, &filter, format.as_deref(), quiet).await?,
         Action::Inspect { nodes } => {
-            let mut found = Vec::new();
+            let mut found: Vec<Value> = Vec::new();
             for node in &nodes {
-                found.push(get(client, node).await?);
+                found.push(client.get(&path_of(client, node).await?).await?);
             }
             println!("{}", serde_json::to_string_pretty(&found)?);
         }
@@ -131,32 +135,23 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             let nodes = if nodes.is_empty() { vec!["self".to_owned()] } else { nodes };
             let mut ids = Vec::new();
             for node in &nodes {
-                ids.push(text(&get(client, node).await?["ID"]));
+                ids.push(get(client, node).await?.id);
             }
             flags.print(client, "node", ids).await?;
         }
         Action::Promote { nodes } => set_roles(client, &nodes, "manager").await?,
         Action::Demote { nodes } => set_roles(client, &nodes, "worker").await?,
         Action::Update { node, availability, role, label_add, label_rm } => {
-            let found = get(client, &node).await?;
-            let mut spec = found["Spec"].clone();
-            if let Some(availability) = availability {
-                spec["Availability"] = json!(availability);
-            }
-            if let Some(role) = role {
-                spec["Role"] = json!(role);
-            }
-            let mut labels = spec["Labels"].as_object().cloned().unwrap_or_default();
-            for label in &label_add {
-                let (key, value) = label.split_once('=').unwrap_or((label, ""));
-                labels.insert(key.to_owned(), json!(value));
-            }
-            for key in &label_rm {
-                labels.remove(key).with_context(|| format!("key {key} doesn't exist in node's labels"))?;
-            }
-            spec["Labels"] = Value::Object(labels);
-            let path = format!("/nodes/{}/update?version={}", text(&found["ID"]), found["Version"]["Index"]);
-            client.post(&path, &spec).await?;
+            let change = |spec: &mut NodeSpec| {
+                set(&mut spec.availability, availability);
+                set(&mut spec.role, role);
+                spec.labels.extend(pairs(&label_add));
+                for key in &label_rm {
+                    spec.labels.remove(key).with_context(|| format!("key {key} doesn't exist in node's labels"))?;
+                }
+                Ok(())
+            };
+            update(client, &node, change).await?;
             println!("{node}");
         }
         Action::Policy { node, allow, deny } => policy(client, &node, &allow, &deny).await?,
@@ -199,16 +194,15 @@ async fn policy(client: &Client, node: &str, allow: &[String], deny: &[String]) 
         bail!("unknown permission {wrong:?}: use {}", known.join(", "));
     }
     let found = get(client, node).await?;
-    let before = text(&found["Spec"]["Labels"][ALLOW_LABEL]);
+    let before = found.spec.labels.get(ALLOW_LABEL).map_or("", String::as_str);
     let had = |word: &str| before.split(',').any(|known| known.trim() == word);
     let named = |list: &[String], word: &str| list.iter().any(|named| named == word);
     let now: Vec<&str> =
         known.into_iter().filter(|word| !named(deny, word) && (had(word) || named(allow, word))).collect();
     if !(allow.is_empty() && deny.is_empty()) {
-        let mut spec = found["Spec"].clone();
-        spec["Labels"][ALLOW_LABEL] = json!(now.join(","));
-        let path = format!("/nodes/{}/update?version={}", text(&found["ID"]), found["Version"]["Index"]);
-        client.post(&path, &spec).await?;
+        let mut spec = found.spec.clone();
+        spec.labels.insert(ALLOW_LABEL.to_owned(), now.join(","));
+        put(client, &found, &spec).await?;
     }
     println!("{}", if now.is_empty() { "no special permissions".to_owned() } else { now.join(",") });
     Ok(())
@@ -218,14 +212,11 @@ async fn policy(client: &Client, node: &str, allow: &[String], deny: &[String]) 
 async fn set_roles(client: &Client, nodes: &[String], role: &str) -> anyhow::Result<()> {
     for node in nodes {
         let found = get(client, node).await?;
-        let mut spec = found["Spec"].clone();
-        if spec["Role"] == role {
+        if found.spec.role == role {
             println!("Node {node} is already a {role}.");
             continue;
         }
-        spec["Role"] = json!(role);
-        let path = format!("/nodes/{}/update?version={}", text(&found["ID"]), found["Version"]["Index"]);
-        client.post(&path, &spec).await?;
+        put(client, &found, &NodeSpec { role: role.to_owned(), ..found.spec.clone() }).await?;
         match role {
             "manager" => println!("Node {node} promoted to a manager in the swarm."),
             _ => println!("Manager {node} demoted in the swarm."),
@@ -234,22 +225,36 @@ async fn set_roles(client: &Client, nodes: &[String], role: &str) -> anyhow::Res
     Ok(())
 }
 
-async fn get(client: &Client, node: &str) -> anyhow::Result<Value> {
+async fn path_of(client: &Client, node: &str) -> anyhow::Result<String> {
     if node == "self" {
-        let info: Value = client.get("/info").await?;
-        return client.get(&format!("/nodes/{}", text(&info["Swarm"]["NodeID"]))).await;
+        return Ok(format!("/nodes/{}", client.get::<SystemInfo>("/info").await?.swarm.node_id));
     }
-    client.get(&format!("/nodes/{node}")).await
+    Ok(format!("/nodes/{node}"))
+}
+
+async fn get(client: &Client, node: &str) -> anyhow::Result<Node> {
+    client.get_for_update(&path_of(client, node).await?).await
+}
+
+async fn put(client: &Client, node: &Node, spec: &NodeSpec) -> anyhow::Result<()> {
+    client.post(&format!("/nodes/{}/update?version={}", node.id, node.meta.version.index), spec).await.map(drop)
+}
+
+async fn update(
+    client: &Client,
+    node: &str,
+    change: impl FnOnce(&mut NodeSpec) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut found = get(client, node).await?;
+    change(&mut found.spec)?;
+    put(client, &found, &found.spec).await
 }
 
 /// Returns the node's id.
 async fn set_availability(client: &Client, node: &str, availability: &str) -> anyhow::Result<String> {
     let found = get(client, node).await?;
-    let id = text(&found["ID"]);
-    let mut spec = found["Spec"].clone();
-    spec["Availability"] = json!(availability);
-    client.post(&format!("/nodes/{id}/update?version={}", found["Version"]["Index"]), &spec).await?;
-    Ok(id)
+    put(client, &found, &NodeSpec { availability: availability.to_owned(), ..found.spec.clone() }).await?;
+    Ok(found.id)
 }
 
 /// Waits until every task of the node has ended. Fails when only tasks are left that stay with their volumes.
@@ -257,12 +262,8 @@ async fn wait_until_empty(client: &Client, node: &str, id: &str) -> anyhow::Resu
     let query = format!("/tasks?filters={}", filters(&[("node", [id.to_owned()])]));
     let mut last_reported = usize::MAX;
     loop {
-        let tasks: Vec<Value> = client.get(&query).await?;
-        let is_over = |t: &&Value| {
-            ["complete", "shutdown", "failed", "rejected", "remove", "orphaned"]
-                .contains(&text(&t["Status"]["State"]).as_str())
-        };
-        let left = tasks.len() - tasks.iter().filter(is_over).count();
+        let tasks: Vec<Task> = client.get(&query).await?;
+        let left = tasks.iter().filter(|task| !task.has_ended()).count();
         if left == 0 {
             return Ok(());
         }
@@ -283,13 +284,13 @@ async fn wait_until_empty(client: &Client, node: &str, id: &str) -> anyhow::Resu
 }
 
 /// A line for each of these tasks that keeps running, because its replacement finds no node with its volume.
-async fn staying(client: &Client, tasks: &[Value]) -> anyhow::Result<Vec<String>> {
+async fn staying(client: &Client, tasks: &[Task]) -> anyhow::Result<Vec<String>> {
     let mut lines = Vec::new();
-    for task in tasks.iter().filter(|task| task["DesiredState"] == "running" && task["Status"]["State"] == "running") {
-        let why = text(&task["Status"]["Err"]);
+    for task in tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running") {
+        let why = &task.status.err;
         if why.starts_with("the volume ") {
-            let service: Value = client.get(&format!("/services/{}", text(&task["ServiceID"]))).await?;
-            lines.push(format!("{}.{}: {}", text(&service["Spec"]["Name"]), task["Slot"], printable(&why)));
+            let service: Service = client.get(&format!("/services/{}", task.service_id)).await?;
+            lines.push(format!("{}.{}: {}", service.spec.name, task.slot, printable(why)));
         }
     }
     Ok(lines)
@@ -297,32 +298,27 @@ async fn staying(client: &Client, tasks: &[Value]) -> anyhow::Result<Vec<String>
 
 async fn list(client: &Client, filter: &[String], format: Option<&str>, quiet: bool) -> anyhow::Result<()> {
     let format = format.map(Format::parse).transpose()?;
-    let nodes: Vec<Value> = client.get(&format!("/nodes?filters={}", filters(&filter_pairs(filter)?))).await?;
+    let nodes: Vec<Node> = client.get(&format!("/nodes?filters={}", filters(&filter_pairs(filter)?))).await?;
     if quiet {
-        nodes.iter().for_each(|n| println!("{}", text(&n["ID"])));
+        nodes.iter().for_each(|node| println!("{}", node.id));
         return Ok(());
     }
-    let info: Value = client.get("/info").await?;
-    let own = text(&info["Swarm"]["NodeID"]);
+    let own = client.get::<SystemInfo>("/info").await?.swarm.node_id;
     let mut table = Table::new(&["ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION"]);
-    for node in &nodes {
-        let id = text(&node["ID"]);
-        let manager = &node["ManagerStatus"];
-        let manager = match (manager["Leader"] == true, manager["Reachability"].as_str()) {
-            (true, _) => "Leader".to_owned(),
-            (false, reachability) => capitalized(reachability.unwrap_or_default()),
-        };
+    for Node { id, spec, description, status, manager_status, .. } in nodes {
+        let manager = manager_status.unwrap_or_default();
+        let manager = if manager.leader { "Leader".to_owned() } else { capitalized(&manager.reachability) };
         table.row([
             match (&format, id == own) {
                 (Some(_), _) => id,
                 (None, true) => format!("{id} *"),
                 (None, false) => format!("{id}  "),
             },
-            text(&node["Description"]["Hostname"]),
-            capitalized(&text(&node["Status"]["State"])),
-            capitalized(&text(&node["Spec"]["Availability"])),
+            description.hostname,
+            capitalized(&status.state),
+            capitalized(&spec.availability),
             manager,
-            text(&node["Description"]["Engine"]["EngineVersion"]),
+            description.engine.engine_version,
         ]);
     }
     table.print_as(format.as_ref())

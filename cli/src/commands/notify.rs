@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
+use skep_docker_json::types::extensions::{NewWebhook, WebhookSummary};
 
+use super::each;
 use super::swarm_settings::duration;
-use super::{each, text};
 use crate::client::{Client, encode};
 use crate::output::table::Table;
 
@@ -48,16 +48,15 @@ pub async fn run(command: NotifyCommand, client: &Client) -> anyhow::Result<()> 
     match command.action {
         Action::Add { url, name, every } => {
             let every = every.map_or(0, |every| every.as_secs().max(1));
-            client.post("/skep/webhooks", &json!({"Name": name, "Url": url, "Every": every})).await?;
+            client.post("/skep/webhooks", &NewWebhook { name: name.clone(), url, every }).await?;
             println!("{name}");
         }
         Action::Ls => {
-            let webhooks: Vec<Value> = client.get("/skep/webhooks").await?;
+            let webhooks: Vec<WebhookSummary> = client.get("/skep/webhooks").await?;
             let mut table = Table::new(&["NAME", "SERVER", "REPORTED PROBLEMS", "EVERY"]);
-            for webhook in webhooks {
-                let every =
-                    webhook["Every"].as_u64().filter(|every| *every > 0).map_or("-".into(), |s| format!("{s}s"));
-                table.row([text(&webhook["Name"]), text(&webhook["Server"]), webhook["Open"].to_string(), every]);
+            for WebhookSummary { name, server, open, every } in webhooks {
+                let every = if every == 0 { "-".into() } else { format!("{every}s") };
+                table.row([name, server.unwrap_or_default(), open.to_string(), every]);
             }
             table.print();
         }

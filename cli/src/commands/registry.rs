@@ -4,11 +4,10 @@ use std::io::Read;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::system::{AuthConfig, AuthStatus};
 
-use super::text;
-use crate::client::Client;
 use crate::client::credentials::{Credentials, HUB, key_of};
+use crate::client::{Client, parse};
 use crate::terminal;
 
 /// Log in to a registry
@@ -55,10 +54,10 @@ pub async fn login(flags: LoginFlags, client: &Client) -> anyhow::Result<()> {
     };
     ensure!(!user.is_empty(), "Error: username is required");
     ensure!(!password.is_empty(), "Error: password is required");
-    let request = json!({"username": user, "password": password, "serveraddress": server});
-    let answer: Value = serde_json::from_slice(&client.post("/auth", &request).await?)?;
-    credentials.put(&server, &user, &password)?;
-    println!("{}", text(&answer["Status"]));
+    let request = AuthConfig { username: user, password, serveraddress: server, identitytoken: String::new() };
+    let answer: AuthStatus = parse(&client.post("/auth", &request).await?)?;
+    credentials.put(&request.serveraddress, &request.username, &request.password)?;
+    println!("{}", answer.status);
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use clap::{ArgAction, Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
+use skep_docker_json::types::service::Service;
 use skep_manifest::plan::FileWanted;
 use skep_manifest::stack::STACK_LABEL;
 
@@ -138,7 +139,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         }
         Action::Ps { stack, flags } => {
             let services = services_of(client, &stack, &[]).await?;
-            flags.print(client, "service", services.iter().map(|s| text(&s["ID"])).collect()).await?;
+            flags.print(client, "service", services.into_iter().map(|service| service.id).collect()).await?;
         }
         Action::Services { stack, filter, format, quiet } => {
             print_services(&services_of(client, &stack, &filter).await?, format.as_deref(), quiet)?;
@@ -217,10 +218,10 @@ async fn rollback(client: &Client, stack: &str, number: Option<u64>, how: &Apply
 }
 
 /// The services of a stack; an error when it has none.
-async fn services_of(client: &Client, stack: &str, filter: &[String]) -> anyhow::Result<Vec<Value>> {
+async fn services_of(client: &Client, stack: &str, filter: &[String]) -> anyhow::Result<Vec<Service>> {
     let mut wanted = filter_pairs(filter)?;
     wanted.push(("label".to_owned(), vec![format!("{STACK_LABEL}={stack}")]));
-    let services: Vec<Value> = client.get(&format!("/services?status=true&filters={}", filters(&wanted))).await?;
+    let services: Vec<Service> = client.get(&format!("/services?status=true&filters={}", filters(&wanted))).await?;
     anyhow::ensure!(!services.is_empty(), "nothing found in stack: {stack}");
     Ok(services)
 }

@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use skep_docker_json::types::Empty;
+use skep_docker_json::types::swarm::{
+    InitRequest, JoinRequest, Node, Swarm, SwarmInfo, SwarmSpec, TlsInfo, UnlockKey, UnlockRequest,
+};
+use skep_docker_json::types::system::SystemInfo;
 
+use super::set;
 use super::swarm_settings::SwarmSettings;
-use super::text;
-use crate::client::Client;
+use crate::client::{Client, parse};
 
 /// Create, join and leave a cluster
 #[derive(Debug, Args)]
@@ -132,19 +136,26 @@ pub async fn run(command: SwarmCommand, client: &Client) -> anyhow::Result<()> {
             autolock,
             settings,
         } => {
-            let mut spec = json!({"EncryptionConfig": {"AutoLockManagers": autolock}});
+            let mut spec = SwarmSpec::default();
+            spec.encryption_config.auto_lock_managers = autolock;
             settings.put_into(&mut spec)?;
             if force_new_cluster {
                 print_dropped(client).await?;
             }
-            let request = json!({
-                "ListenAddr": addresses.listen_addr, "AdvertiseAddr": addresses.advertise_addr,
-                "DataPathAddr": addresses.data_path_addr, "Availability": addresses.availability, "Spec": spec,
-                "DataPathPort": data_path_port, "ForceNewCluster": force_new_cluster, "AutoLockManagers": autolock,
-                "DefaultAddrPool": default_addr_pool, "SubnetSize": default_addr_pool_mask_length,
-            });
-            let answer = client.post("/swarm/init", &request).await?;
-            let node: String = serde_json::from_slice(&answer).context("the daemon did not return a node id")?;
+            let Addresses { advertise_addr, listen_addr, data_path_addr, availability } = addresses;
+            let request = InitRequest {
+                listen_addr,
+                advertise_addr,
+                data_path_addr,
+                data_path_port,
+                force_new_cluster,
+                spec,
+                auto_lock_managers: autolock,
+                availability,
+                default_addr_pool,
+                subnet_size: default_addr_pool_mask_length.into(),
+            };
+            let node: String = parse(&client.post("/swarm/init", &request).await?)?;
             println!("Swarm initialized: current node ({node}) is now a manager.\n");
             print_join_command(client, "worker").await?;
             println!(
@@ -154,34 +165,8 @@ pub async fn run(command: SwarmCommand, client: &Client) -> anyhow::Result<()> {
                 print_unlock_key(client, false).await?;
             }
         }
-        Action::Join { remote, token, addresses } => {
-            let request = json!({
-                "ListenAddr": addresses.listen_addr, "AdvertiseAddr": addresses.advertise_addr,
-                "DataPathAddr": addresses.data_path_addr, "Availability": addresses.availability,
-                "RemoteAddrs": [remote], "JoinToken": token,
-            });
-            client.post("/swarm/join", &request).await?;
-            let info: Value = client.get("/info").await?;
-            let role = if info["Swarm"]["ControlAvailable"] == true { "manager" } else { "worker" };
-            println!("This node joined a swarm as a {role}.");
-        }
-        Action::JoinToken { role, quiet, rotate } => {
-            let key = role_key(&role)?;
-            if rotate {
-                let swarm: Value = client.get("/swarm").await?;
-                let path = format!("/swarm/update?version={}&rotate{key}Token=true", swarm["Version"]["Index"]);
-                client.post(&path, &swarm["Spec"]).await?;
-                if !quiet {
-                    println!("Successfully rotated {role} join token.\n");
-                }
-            }
-            if quiet {
-                let swarm: Value = client.get("/swarm").await?;
-                println!("{}", swarm["JoinTokens"][key].as_str().unwrap_or_default());
-            } else {
-                print_join_command(client, &role).await?;
-            }
-        }
+        Action::Join { remote, token, addresses } => join(client, remote, token, addresses).await?,
+        Action::JoinToken { role, quiet, rotate } => join_token(client, &role, quiet, rotate).await?,
         Action::Update { autolock, settings } => update(client, autolock, &settings).await?,
         Action::Unlock => unlock(client).await?,
         Action::UnlockKey { quiet, rotate } => unlock_key(client, quiet, rotate).await?,
@@ -190,55 +175,86 @@ pub async fn run(command: SwarmCommand, client: &Client) -> anyhow::Result<()> {
                 rotate_root(client, cert_expiry, detach, quiet).await?;
             }
             if !detach {
-                let swarm: Value = client.get("/swarm").await?;
-                let root = swarm["TLSInfo"]["TrustRoot"].as_str().filter(|root| !root.is_empty());
-                println!("{}", root.context("No CA information available")?.trim_end());
+                let root = client.get::<Swarm>("/swarm").await?.tls_info.trust_root;
+                anyhow::ensure!(!root.is_empty(), "No CA information available");
+                println!("{}", root.trim_end());
             }
         }
         Action::Leave { force } => {
-            client.post(&format!("/swarm/leave?force={force}"), &json!({})).await?;
+            client.post(&format!("/swarm/leave?force={force}"), &Empty {}).await?;
             println!("Node left the swarm.");
         }
     }
     Ok(())
 }
 
-async fn update(client: &Client, autolock: Option<bool>, settings: &SwarmSettings) -> anyhow::Result<()> {
-    let swarm: Value = client.get("/swarm").await?;
-    let mut spec = swarm["Spec"].clone();
-    let was_locked = spec["EncryptionConfig"]["AutoLockManagers"] == true;
-    if let Some(autolock) = autolock {
-        spec["EncryptionConfig"]["AutoLockManagers"] = json!(autolock);
+async fn info(client: &Client) -> anyhow::Result<SwarmInfo> {
+    Ok(client.get::<SystemInfo>("/info").await?.swarm)
+}
+
+/// Sends the cluster's spec back. `query` is empty, or begins with `&`.
+async fn put(client: &Client, swarm: &Swarm, query: &str) -> anyhow::Result<()> {
+    client.post(&format!("/swarm/update?version={}{query}", swarm.meta.version.index), &swarm.spec).await.map(drop)
+}
+
+async fn join(client: &Client, remote: String, join_token: String, addresses: Addresses) -> anyhow::Result<()> {
+    let Addresses { advertise_addr, listen_addr, data_path_addr, availability } = addresses;
+    let remote_addrs = vec![remote];
+    let request = JoinRequest { listen_addr, advertise_addr, data_path_addr, remote_addrs, join_token, availability };
+    client.post("/swarm/join", &request).await?;
+    let role = if info(client).await?.control_available { "manager" } else { "worker" };
+    println!("This node joined a swarm as a {role}.");
+    Ok(())
+}
+
+async fn join_token(client: &Client, role: &str, quiet: bool, rotate: bool) -> anyhow::Result<()> {
+    let rotation = match role {
+        "worker" => "&rotateWorkerToken=true",
+        "manager" => "&rotateManagerToken=true",
+        _ => anyhow::bail!("the role is worker or manager, not {role:?}"),
+    };
+    if rotate {
+        put(client, &client.get_for_update("/swarm").await?, rotation).await?;
+        if !quiet {
+            println!("Successfully rotated {role} join token.\n");
+        }
     }
-    settings.put_into(&mut spec)?;
-    anyhow::ensure!(spec != swarm["Spec"], "nothing to change: name a setting (see skep swarm update --help)");
-    client.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
+    if quiet {
+        println!("{}", token_of(client, role).await?);
+        return Ok(());
+    }
+    print_join_command(client, role).await
+}
+
+async fn update(client: &Client, autolock: Option<bool>, settings: &SwarmSettings) -> anyhow::Result<()> {
+    let mut swarm: Swarm = client.get_for_update("/swarm").await?;
+    let before = swarm.spec.clone();
+    set(&mut swarm.spec.encryption_config.auto_lock_managers, autolock);
+    settings.put_into(&mut swarm.spec)?;
+    anyhow::ensure!(swarm.spec != before, "nothing to change: name a setting (see skep swarm update --help)");
+    put(client, &swarm, "").await?;
     println!("Swarm updated.");
-    if autolock == Some(true) && !was_locked {
+    if autolock == Some(true) && !before.encryption_config.auto_lock_managers {
         print_unlock_key(client, false).await?;
     }
     Ok(())
 }
 
 async fn unlock(client: &Client) -> anyhow::Result<()> {
-    let info: Value = client.get("/info").await?;
-    match info["Swarm"]["LocalNodeState"].as_str() {
-        Some("inactive") => anyhow::bail!("this node is not part of a swarm"),
-        Some("locked") => {}
+    match info(client).await?.local_node_state.as_str() {
+        "inactive" => anyhow::bail!("this node is not part of a swarm"),
+        "locked" => client.post("/swarm/unlock", &UnlockRequest { unlock_key: read_key()? }).await.map(drop),
         _ => anyhow::bail!("swarm is not locked"),
     }
-    client.post("/swarm/unlock", &json!({"UnlockKey": read_key()?})).await?;
-    Ok(())
 }
 
 /// Prints the unlock key, after replacing it if `rotate`.
 async fn unlock_key(client: &Client, quiet: bool, rotate: bool) -> anyhow::Result<()> {
     if rotate {
-        let swarm: Value = client.get("/swarm").await?;
-        let is_locked = swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true;
+        let swarm: Swarm = client.get_for_update("/swarm").await?;
+        let is_locked = swarm.spec.encryption_config.auto_lock_managers;
         anyhow::ensure!(is_locked, "cannot rotate because autolock is not turned on");
-        let path = format!("/swarm/update?version={}&rotateManagerUnlockKey=true", swarm["Version"]["Index"]);
-        client.post(&path, &swarm["Spec"]).await?;
+        put(client, &swarm, "&rotateManagerUnlockKey=true").await?;
         if !quiet {
             println!("Successfully rotated manager unlock key.\n");
         }
@@ -248,13 +264,11 @@ async fn unlock_key(client: &Client, quiet: bool, rotate: bool) -> anyhow::Resul
 
 /// Prints the managers that `--force-new-cluster` removes.
 async fn print_dropped(client: &Client) -> anyhow::Result<()> {
-    let info: Value = client.get("/info").await?;
-    let own = &info["Swarm"]["NodeID"];
-    for manager in info["Swarm"]["RemoteManagers"].as_array().into_iter().flatten().filter(|m| m["NodeID"] != *own) {
+    let info = info(client).await?;
+    for manager in info.remote_managers.iter().flatten().filter(|manager| manager.node_id != info.node_id) {
         println!(
             "Removing manager {} at {}: it must leave with --force and join again.",
-            text(&manager["NodeID"]),
-            text(&manager["Addr"])
+            manager.node_id, manager.addr
         );
     }
     Ok(())
@@ -263,25 +277,25 @@ async fn print_dropped(client: &Client) -> anyhow::Result<()> {
 /// Starts a rotation of the root certificate, and waits until every node trusts only the new root and has a certificate
 /// from it.
 async fn rotate_root(client: &Client, expiry: Option<Duration>, detach: bool, quiet: bool) -> anyhow::Result<()> {
-    let swarm: Value = client.get("/swarm").await?;
-    let mut spec = swarm["Spec"].clone();
-    spec["CAConfig"]["ForceRotate"] = json!(spec["CAConfig"]["ForceRotate"].as_u64().unwrap_or_default() + 1);
+    let mut swarm: Swarm = client.get_for_update("/swarm").await?;
+    swarm.spec.ca_config.force_rotate += 1;
     if let Some(expiry) = expiry {
-        spec["CAConfig"]["NodeCertExpiry"] = json!(u64::try_from(expiry.as_nanos())?);
+        swarm.spec.ca_config.node_cert_expiry = expiry.as_nanos().try_into()?;
     }
-    client.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
+    put(client, &swarm, "").await?;
     let mut last_reported = String::new();
     if detach {
         return Ok(());
     }
     loop {
-        let swarm: Value = client.get("/swarm").await?;
-        let nodes: Vec<Value> = client.get("/nodes").await?;
-        let same = |node: &Value, key: &str| node["Description"]["TLSInfo"][key] == swarm["TLSInfo"][key];
-        let signed = nodes.iter().filter(|node| same(node, "CertIssuerPublicKey")).count();
-        let trusting = nodes.iter().filter(|node| same(node, "TrustRoot")).count();
-        let is_over = swarm["RootRotationInProgress"] == false;
-        let trusting = if is_over { trusting } else { 0 };
+        let swarm: Swarm = client.get("/swarm").await?;
+        let nodes: Vec<Node> = client.get("/nodes").await?;
+        let agreeing = |part: fn(&TlsInfo) -> &str| {
+            nodes.iter().filter(|node| part(&node.description.tls_info) == part(&swarm.tls_info)).count()
+        };
+        let signed = agreeing(|info| &info.cert_issuer_public_key);
+        let is_over = !swarm.root_rotation_in_progress;
+        let trusting = if is_over { agreeing(|info| &info.trust_root) } else { 0 };
         let text =
             format!("{signed}/{0} nodes have new certificates, {trusting}/{0} trust only the new root", nodes.len());
         if !quiet && text != last_reported {
@@ -306,8 +320,8 @@ fn read_key() -> anyhow::Result<String> {
 }
 
 async fn print_unlock_key(client: &Client, quiet: bool) -> anyhow::Result<()> {
-    let answer: Value = client.get("/swarm/unlockkey").await?;
-    let key = answer["UnlockKey"].as_str().filter(|key| !key.is_empty()).context("no unlock key is set")?;
+    let key = client.get::<UnlockKey>("/swarm/unlockkey").await?.unlock_key;
+    anyhow::ensure!(!key.is_empty(), "no unlock key is set");
     if quiet {
         println!("{key}");
         return Ok(());
@@ -319,20 +333,15 @@ async fn print_unlock_key(client: &Client, quiet: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn role_key(role: &str) -> anyhow::Result<&'static str> {
-    match role {
-        "worker" => Ok("Worker"),
-        "manager" => Ok("Manager"),
-        _ => anyhow::bail!("the role is worker or manager, not {role:?}"),
-    }
+async fn token_of(client: &Client, role: &str) -> anyhow::Result<String> {
+    let tokens = client.get::<Swarm>("/swarm").await?.join_tokens.context("the daemon returned no join token")?;
+    Ok(if role == "manager" { tokens.manager } else { tokens.worker })
 }
 
 async fn print_join_command(client: &Client, role: &str) -> anyhow::Result<()> {
-    let swarm: Value = client.get("/swarm").await?;
-    let info: Value = client.get("/info").await?;
-    let node: Value = client.get(&format!("/nodes/{}", info["Swarm"]["NodeID"].as_str().unwrap_or_default())).await?;
-    let token = swarm["JoinTokens"][role_key(role)?].as_str().context("the daemon returned no join token")?;
-    let address = node["ManagerStatus"]["Addr"].as_str().context("this manager has no address yet")?;
+    let token = token_of(client, role).await?;
+    let node: Node = client.get(&format!("/nodes/{}", info(client).await?.node_id)).await?;
+    let address = node.manager_status.context("this manager has no address yet")?.addr;
     println!(
         "To add a {role} to this swarm, run the following command:\n\n    skep swarm join --token {token} {address}\n"
     );

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::swarm::SwarmSpec;
+
+use super::set;
 
 /// Flags for settings; a missing one leaves its setting unchanged.
 #[derive(Debug, Args)]
@@ -33,22 +35,17 @@ impl SwarmSettings {
     ///
     /// # Errors
     /// When a flag is not supported.
-    pub fn put_into(&self, spec: &mut Value) -> anyhow::Result<()> {
+    pub fn put_into(&self, spec: &mut SwarmSpec) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.external_ca.is_empty(),
             "--external-ca is not supported by skep: certificates are signed by the managers themselves"
         );
-        let mut set = |group: &str, key: &str, value: Option<Value>| {
-            if let Some(value) = value {
-                spec[group][key] = value;
-            }
-        };
-        let nanos = |d: Option<Duration>| d.map(|d| json!(u64::try_from(d.as_nanos()).unwrap_or(u64::MAX)));
-        set("Orchestration", "TaskHistoryRetentionLimit", self.task_history_limit.map(|n| json!(n)));
-        set("Raft", "SnapshotInterval", self.snapshot_interval.map(|n| json!(n)));
-        set("Raft", "KeepOldSnapshots", self.max_snapshots.map(|n| json!(n)));
-        set("Dispatcher", "HeartbeatPeriod", nanos(self.dispatcher_heartbeat));
-        set("CAConfig", "NodeCertExpiry", nanos(self.cert_expiry));
+        let nanos = |span: Option<Duration>| span.map(|span| i64::try_from(span.as_nanos())).transpose();
+        set(&mut spec.orchestration.task_history_retention_limit, self.task_history_limit);
+        set(&mut spec.raft.snapshot_interval, self.snapshot_interval);
+        set(&mut spec.raft.keep_old_snapshots, self.max_snapshots);
+        set(&mut spec.dispatcher.heartbeat_period, nanos(self.dispatcher_heartbeat)?);
+        set(&mut spec.ca_config.node_cert_expiry, nanos(self.cert_expiry)?);
         Ok(())
     }
 }
@@ -102,12 +99,12 @@ mod tests {
             max_snapshots: None,
             external_ca: Vec::new(),
         };
-        let mut spec = json!({"Raft": {"SnapshotInterval": 7}});
+        let mut spec = SwarmSpec::default();
+        spec.raft.snapshot_interval = 7;
+        let mut wanted = spec.clone();
+        wanted.orchestration.task_history_retention_limit = Some(3);
+        wanted.ca_config.node_cert_expiry = 3_600_000_000_000;
         settings.put_into(&mut spec).unwrap();
-        let wanted = json!({
-            "Raft": {"SnapshotInterval": 7}, "Orchestration": {"TaskHistoryRetentionLimit": 3},
-            "CAConfig": {"NodeCertExpiry": 3_600_000_000_000u64},
-        });
         assert_eq!(spec, wanted);
     }
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
 use skep_backend::access::{Role, Token};
+use skep_docker_json::types::extensions::{CreatedToken, NewToken};
 
 use super::dashboard::session_length;
-use super::{each, text};
-use crate::client::{Client, encode};
+use super::each;
+use crate::client::{Client, encode, parse};
 use crate::output::table::Table;
 
 /// Create, list and remove tokens, which give other programs limited access
@@ -48,9 +48,9 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
     let client = client.clone().with_version(None);
     match command.action {
         Action::Create { name, role, valid } => {
-            let request = json!({"Name": name, "Role": role, "Valid": valid.map(|valid| valid.as_secs())});
-            let made: Value = serde_json::from_slice(&client.post("/skep/tokens", &request).await?)?;
-            println!("{}", text(&made["Token"]));
+            let request = NewToken { name, role, valid: valid.map(|valid| valid.as_secs()) };
+            let made: CreatedToken = parse(&client.post("/skep/tokens", &request).await?)?;
+            println!("{}", made.token);
         }
         Action::Ls => {
             let tokens: Vec<Token> = client.get("/skep/tokens").await?;

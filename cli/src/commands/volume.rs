@@ -1,11 +1,12 @@
 //! `skep volume`.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use skep_docker_json::types::Empty;
+use skep_docker_json::types::volume::{Volume, VolumeCreate, VolumeList};
 use skep_proto::model::volume::{VolumeChoice, VolumeCopy};
 
-use super::{inspect_each, remove_each, text};
-use crate::client::{Client, encode};
+use super::{inspect_each, remove_each};
+use crate::client::{Client, encode, parse};
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -73,29 +74,28 @@ enum Action {
 pub async fn run(command: VolumeCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Create { name } => {
-            let made: Value = serde_json::from_slice(&client.post("/volumes/create", &json!({"Name": name})).await?)?;
-            println!("{}", text(&made["Name"]));
+            let request = VolumeCreate { name, ..VolumeCreate::default() };
+            println!("{}", parse::<Volume>(&client.post("/volumes/create", &request).await?)?.name);
         }
         Action::Use { volume, node, empty, instead_of } => {
-            let choice = serde_json::to_value(VolumeChoice { node, empty, instead_of })?;
+            let choice = VolumeChoice { node, empty, instead_of };
             client.post(&format!("/skep/volumes/{}/use", encode(&volume)), &choice).await?;
             println!("{volume}");
         }
         Action::Forget { volume } => {
-            client.post(&format!("/skep/volumes/{}/forget", encode(&volume)), &json!({})).await?;
+            client.post(&format!("/skep/volumes/{}/forget", encode(&volume)), &Empty {}).await?;
             println!("{volume}");
         }
         Action::Ls { format, quiet, cluster: true } => list_copies(client, format.as_deref(), quiet).await?,
         Action::Ls { format, quiet, cluster: false } => {
-            let found: Value = client.get("/volumes").await?;
-            let volumes = found["Volumes"].as_array().map(Vec::as_slice).unwrap_or_default();
+            let VolumeList { volumes, .. } = client.get("/volumes").await?;
             if quiet {
-                volumes.iter().for_each(|volume| println!("{}", text(&volume["Name"])));
+                volumes.iter().for_each(|volume| println!("{}", volume.name));
                 return Ok(());
             }
             let mut table = Table::new(&["DRIVER", "VOLUME NAME"]);
             for volume in volumes {
-                table.row([text(&volume["Driver"]), text(&volume["Name"])]);
+                table.row([volume.driver, volume.name]);
             }
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
         }

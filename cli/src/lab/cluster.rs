@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use http::Method;
-use serde_json::{Value, json};
+use skep_docker_json::types::swarm::{InitRequest, JoinRequest, Node, Swarm};
 use tokio::time::Instant;
 
 use super::state::{LabState, NodeState};
@@ -43,24 +43,22 @@ pub async fn form(state: &LabState, data_path_port: u16) -> anyhow::Result<()> {
     let (first, others) = state.nodes.split_first().context("a lab has nodes")?;
     let client = Client::new(&first.socket);
     let listen = |node: &NodeState| format!("{}:2377", node.address);
-    client
-        .post(
-            "/swarm/init",
-            &json!({
-                "ListenAddr": listen(first), "AdvertiseAddr": first.address.to_string(),
-                "DataPathPort": data_path_port, "Spec": {},
-            }),
-        )
-        .await
-        .with_context(|| format!("creating a cluster on {}", first.name))?;
-    let swarm: Value = client.get("/swarm").await?;
+    let request = InitRequest {
+        listen_addr: listen(first),
+        advertise_addr: first.address.to_string(),
+        data_path_port: data_path_port.into(),
+        ..InitRequest::default()
+    };
+    client.post("/swarm/init", &request).await.with_context(|| format!("creating a cluster on {}", first.name))?;
+    let tokens = client.get::<Swarm>("/swarm").await?.join_tokens.context("no join token")?;
     for node in others {
-        let token =
-            swarm["JoinTokens"][if node.manager { "Manager" } else { "Worker" }].as_str().context("no join token")?;
-        let request = json!({
-            "ListenAddr": listen(node), "AdvertiseAddr": node.address.to_string(),
-            "RemoteAddrs": [listen(first)], "JoinToken": token,
-        });
+        let request = JoinRequest {
+            listen_addr: listen(node),
+            advertise_addr: node.address.to_string(),
+            remote_addrs: vec![listen(first)],
+            join_token: if node.manager { tokens.manager.clone() } else { tokens.worker.clone() },
+            ..JoinRequest::default()
+        };
         Client::new(&node.socket)
             .post("/swarm/join", &request)
             .await
@@ -72,14 +70,15 @@ pub async fn form(state: &LabState, data_path_port: u16) -> anyhow::Result<()> {
 async fn wait_until_ready(client: &Client, state: &LabState) -> anyhow::Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let nodes: anyhow::Result<Vec<Value>> = client.get("/nodes").await;
+        let nodes: anyhow::Result<Vec<Node>> = client.get("/nodes").await;
         let missing: Vec<&str> = match &nodes {
             Ok(nodes) => {
                 let is_ready = |wanted: &NodeState| {
                     nodes.iter().any(|n| {
-                        n["Description"]["Hostname"] == wanted.name.as_str()
-                            && n["Status"]["State"] == "ready"
-                            && (!wanted.manager || n["ManagerStatus"]["Reachability"] == "reachable")
+                        n.description.hostname == wanted.name
+                            && n.status.state == "ready"
+                            && (!wanted.manager
+                                || n.manager_status.as_ref().is_some_and(|m| m.reachability == "reachable"))
                     })
                 };
                 state.nodes.iter().filter(|n| !is_ready(n)).map(|n| n.name.as_str()).collect()

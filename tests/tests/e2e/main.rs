@@ -61,6 +61,7 @@ mod quiet;
 mod registry;
 mod remote;
 mod resources;
+mod same_requests;
 mod schedule;
 mod secrets;
 mod services;

@@ -9,10 +9,10 @@ use axum::routing::{delete, get, post};
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
-use serde::Deserialize;
 use serde_json::json;
-use skep_backend::access::{self, Role};
+use skep_backend::access;
 use skep_backend::{Backend, ControlError};
+use skep_docker_json::types::extensions::{CreatedToken, LoginLink, NewToken, NewWebhook, WebhookSummary};
 use skep_observe::{metrics, notifications, top};
 use skep_proto::model::Timestamp;
 use skep_proto::model::load::LoadQuery;
@@ -121,7 +121,7 @@ async fn make_link(
         return Err(ApiError(StatusCode::BAD_REQUEST, text));
     }
     let secret = dashboard.shared.links.make(grant, &key, (backend.clock)());
-    Ok(axum::Json(json!({"Secret": secret})).into_response())
+    Ok(axum::Json(LoginLink { secret }).into_response())
 }
 
 /// `DELETE /skep/dashboard/sessions`.
@@ -135,16 +135,6 @@ async fn list_tokens(State(dashboard): State<Dashboard>) -> Result<Response, Api
     Ok(axum::Json(access::tokens(&*state)).into_response())
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NewToken {
-    name: String,
-    role: Role,
-    /// Seconds; absent for a token that does not expire.
-    #[serde(default)]
-    valid: Option<u64>,
-}
-
 async fn create_token(
     State(dashboard): State<Dashboard>,
     axum::Json(new): axum::Json<NewToken>,
@@ -153,7 +143,7 @@ async fn create_token(
     let now: Timestamp = (backend.clock)();
     let expires = new.valid.map(|seconds| now.after(Duration::from_secs(seconds)));
     let token = access::create_token(&*backend.control()?, &new.name, new.role, expires).await?;
-    Ok((StatusCode::CREATED, axum::Json(json!({"Token": token}))).into_response())
+    Ok((StatusCode::CREATED, axum::Json(CreatedToken { token })).into_response())
 }
 
 async fn remove_token(State(dashboard): State<Dashboard>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
@@ -166,19 +156,9 @@ async fn list_webhooks(State(dashboard): State<Dashboard>) -> Result<Response, A
     let state = dashboard.observer.backend().control()?.current_state().await?;
     let shown = notifications::list(&*state).into_iter().map(|(document, webhook)| {
         let server = url::Url::parse(&webhook.url).ok().and_then(|url| url.host_str().map(str::to_owned));
-        json!({"Name": document.name(), "Server": server, "Open": webhook.open.len(), "Every": webhook.every})
+        WebhookSummary { name: document.name().to_owned(), server, open: webhook.open.len(), every: webhook.every }
     });
     Ok(axum::Json(shown.collect::<Vec<_>>()).into_response())
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NewWebhook {
-    name: String,
-    url: String,
-    /// Seconds between two regular messages.
-    #[serde(default)]
-    every: u64,
 }
 
 /// Stores a webhook that accepts a test message.

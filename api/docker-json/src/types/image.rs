@@ -110,7 +110,7 @@ pub struct Progress {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub aux: Option<Pushed>,
+    pub aux: Option<Aux>,
     #[serde(rename = "errorDetail", skip_serializing_if = "Option::is_none")]
     pub error_detail: Option<ErrorDetail>,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -146,9 +146,26 @@ pub struct SearchResult {
     pub description: String,
 }
 
+/// The part of a line that is for programs.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Aux {
+    /// The result of a build.
+    Image {
+        #[serde(rename = "ID")]
+        id: String,
+    },
+    /// Progress of BuildKit: a message in base64.
+    Progress(String),
+    Pushed(Pushed),
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ErrorDetail {
+    /// Exit code of a build's step, which becomes that of the CLI.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<i32>,
     pub message: String,
 }
 

@@ -1,6 +1,7 @@
 //! JSON types of the Docker Engine API, with dockerd's names, casing, zeros and nulls.
 
 pub mod container;
+pub mod extensions;
 pub mod files;
 pub mod host_config;
 pub mod image;

@@ -41,6 +41,12 @@ pub struct ServiceMode {
     pub global_job: Option<Empty>,
 }
 
+impl ServiceMode {
+    pub fn is_job(&self) -> bool {
+        self.replicated_job.is_some() || self.global_job.is_some()
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Replicated {
@@ -132,6 +138,13 @@ pub struct TaskSpec {
     /// skep's extension for tasks with several containers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<Pod>,
+}
+
+impl TaskSpec {
+    /// The image of the first container; empty without one.
+    pub fn image(&self) -> &str {
+        self.container_spec.as_ref().map_or("", |container| &container.image)
+    }
 }
 
 /// The part of a task that Docker's API cannot express, in the model's types.

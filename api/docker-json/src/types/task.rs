@@ -71,3 +71,10 @@ pub struct Attachment {
     pub network: ClusterNetwork,
     pub addresses: Vec<String>,
 }
+
+impl Task {
+    /// Whether its state is final.
+    pub fn has_ended(&self) -> bool {
+        matches!(self.status.state.as_str(), "complete" | "shutdown" | "failed" | "rejected" | "remove" | "orphaned")
+    }
+}

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures_util::StreamExt;
 use http::header::CONTENT_TYPE;
-use serde::Deserialize;
+use skep_docker_json::types::extensions::Deliver;
 use skep_proto::model::storage::ClusterImages;
 
 use crate::error::ApiError;
@@ -31,14 +31,6 @@ async fn list(State(app): State<App>) -> Result<axum::Json<ClusterImages>, ApiEr
 /// Which of the given images were only built or loaded in the cluster, with their digests: `skep apply` deploys new ones.
 async fn local(State(app): State<App>, Json(references): Json<Vec<String>>) -> axum::Json<BTreeMap<String, String>> {
     axum::Json(app.backend.local_digests(&references).await)
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Deliver {
-    image: String,
-    /// Names or ids.
-    nodes: Vec<String>,
 }
 
 /// Answers with a line of JSON for each node, as soon as it has the image or has failed.

@@ -132,7 +132,7 @@ fn show_push(step: Result<PushProgress, EngineError>) -> json::Progress {
         Ok(PushProgress::Step(step)) => show_progress(Ok(step)),
         Ok(PushProgress::Pushed(pushed)) => json::Progress {
             progress_detail: Some(json::ProgressDetail { current: 0, total: 0 }),
-            aux: Some(json::Pushed { tag: pushed.tag, digest: pushed.digest, size: pushed.size }),
+            aux: Some(json::Aux::Pushed(json::Pushed { tag: pushed.tag, digest: pushed.digest, size: pushed.size })),
             ..Default::default()
         },
         Err(error) => show_progress(Err(error)),

@@ -327,7 +327,7 @@ pub(super) fn show_progress(progress: Result<PullProgress, EngineError>) -> json
         Err(error) => {
             let message = ApiError::from(error).message().to_owned();
             json::Progress {
-                error_detail: Some(json::ErrorDetail { message: message.clone() }),
+                error_detail: Some(json::ErrorDetail { code: None, message: message.clone() }),
                 error: message,
                 ..Default::default()
             }

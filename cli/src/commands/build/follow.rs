@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use bytes::BytesMut;
 use http::Response;
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use serde_json::Value;
+use skep_docker_json::types::image::{Aux, Progress};
+
+use crate::client::{for_each_line, parse};
 
 /// Prints the output of a build. The exit code is that of a command that failed.
 pub async fn follow(
@@ -17,30 +17,25 @@ pub async fn follow(
     iidfile: Option<&Path>,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<ExitCode> {
-    let mut body = answer.into_body();
-    let mut buffer = BytesMut::new();
-    let mut id = String::new();
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.context("reading the daemon's answer")?.into_data() else { continue };
-        buffer.extend_from_slice(&data);
-        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
-            let line: Value =
-                serde_json::from_slice(&buffer.split_to(end + 1)).context("the daemon sent invalid JSON")?;
-            if let Some(error) = line["error"].as_str() {
-                eprintln!("{error}");
-                let code = line["errorDetail"]["code"].as_u64().and_then(|code| u8::try_from(code).ok());
-                return Ok(ExitCode::from(code.filter(|code| *code > 0).unwrap_or(1)));
-            }
-            if let Some(found) = line["aux"]["ID"].as_str() {
-                found.clone_into(&mut id);
-            }
-            if let Some(text) = line["stream"].as_str() {
-                if text.starts_with("sha256:") {
-                    text.trim().clone_into(&mut id);
-                }
-                out.write_all(text.as_bytes()).and_then(|()| out.flush()).context("writing the output")?;
-            }
+    let (mut id, mut failure) = (String::new(), None);
+    let take = |line: &[u8]| {
+        let Progress { stream, aux, error, error_detail, .. } = parse(line)?;
+        if !error.is_empty() {
+            eprintln!("{error}");
+            let code = error_detail.and_then(|detail| u8::try_from(detail.code?).ok());
+            failure = Some(code.filter(|code| *code > 0).unwrap_or(1));
         }
+        if let Some(Aux::Image { id: built }) = aux {
+            id = built;
+        }
+        if stream.starts_with("sha256:") {
+            stream.trim().clone_into(&mut id);
+        }
+        out.write_all(stream.as_bytes()).and_then(|()| out.flush()).context("writing the output")
+    };
+    for_each_line(answer, take).await?;
+    if let Some(code) = failure {
+        return Ok(ExitCode::from(code));
     }
     if let Some(file) = iidfile {
         std::fs::write(file, &id).with_context(|| format!("writing {}", file.display()))?;

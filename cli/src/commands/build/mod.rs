@@ -13,7 +13,7 @@ use http::Method;
 use serde_json::{Map, Value, json};
 
 use super::pairs;
-use super::service::values::bytes;
+use super::service::values::{bytes, ulimit};
 use crate::client::{Client, credentials, encode};
 
 pub use context::ignored;
@@ -155,7 +155,7 @@ fn query(flags: &BuildFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
         ("nocache", flag(flags.no_cache)),
         ("pull", flag(flags.pull)),
         ("buildargs", arguments(&flags.build_arg).to_string()),
-        ("labels", Value::Object(pairs(&flags.label)).to_string()),
+        ("labels", json!(pairs(&flags.label)).to_string()),
         ("networkmode", text(&flags.network)),
         ("shmsize", size("--shm-size", &flags.shm_size)?),
         ("memory", size("--memory", &flags.memory)?),
@@ -171,7 +171,8 @@ fn query(flags: &BuildFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
         query.push(("cachefrom", json!(flags.cache_from).to_string()));
     }
     if !flags.ulimit.is_empty() {
-        query.push(("ulimits", ulimits(&flags.ulimit)?.to_string()));
+        let limits = flags.ulimit.iter().map(|text| ulimit(text)).collect::<anyhow::Result<Vec<_>>>()?;
+        query.push(("ulimits", json!(limits).to_string()));
     }
     query.extend(flags.tag.iter().map(|tag| ("t", tag.clone())));
     query.extend(flags.add_host.iter().map(|host| ("extrahosts", host.clone())));
@@ -185,16 +186,4 @@ fn arguments(given: &[String]) -> Value {
         None => (text.clone(), json!(std::env::var(text).ok())),
     };
     Value::Object(given.iter().map(argument).collect::<Map<String, Value>>())
-}
-
-fn ulimits(given: &[String]) -> anyhow::Result<Value> {
-    let mut all = Vec::new();
-    for text in given {
-        let parsed = text.split_once('=').and_then(|(name, limits)| {
-            let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-            Some(json!({"Name": name, "Soft": soft.parse::<i64>().ok()?, "Hard": hard.parse::<i64>().ok()?}))
-        });
-        all.push(parsed.ok_or_else(|| anyhow::anyhow!("invalid --ulimit {text:?}: write NAME=SOFT[:HARD]"))?);
-    }
-    Ok(all.into())
 }

@@ -1,11 +1,10 @@
 //! `skep builder prune`.
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::Value;
+use skep_docker_json::types::system::BuildsPruned;
 
-use crate::client::{Client, collect, whole};
+use crate::client::{Client, parse};
 use crate::commands::service::values::bytes;
 use crate::commands::{confirm, filter_pairs, filters};
 use crate::output::human::size;
@@ -51,14 +50,13 @@ pub async fn run_builder(command: BuilderCommand, client: &Client) -> anyhow::Re
     let keep = bytes("--keep-storage", flags.keep_storage.as_ref())?.unwrap_or(0);
     let wanted = filters(&filter_pairs(&flags.filter)?);
     let path = format!("/build/prune?all={}&keep-storage={keep}&filters={wanted}", u8::from(flags.all));
-    let pruned = client.open(Method::POST, &path, &[], whole(Bytes::new())).await?;
-    let pruned: Value = serde_json::from_slice(&collect(pruned).await?)?;
-    let deleted = pruned["CachesDeleted"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let pruned: BuildsPruned = parse(&client.call(Method::POST, &path, None).await?)?;
+    let deleted = pruned.caches_deleted.unwrap_or_default();
     if !deleted.is_empty() {
         println!("Deleted build cache objects:");
-        deleted.iter().filter_map(Value::as_str).for_each(|id| println!("{id}"));
+        deleted.iter().for_each(|id| println!("{id}"));
         println!();
     }
-    println!("Total reclaimed space: {}", size(pruned["SpaceReclaimed"].as_u64().unwrap_or(0)));
+    println!("Total reclaimed space: {}", size(pruned.space_reclaimed));
     Ok(())
 }

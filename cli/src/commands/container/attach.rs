@@ -9,13 +9,13 @@ use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::{Method, Response};
 use hyper::body::Incoming;
-use serde_json::Value;
+use skep_docker_json::types::container::{ContainerInspect, WaitResult};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::flags::Attach;
 use super::run::Switch;
 use crate::client::{self, Client, Hijacked, encode, whole};
-use crate::commands::{each, text};
+use crate::commands::each;
 use crate::terminal::session::{End, Session};
 
 /// Connect to a container's input and output
@@ -96,12 +96,12 @@ impl ExitWaiter {
     }
 
     pub async fn code(self) -> anyhow::Result<i64> {
-        let ended: Value = serde_json::from_slice(&client::collect(self.0).await?)
-            .context("the daemon did not say how the container ended")?;
-        if let Some(message) = ended["Error"]["Message"].as_str().filter(|m| !m.is_empty()) {
+        let ended: WaitResult =
+            client::parse(&client::collect(self.0).await?).context("the daemon did not say how the container ended")?;
+        if let Some(message) = ended.error.map(|error| error.message).filter(|message| !message.is_empty()) {
             bail!("error waiting for container: {message}");
         }
-        ended["StatusCode"].as_i64().context("the daemon did not say how the container ended")
+        Ok(ended.status_code.into())
     }
 }
 
@@ -129,14 +129,14 @@ pub async fn forward_signals(client: &Client, path: &str, wanted: bool) -> anyho
 
 /// The exit code is the container's.
 pub async fn run(flags: AttachFlags, client: &Client) -> anyhow::Result<ExitCode> {
-    let found: Value = client.get(&format!("/containers/{}/json", encode(&flags.container))).await?;
-    let state = &found["State"];
-    ensure!(state["Running"] == true, "You cannot attach to a stopped container, start it first");
-    ensure!(state["Paused"] != true, "You cannot attach to a paused container, unpause it first");
-    ensure!(state["Restarting"] != true, "You cannot attach to a restarting container, wait until it is running");
-    let path = format!("/containers/{}", text(&found["Id"]));
-    let tty = found["Config"]["Tty"] == true;
-    let stdin = !flags.no_stdin && found["Config"]["OpenStdin"] == true;
+    let found: ContainerInspect = client.get(&format!("/containers/{}/json", encode(&flags.container))).await?;
+    let state = &found.state;
+    ensure!(state.running, "You cannot attach to a stopped container, start it first");
+    ensure!(!state.paused, "You cannot attach to a paused container, unpause it first");
+    ensure!(!state.restarting, "You cannot attach to a restarting container, wait until it is running");
+    let path = format!("/containers/{}", found.id);
+    let tty = found.config.tty;
+    let stdin = !flags.no_stdin && found.config.open_stdin;
     ensure!(
         !(tty && stdin) || crate::terminal::is_input_a_terminal(),
         "the input device is not a TTY: --no-stdin needs none"
@@ -167,14 +167,14 @@ pub async fn start(flags: StartFlags, client: &Client) -> anyhow::Result<ExitCod
         return Ok(ExitCode::SUCCESS);
     }
     let [name] = flags.containers.as_slice() else { bail!("you cannot start and attach multiple containers at once") };
-    let found: Value = client.get(&format!("/containers/{}/json", encode(name))).await?;
-    let path = format!("/containers/{}", text(&found["Id"]));
-    let tty = found["Config"]["Tty"] == true;
-    let stdin = flags.interactive && found["Config"]["OpenStdin"] == true;
+    let found: ContainerInspect = client.get(&format!("/containers/{}/json", encode(name))).await?;
+    let path = format!("/containers/{}", found.id);
+    let tty = found.config.tty;
+    let stdin = flags.interactive && found.config.open_stdin;
     ensure!(!(tty && stdin) || crate::terminal::is_input_a_terminal(), "the input device is not a TTY");
     let session = session(&path, tty, stdin, &flags.detach_keys);
     let connection = connect(client, &session, &Attach { stdin, stdout: true, stderr: true }).await?;
-    let condition = if found["HostConfig"]["AutoRemove"] == true { "removed" } else { "next-exit" };
+    let condition = if found.host_config.auto_remove { "removed" } else { "next-exit" };
     let waiting = ExitWaiter::begin(client, &path, condition).await?;
     client.call(Method::POST, &format!("{path}/start"), None).await?;
     let end = tokio::select! {

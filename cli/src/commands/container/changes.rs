@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::Args;
 use http::Method;
-use serde_json::Value;
+use skep_docker_json::types::container::ContainerCreated;
 use skep_docker_json::types::files::Change;
 use tokio::fs::File;
 
-use crate::client::{Client, encode, output, whole};
-use crate::commands::text;
+use crate::client::{Client, encode, output, parse, whole};
 
 /// List what a container changed in the files of its image
 #[derive(Debug, Args)]
@@ -97,7 +96,7 @@ pub async fn commit(flags: CommitFlags, client: &Client) -> anyhow::Result<()> {
     for change in &flags.change {
         path += &format!("&changes={}", encode(change));
     }
-    let made: Value = serde_json::from_slice(&client.call(Method::POST, &path, None).await?)?;
-    println!("{}", text(&made["Id"]));
+    let made: ContainerCreated = parse(&client.call(Method::POST, &path, None).await?)?;
+    println!("{}", made.id);
     Ok(())
 }

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::container::{ExecCreate, ExecCreated, ExecInspect, ExecStart, Words};
 
-use crate::client::{Client, encode};
-use crate::commands::{text, text_lines};
+use crate::client::{Client, encode, parse};
+use crate::commands::text_lines;
 use crate::terminal;
 use crate::terminal::session::{End, Session};
 
@@ -54,33 +54,34 @@ pub async fn run(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> 
     let stdin = flags.interactive && !flags.detach;
     ensure!(!(flags.tty && stdin) || terminal::is_input_a_terminal(), "the input device is not a TTY: -t needs one");
     let env = [text_lines(&flags.env_file)?, flags.env].concat();
-    let request = json!({
-        "User": flags.user.unwrap_or_default(),
-        "Privileged": flags.privileged,
-        "Tty": flags.tty,
-        "AttachStdin": stdin, "AttachStdout": !flags.detach, "AttachStderr": !flags.detach,
-        "DetachKeys": flags.detach_keys,
-        "Env": env,
-        "WorkingDir": flags.workdir.unwrap_or_default(),
-        "Cmd": command,
-    });
-    let created = client.post(&format!("/containers/{}/exec", encode(container)), &request).await?;
-    let created: Value = serde_json::from_slice(&created).context("the daemon's answer is no JSON")?;
-    let path = format!("/exec/{}", text(&created["Id"]));
+    let request = ExecCreate {
+        user: flags.user.unwrap_or_default(),
+        privileged: flags.privileged,
+        tty: flags.tty,
+        attach_stdin: stdin,
+        attach_stdout: !flags.detach,
+        attach_stderr: !flags.detach,
+        detach_keys: flags.detach_keys.clone(),
+        env,
+        working_dir: flags.workdir.unwrap_or_default(),
+        cmd: Words(command.to_vec()),
+        console_size: None,
+    };
+    let created: ExecCreated =
+        parse(&client.post(&format!("/containers/{}/exec", encode(container)), &request).await?)?;
+    let path = format!("/exec/{}", created.id);
+    let console_size = terminal::size().filter(|_| flags.tty && !flags.detach).map(Into::into);
+    let start = ExecStart { detach: flags.detach, tty: flags.tty, console_size };
     if flags.detach {
-        client.post(&format!("{path}/start"), &json!({"Detach": true, "Tty": flags.tty})).await?;
+        client.post(&format!("{path}/start"), &start).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut start = json!({"Detach": false, "Tty": flags.tty});
-    if let Some((height, width)) = terminal::size().filter(|_| flags.tty) {
-        start["ConsoleSize"] = json!([height, width]);
-    }
-    let connection = client.hijack(&format!("{path}/start"), start.to_string()).await?;
+    let connection = client.hijack(&format!("{path}/start"), serde_json::to_vec(&start)?).await?;
     let session = Session { tty: flags.tty, stdin, detach_keys: &flags.detach_keys, object: path.clone() };
     if session.run(client, connection).await? == End::Detached {
         bail!("read escape sequence");
     }
-    let ended: Value = client.get(&format!("{path}/json")).await?;
-    let code = ended["ExitCode"].as_u64().unwrap_or(0);
+    let ended: ExecInspect = client.get(&format!("{path}/json")).await?;
+    let code = ended.exit_code.unwrap_or(0);
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX)))
 }

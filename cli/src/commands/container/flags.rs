@@ -1,16 +1,21 @@
 //! Flags of `create` and `run`, turned into the Engine API's `ContainerCreateRequest`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args};
-use serde_json::{Map, Value, json};
+use skep_docker_json::types::Empty;
+use skep_docker_json::types::container::{ContainerCreate, EndpointConfig, NetworkingConfig, Words};
+use skep_docker_json::types::host_config::{HostConfig, LogConfig, RestartPolicy};
 
 use super::isolation::IsolationFlags;
 use super::ports;
 use super::resources::{DeviceFlags, ResourceFlags};
-use crate::commands::service::{mount, nanoseconds};
-use crate::commands::{pairs, text_lines};
+use crate::commands::service::health::HealthFlags;
+use crate::commands::service::mount;
+use crate::commands::service::values::ulimit;
+use crate::commands::{pairs, set, text_lines};
 
 /// Flags that both commands share.
 #[derive(Debug, Default, Args)]
@@ -58,21 +63,6 @@ pub struct ContainerFlags {
     /// Additional group of the user; may be repeated
     #[arg(long)]
     group_add: Vec<String>,
-    /// Command line that checks the container's health
-    #[arg(long)]
-    health_cmd: Option<String>,
-    /// Time between two health checks (ns|us|ms|s|m|h)
-    #[arg(long)]
-    health_interval: Option<String>,
-    /// Consecutive failures until the container is unhealthy
-    #[arg(long)]
-    health_retries: Option<u64>,
-    /// Time after the start in which failures do not count (ns|us|ms|s|m|h)
-    #[arg(long)]
-    health_start_period: Option<String>,
-    /// Time limit of a health check (ns|us|ms|s|m|h)
-    #[arg(long)]
-    health_timeout: Option<String>,
     /// Host name
     #[arg(short = 'h', long)]
     hostname: Option<String>,
@@ -118,9 +108,6 @@ pub struct ContainerFlags {
     /// Additional name on the first network; may be repeated
     #[arg(long, visible_alias = "net-alias")]
     network_alias: Vec<String>,
-    /// Disable health checks
-    #[arg(long)]
-    no_healthcheck: bool,
     /// Platform, like linux/amd64
     #[arg(long, env = "DOCKER_DEFAULT_PLATFORM")]
     pub platform: Option<String>,
@@ -179,6 +166,8 @@ pub struct ContainerFlags {
     #[arg(short, long)]
     workdir: Option<String>,
     #[command(flatten)]
+    health: HealthFlags,
+    #[command(flatten)]
     resources: ResourceFlags,
     #[command(flatten)]
     devices: DeviceFlags,
@@ -232,43 +221,35 @@ impl ContainerFlags {
     ///
     /// # Errors
     /// When a value is invalid.
-    pub fn request(&self, detached: bool) -> anyhow::Result<Value> {
+    pub fn request(&self, detached: bool) -> anyhow::Result<ContainerCreate> {
         let attach = self.attach(detached)?;
-        let mut body = json!({
-            "Image": self.image(),
-            "Hostname": self.hostname.clone().unwrap_or_default(),
-            "Domainname": self.domainname.clone().unwrap_or_default(),
-            "User": self.user.clone().unwrap_or_default(),
-            "WorkingDir": self.workdir.clone().unwrap_or_default(),
-            "AttachStdin": attach.stdin, "AttachStdout": attach.stdout, "AttachStderr": attach.stderr,
-            "Tty": self.tty,
-            "OpenStdin": self.interactive,
-            "StdinOnce": self.interactive && attach.stdin,
-            "Env": self.environment()?,
-            "Labels": pairs(&[text_lines(&self.label_file)?, self.label.clone()].concat()),
-            "StopSignal": self.stop_signal.clone().unwrap_or_default(),
-        });
-        if self.image_and_command.len() > 1 {
-            body["Cmd"] = json!(self.image_and_command[1..]);
-        }
-        if let Some(entrypoint) = &self.entrypoint {
-            body["Entrypoint"] = json!([entrypoint]);
-        }
-        if let Some(seconds) = self.stop_timeout {
-            body["StopTimeout"] = json!(seconds);
-        }
+        let mut body = ContainerCreate {
+            image: self.image().to_owned(),
+            hostname: self.hostname.clone().unwrap_or_default(),
+            domainname: self.domainname.clone().unwrap_or_default(),
+            user: self.user.clone().unwrap_or_default(),
+            working_dir: self.workdir.clone().unwrap_or_default(),
+            attach_stdin: attach.stdin,
+            attach_stdout: attach.stdout,
+            attach_stderr: attach.stderr,
+            tty: self.tty,
+            open_stdin: self.interactive,
+            stdin_once: self.interactive && attach.stdin,
+            env: self.environment()?,
+            labels: pairs(&[text_lines(&self.label_file)?, self.label.clone()].concat()),
+            stop_signal: self.stop_signal.clone().unwrap_or_default(),
+            stop_timeout: self.stop_timeout,
+            cmd: Words(self.image_and_command.iter().skip(1).cloned().collect()),
+            entrypoint: self.entrypoint.clone().map(|program| Words(vec![program])),
+            host_config: self.host()?,
+            networking_config: self.networks()?,
+            ..ContainerCreate::default()
+        };
         for port in &self.expose {
-            for name in ports::exposed(port)? {
-                body["ExposedPorts"][name] = json!({});
-            }
+            body.exposed_ports.extend(ports::exposed(port)?.into_iter().map(|name| (name, Empty {})));
         }
-        if let Some(check) = self.healthcheck()? {
-            body["Healthcheck"] = check;
-        }
-        let mut host = self.host()?;
-        self.volumes(&mut body, &mut host)?;
-        body["HostConfig"] = host;
-        body["NetworkingConfig"] = self.networks()?;
+        self.health.apply(&mut body.healthcheck)?;
+        self.volumes(&mut body)?;
         Ok(body)
     }
 
@@ -282,81 +263,48 @@ impl ContainerFlags {
         Ok(lines.into_iter().filter_map(value).collect())
     }
 
-    fn healthcheck(&self) -> anyhow::Result<Option<Value>> {
-        let given = [&self.health_cmd, &self.health_interval, &self.health_start_period, &self.health_timeout];
-        let is_given = given.iter().any(|flag| flag.is_some()) || self.health_retries.is_some();
-        if self.no_healthcheck {
-            ensure!(!is_given, "--no-healthcheck conflicts with --health-* options");
-            return Ok(Some(json!({"Test": ["NONE"]})));
-        }
-        if !is_given {
-            return Ok(None);
-        }
-        let mut check = json!({"Retries": self.health_retries.unwrap_or(0)});
-        if let Some(command) = &self.health_cmd {
-            check["Test"] = json!(["CMD-SHELL", command]);
-        }
-        for (key, flag, value) in [
-            ("Interval", "--health-interval", &self.health_interval),
-            ("Timeout", "--health-timeout", &self.health_timeout),
-            ("StartPeriod", "--health-start-period", &self.health_start_period),
-        ] {
-            check[key] = json!(nanoseconds(flag, value.as_ref())?.unwrap_or(0));
-        }
-        Ok(Some(check))
-    }
-
-    fn host(&self) -> anyhow::Result<Value> {
-        let mut bindings = Map::new();
+    fn host(&self) -> anyhow::Result<HostConfig> {
+        let tmpfs = self.tmpfs.iter().map(|text| text.split_once(':').unwrap_or((text, "")));
+        let mut host = HostConfig {
+            auto_remove: self.rm,
+            cap_add: Some(self.cap_add.clone()),
+            cap_drop: Some(self.cap_drop.clone()),
+            container_id_file: self.cidfile.as_ref().map(|file| file.display().to_string()).unwrap_or_default(),
+            dns: Some(self.dns.clone()),
+            dns_options: Some(self.dns_option.clone()),
+            dns_search: Some(self.dns_search.clone()),
+            extra_hosts: Some(self.add_host.clone()),
+            group_add: Some(self.group_add.clone()),
+            init: self.init.then_some(true),
+            links: Some(self.link.clone()),
+            log_config: LogConfig { kind: self.log_driver.clone().unwrap_or_default(), config: pairs(&self.log_opt) },
+            mounts: self.mount.iter().map(|text| mount::parse(text)).collect::<anyhow::Result<_>>()?,
+            network_mode: self.first_network().to_owned(),
+            privileged: self.privileged,
+            publish_all_ports: self.publish_all,
+            readonly_rootfs: self.read_only,
+            restart_policy: restart_policy(&self.restart)?,
+            sysctls: pairs(&self.sysctl),
+            tmpfs: tmpfs.map(|(path, options)| (path.to_owned(), options.to_owned())).collect(),
+            ulimits: Some(self.ulimit.iter().map(|text| ulimit(text)).collect::<anyhow::Result<_>>()?),
+            volumes_from: Some(self.volumes_from.clone()),
+            ..HostConfig::default()
+        };
         for port in &self.publish {
-            ports::publish(&mut bindings, port)?;
+            ports::publish(&mut host.port_bindings, port)?;
         }
-        let (policy, retries) = self.restart.split_once(':').unwrap_or((&self.restart, "0"));
-        let retries: u32 =
-            retries.parse().with_context(|| format!("invalid restart policy format: {:?}", self.restart))?;
-        let mut host = json!({
-            "AutoRemove": self.rm,
-            "CapAdd": self.cap_add, "CapDrop": self.cap_drop,
-            "ContainerIDFile": self.cidfile.as_ref().map(|f| f.display().to_string()).unwrap_or_default(),
-            "Dns": self.dns, "DnsOptions": self.dns_option, "DnsSearch": self.dns_search,
-            "ExtraHosts": self.add_host,
-            "GroupAdd": self.group_add,
-            "Links": self.link,
-            "LogConfig": {"Type": self.log_driver.clone().unwrap_or_default(), "Config": pairs(&self.log_opt)},
-            "NetworkMode": self.network.first().map_or("default", |n| network_name(n)),
-            "PortBindings": bindings,
-            "Privileged": self.privileged,
-            "PublishAllPorts": self.publish_all,
-            "ReadonlyRootfs": self.read_only,
-            "RestartPolicy": {"Name": policy, "MaximumRetryCount": retries},
-            "Sysctls": pairs(&self.sysctl),
-            "Ulimits": self.ulimit.iter().map(|u| ulimit(u)).collect::<anyhow::Result<Vec<_>>>()?,
-            "VolumesFrom": self.volumes_from,
-        });
-        let keys = host.as_object_mut().context("just made one")?;
-        keys.extend(self.resources.keys()?);
-        keys.extend(self.devices.keys()?);
-        keys.extend(self.isolation.keys()?);
-        if self.init {
-            host["Init"] = json!(true);
-        }
-        let mounts = self.mount.iter().map(|m| mount::parse(m)).collect::<anyhow::Result<Vec<_>>>()?;
-        if !mounts.is_empty() {
-            host["Mounts"] = json!(mounts);
-        }
-        for tmpfs in &self.tmpfs {
-            let (path, options) = tmpfs.split_once(':').unwrap_or((tmpfs, ""));
-            host["Tmpfs"][path] = json!(options);
-        }
+        self.resources.apply(&mut host)?;
+        self.devices.apply(&mut host)?;
+        self.isolation.apply(&mut host)?;
         Ok(host)
     }
 
     /// `-v SOURCE:TARGET` mounts a directory or volume, `-v TARGET` an anonymous volume.
-    fn volumes(&self, body: &mut Value, host: &mut Value) -> anyhow::Result<()> {
-        let mut binds = Vec::new();
+    fn volumes(&self, body: &mut ContainerCreate) -> anyhow::Result<()> {
+        let binds = body.host_config.binds.get_or_insert_default();
         for volume in &self.volume {
             match volume.split_once(':') {
-                None => body["Volumes"][volume] = json!({}),
+                None => body.volumes.extend([(volume.clone(), Empty {})]),
                 Some((source, rest)) if source.starts_with('.') => {
                     let path = std::path::absolute(source).with_context(|| format!("the directory of {volume}"))?;
                     binds.push(format!("{}:{rest}", path.components().collect::<PathBuf>().display()));
@@ -364,34 +312,36 @@ impl ContainerFlags {
                 Some(_) => binds.push(volume.clone()),
             }
         }
-        host["Binds"] = json!(binds);
         Ok(())
     }
 
-    fn networks(&self) -> anyhow::Result<Value> {
-        let mut endpoints = Map::new();
+    fn first_network(&self) -> &str {
+        self.network.first().map_or("default", |text| network_name(text))
+    }
+
+    fn networks(&self) -> anyhow::Result<NetworkingConfig> {
+        let mut endpoints = BTreeMap::new();
         for network in &self.network {
             endpoints.insert(network_name(network).to_owned(), network_options(network)?);
         }
-        let first = self.network.first().map_or("default", |n| network_name(n));
         if !self.network_alias.is_empty() || self.ip.is_some() || self.ip6.is_some() || self.mac_address.is_some() {
-            let endpoint = endpoints.entry(first).or_insert_with(|| json!({}));
-            if !self.network_alias.is_empty() {
-                endpoint["Aliases"] = json!(self.network_alias);
-            }
-            if let Some(mac) = &self.mac_address {
-                endpoint["MacAddress"] = json!(mac);
-            }
-            for (key, address) in [("IPv4Address", &self.ip), ("IPv6Address", &self.ip6)] {
-                if let Some(address) = address {
-                    endpoint["IPAMConfig"][key] = json!(address);
-                }
-            }
+            let endpoint = endpoints.entry(self.first_network().to_owned()).or_default();
+            endpoint.aliases.extend_from_slice(&self.network_alias);
+            set(&mut endpoint.mac_address, self.mac_address.as_deref());
+            set(&mut endpoint.ipam_config.ipv4_address, self.ip.as_deref());
+            set(&mut endpoint.ipam_config.ipv6_address, self.ip6.as_deref());
         }
         // These are modes, not networks.
         endpoints.retain(|name, _| !["host", "none"].contains(&name.as_str()) && !name.starts_with("container:"));
-        Ok(json!({"EndpointsConfig": endpoints}))
+        Ok(NetworkingConfig { endpoints_config: endpoints })
     }
+}
+
+/// Parses `NAME[:RETRIES]`.
+pub fn restart_policy(text: &str) -> anyhow::Result<RestartPolicy> {
+    let (name, retries) = text.split_once(':').unwrap_or((text, "0"));
+    let retries: u32 = retries.parse().with_context(|| format!("invalid restart policy format: {text:?}"))?;
+    Ok(RestartPolicy { name: name.to_owned(), maximum_retry_count: retries.into() })
 }
 
 /// The network in `NAME` or `name=NAME,alias=…`.
@@ -402,43 +352,31 @@ fn network_name(text: &str) -> &str {
     text.split(',').find_map(|part| part.strip_prefix("name=")).unwrap_or(text)
 }
 
-fn network_options(text: &str) -> anyhow::Result<Value> {
-    let mut endpoint = json!({});
+fn network_options(text: &str) -> anyhow::Result<EndpointConfig> {
+    let mut endpoint = EndpointConfig::default();
     for part in text.split(',').filter(|_| text.contains('=')) {
+        let wrong = || format!("--network {text}: {part:?}");
         match part.split_once('=') {
             Some(("name", _)) => {}
-            Some(("alias", alias)) => {
-                let list = endpoint.as_object_mut().context("ours")?.entry("Aliases").or_insert_with(|| json!([]));
-                list.as_array_mut().context("lists are ours")?.push(json!(alias));
-            }
-            Some(("ip", address)) => endpoint["IPAMConfig"]["IPv4Address"] = json!(address),
-            Some(("ip6", address)) => endpoint["IPAMConfig"]["IPv6Address"] = json!(address),
-            Some(("mac-address", address)) => endpoint["MacAddress"] = json!(address),
+            Some(("alias", alias)) => endpoint.aliases.push(alias.into()),
+            Some(("ip", address)) => endpoint.ipam_config.ipv4_address = address.into(),
+            Some(("ip6", address)) => endpoint.ipam_config.ipv6_address = address.into(),
+            Some(("mac-address", address)) => endpoint.mac_address = address.into(),
             Some(("driver-opt", option)) => {
-                let (key, value) = option.split_once('=').with_context(|| format!("--network {text}: {part:?}"))?;
-                endpoint["DriverOpts"][key] = json!(value);
+                let (key, value) = option.split_once('=').with_context(wrong)?;
+                endpoint.driver_opts.insert(key.into(), value.into());
             }
-            Some(("gw-priority", priority)) => {
-                endpoint["GwPriority"] = json!(priority.parse::<i64>().with_context(|| format!("--network {text}"))?);
-            }
+            Some(("gw-priority", priority)) => endpoint.gw_priority = priority.parse().with_context(wrong)?,
             _ => bail!("--network {text}: unknown key {part:?}"),
         }
     }
     Ok(endpoint)
 }
 
-/// Parses `NAME=SOFT[:HARD]`.
-fn ulimit(text: &str) -> anyhow::Result<Value> {
-    let wrong = || format!("invalid ulimit argument: {text}");
-    let (name, values) = text.split_once('=').with_context(wrong)?;
-    let (soft, hard) = values.split_once(':').unwrap_or((values, values));
-    let (soft, hard): (i64, i64) = (soft.parse().with_context(wrong)?, hard.parse().with_context(wrong)?);
-    Ok(json!({"Name": name, "Soft": soft, "Hard": hard}))
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use serde_json::json;
 
     use super::*;
 
@@ -456,7 +394,7 @@ mod tests {
     #[test]
     fn arguments_after_the_image_belong_to_the_command() {
         let flags = read("--rm -it busybox ls --rm -l");
-        assert_eq!(flags.request(false).unwrap()["Cmd"], json!(["ls", "--rm", "-l"]));
+        assert_eq!(flags.request(false).unwrap().cmd.0, ["ls", "--rm", "-l"]);
         assert_eq!((flags.image(), flags.rm, flags.tty, flags.interactive), ("busybox", true, true, true));
         assert!(Create::try_parse_from(["create", "--wings", "2", "busybox"]).is_err());
     }
@@ -466,6 +404,7 @@ mod tests {
         let body = read("-h web --name w -v /data -v vol:/v -p 80 --restart on-failure:3 -m 64M --ulimit nofile=1:2 x")
             .request(true)
             .unwrap();
+        let body = json!(body);
         assert_eq!((&body["Hostname"], &body["AttachStdout"]), (&json!("web"), &json!(false)));
         assert_eq!(body["Volumes"], json!({"/data": {}}));
         let host = &body["HostConfig"];
@@ -478,11 +417,11 @@ mod tests {
     #[test]
     fn networks_have_names_addresses_and_aliases() {
         let body = read("--network name=a,alias=b --network c --ip 10.0.0.2 x").request(true).unwrap();
-        let endpoints = &body["NetworkingConfig"]["EndpointsConfig"];
-        assert_eq!(endpoints["a"], json!({"Aliases": ["b"], "IPAMConfig": {"IPv4Address": "10.0.0.2"}}));
-        assert_eq!((&endpoints["c"], &body["HostConfig"]["NetworkMode"]), (&json!({}), &json!("a")));
-        let host = read("--network host x").request(true).unwrap();
-        assert_eq!(host["NetworkingConfig"]["EndpointsConfig"], json!({}));
+        let endpoints = body.networking_config.endpoints_config.iter();
+        let endpoints = endpoints.map(|(name, to)| json!([name, to.aliases, to.ipam_config.ipv4_address]));
+        assert_eq!(endpoints.collect::<Vec<_>>(), [json!(["a", ["b"], "10.0.0.2"]), json!(["c", [], ""])]);
+        assert_eq!(body.host_config.network_mode, "a");
+        assert!(read("--network host x").request(true).unwrap().networking_config.endpoints_config.is_empty());
     }
 
     #[test]

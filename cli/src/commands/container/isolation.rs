@@ -2,10 +2,11 @@
 
 use anyhow::Context;
 use clap::Args;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
+use skep_docker_json::types::host_config::HostConfig;
 
-use crate::commands::pairs;
 use crate::commands::service::bytes;
+use crate::commands::{pairs, set};
 
 #[derive(Debug, Default, Args)]
 pub struct IsolationFlags {
@@ -54,53 +55,34 @@ pub struct IsolationFlags {
 }
 
 impl IsolationFlags {
-    /// The keys of the Engine API's `HostConfig` that were given.
+    /// Applies the flags.
     ///
     /// # Errors
     /// When a profile cannot be read.
-    pub fn keys(&self) -> anyhow::Result<Map<String, Value>> {
-        let texts = [
-            ("CgroupParent", &self.cgroup_parent),
-            ("CgroupnsMode", &self.cgroupns),
-            ("IpcMode", &self.ipc),
-            ("PidMode", &self.pid),
-            ("Runtime", &self.runtime),
-            ("UsernsMode", &self.userns),
-            ("UTSMode", &self.uts),
-        ];
-        let texts = texts.into_iter().filter_map(|(key, text)| Some((key.to_owned(), json!(text.as_ref()?))));
-        let mut keys: Map<String, Value> = texts.collect();
-        let mut put = |key: &str, value: Value| drop(keys.insert(key.to_owned(), value));
-        for (key, list) in [("Annotations", &self.annotation), ("StorageOpt", &self.storage_opt)] {
-            if !list.is_empty() {
-                put(key, json!(pairs(list)));
-            }
-        }
-        for (key, number) in [("MemorySwappiness", self.memory_swappiness), ("OomScoreAdj", self.oom_score_adj)] {
-            if let Some(number) = number {
-                put(key, json!(number));
-            }
-        }
-        if self.oom_kill_disable {
-            put("OomKillDisable", json!(true));
-        }
-        if let Some(size) = bytes("--shm-size", self.shm_size.as_ref())? {
-            put("ShmSize", json!(size));
-        }
-        let mut options = Vec::new();
+    pub fn apply(&self, host: &mut HostConfig) -> anyhow::Result<()> {
+        set(&mut host.cgroup_parent, self.cgroup_parent.as_deref());
+        set(&mut host.cgroupns_mode, self.cgroupns.as_deref());
+        set(&mut host.ipc_mode, self.ipc.as_deref());
+        set(&mut host.pid_mode, self.pid.as_deref());
+        set(&mut host.runtime, self.runtime.as_deref());
+        set(&mut host.userns_mode, self.userns.as_deref());
+        set(&mut host.uts_mode, self.uts.as_deref());
+        set(&mut host.oom_score_adj, self.oom_score_adj);
+        set(&mut host.shm_size, bytes("--shm-size", self.shm_size.as_ref())?);
+        host.annotations = pairs(&self.annotation);
+        host.storage_opt = pairs(&self.storage_opt);
+        host.memory_swappiness = self.memory_swappiness;
+        host.oom_kill_disable = self.oom_kill_disable;
         for option in &self.security_opt {
             if option == "systempaths=unconfined" {
                 // The API has lists of paths instead of this word.
-                put("MaskedPaths", json!([]));
-                put("ReadonlyPaths", json!([]));
+                host.masked_paths = Some(Vec::new());
+                host.readonly_paths = Some(Vec::new());
             } else {
-                options.push(with_profile(option)?);
+                host.security_opt.get_or_insert_default().push(with_profile(option)?);
             }
         }
-        if !options.is_empty() {
-            put("SecurityOpt", json!(options));
-        }
-        Ok(keys)
+        Ok(())
     }
 }
 
@@ -132,9 +114,17 @@ mod tests {
             pid: Some("host".into()),
             ..IsolationFlags::default()
         };
-        let keys = Value::Object(flags.keys().unwrap());
-        let options = json!([r#"seccomp={"defaultAction":"SCMP_ACT_ALLOW"}"#, "apparmor=unconfined"]);
-        assert_eq!(keys, json!({"SecurityOpt": options, "MaskedPaths": [], "ReadonlyPaths": [], "PidMode": "host"}));
+        let mut host = HostConfig::default();
+        flags.apply(&mut host).unwrap();
+        let options = [r#"seccomp={"defaultAction":"SCMP_ACT_ALLOW"}"#, "apparmor=unconfined"];
+        let wanted = HostConfig {
+            security_opt: Some(options.map(str::to_owned).to_vec()),
+            masked_paths: Some(Vec::new()),
+            readonly_paths: Some(Vec::new()),
+            pid_mode: "host".into(),
+            ..HostConfig::default()
+        };
+        assert_eq!(host, wanted);
         assert!(with_profile("seccomp=/none").is_err());
     }
 }

@@ -2,11 +2,11 @@
 
 use clap::Args;
 use http::Method;
-use serde_json::Value;
+use skep_docker_json::types::container::ContainersPruned;
 
 use super::attach::ExitWaiter;
-use crate::client::{Client, encode, is_not_found};
-use crate::commands::{confirm, each, filter_pairs, filters, text};
+use crate::client::{Client, encode, is_not_found, parse};
+use crate::commands::{confirm, each, filter_pairs, filters};
 use crate::output::human::size;
 
 /// Containers, by name or id.
@@ -151,13 +151,13 @@ pub async fn prune(flags: PruneFlags, client: &Client) -> anyhow::Result<()> {
     }
     let wanted = filter_pairs(&flags.filter)?;
     let path = format!("/containers/prune?filters={}", filters(&wanted));
-    let pruned: Value = serde_json::from_slice(&client.call(Method::POST, &path, None).await?)?;
-    let deleted = pruned["ContainersDeleted"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let pruned: ContainersPruned = parse(&client.call(Method::POST, &path, None).await?)?;
+    let deleted = pruned.containers_deleted.unwrap_or_default();
     if !deleted.is_empty() {
         println!("Deleted Containers:");
-        deleted.iter().for_each(|id| println!("{}", text(id)));
+        deleted.iter().for_each(|id| println!("{id}"));
         println!();
     }
-    println!("Total reclaimed space: {}", size(pruned["SpaceReclaimed"].as_u64().unwrap_or(0)));
+    println!("Total reclaimed space: {}", size(pruned.space_reclaimed));
     Ok(())
 }

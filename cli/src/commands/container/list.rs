@@ -3,9 +3,10 @@
 use clap::Args;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use skep_docker_json::types::container::{ContainerSummary, Port};
 
 use crate::client::Client;
-use crate::commands::{filter_pairs, filters, pairs_text, text};
+use crate::commands::{filter_pairs, filters};
 use crate::output::format::Format;
 use crate::output::human::{duration, short_id, size};
 use crate::output::table::Table;
@@ -50,7 +51,7 @@ pub async fn list(command: PsCommand, client: &Client) -> anyhow::Result<()> {
         u8::from(command.size),
         filters(&wanted)
     );
-    let containers: Vec<Value> = client.get(&path).await?;
+    let containers: Vec<ContainerSummary> = client.get(&path).await?;
     let now = Timestamp::now().as_second();
     let mut headings = vec!["CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"];
     headings.extend(command.size.then_some("SIZE"));
@@ -85,25 +86,24 @@ struct Row {
 }
 
 impl Row {
-    fn new(container: &Value, whole: bool, now: i64) -> Self {
-        let mut line = text(&container["Command"]);
+    fn new(container: &ContainerSummary, whole: bool, now: i64) -> Self {
+        let mut line = container.command.clone();
         if !whole && line.chars().count() > 20 {
             line = line.chars().take(19).chain(['…']).collect();
         }
-        let names = container["Names"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let names = names.iter().map(|n| text(n).trim_start_matches('/').to_owned());
+        let names = container.names.iter().map(|name| name.trim_start_matches('/').to_owned());
         // As Docker's client: names by which others link to it are long.
         let names: Vec<String> = names.filter(|name| whole || !name.contains('/')).collect();
-        let image_size = size(container["SizeRootFs"].as_u64().unwrap_or(0));
+        let image_size = size(container.size_root_fs.unwrap_or(0));
         Self {
-            id: short_id(&text(&container["Id"]), whole),
-            image: text(&container["Image"]),
+            id: short_id(&container.id, whole),
+            image: container.image.clone(),
             command: format!("\"{line}\""),
-            running_for: format!("{} ago", duration(now - container["Created"].as_i64().unwrap_or(now))),
-            status: text(&container["Status"]),
-            ports: ports(container),
+            running_for: format!("{} ago", duration(now - container.created)),
+            status: container.status.clone(),
+            ports: container.ports.iter().map(port).collect::<Vec<_>>().join(", "),
             names: names.join(","),
-            size: format!("{} (virtual {image_size})", size(container["SizeRw"].as_u64().unwrap_or(0))),
+            size: format!("{} (virtual {image_size})", size(container.size_rw.unwrap_or(0).max(0).unsigned_abs())),
         }
     }
 
@@ -114,36 +114,32 @@ impl Row {
     }
 
     /// Fields for formats, by Docker's names.
-    fn fields(&self, container: &Value) -> Value {
-        let created = container["Created"].as_i64().and_then(|at| Timestamp::from_second(at).ok());
-        let networks = container["NetworkSettings"]["Networks"].as_object();
-        let networks = networks.map(|n| n.keys().cloned().collect::<Vec<_>>().join(",")).unwrap_or_default();
+    fn fields(&self, container: &ContainerSummary) -> Value {
+        let created = Timestamp::from_second(container.created).ok();
+        let networks: Vec<&str> = container.network_settings.networks.keys().map(String::as_str).collect();
+        let labels: Vec<String> = container.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         json!({
             "Command": self.command,
             "CreatedAt": created.map(|at| at.strftime("%Y-%m-%d %H:%M:%S +0000 UTC").to_string()).unwrap_or_default(),
             "ID": self.id,
             "Image": self.image,
-            "Labels": pairs_text(&container["Labels"]),
+            "Labels": labels.join(","),
             "Names": self.names,
-            "Networks": networks,
+            "Networks": networks.join(","),
             "Ports": self.ports,
             "RunningFor": self.running_for,
             "Size": self.size,
-            "State": text(&container["State"]),
+            "State": container.state,
             "Status": self.status,
         })
     }
 }
 
-fn ports(container: &Value) -> String {
-    let ports = container["Ports"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let shown = ports.iter().map(|p| match p["PublicPort"].as_u64() {
-        Some(public) => {
-            let ip = text(&p["IP"]);
-            let ip = if ip.contains(':') { format!("[{ip}]") } else { ip };
-            format!("{ip}:{public}->{}/{}", p["PrivatePort"], text(&p["Type"]))
-        }
-        None => format!("{}/{}", p["PrivatePort"], text(&p["Type"])),
-    });
-    shown.collect::<Vec<_>>().join(", ")
+fn port(port: &Port) -> String {
+    let private = format!("{}/{}", port.private_port, port.kind);
+    match port.public_port {
+        0 => private,
+        public if port.ip.contains(':') => format!("[{}]:{public}->{private}", port.ip),
+        public => format!("{}:{public}->{private}", port.ip),
+    }
 }

@@ -1,14 +1,16 @@
 //! The value of `--publish` of plain containers: `[IP:][HOST[-HOST]:]CONTAINER[-CONTAINER][/PROTOCOL]`
 //! (docker/go-connections `nat.ParsePortSpec`).
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, bail, ensure};
-use serde_json::{Map, Value, json};
+use skep_docker_json::types::container::PortBinding;
 
 /// Adds the published ports in `text` to the Engine API's `PortBindings`.
 ///
 /// # Errors
 /// When the text is invalid.
-pub fn publish(bindings: &mut Map<String, Value>, text: &str) -> anyhow::Result<()> {
+pub fn publish(bindings: &mut BTreeMap<String, Option<Vec<PortBinding>>>, text: &str) -> anyhow::Result<()> {
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     ensure!(["tcp", "udp", "sctp"].contains(&protocol), "invalid proto: {protocol}");
     let (rest, container) = rest.rsplit_once(':').unwrap_or(("", rest));
@@ -28,8 +30,8 @@ pub fn publish(bindings: &mut Map<String, Value>, text: &str) -> anyhow::Result<
             Some((low, high)) if count == 0 => format!("{low}-{high}"),
             Some(_) => bail!("invalid ranges specified for container and host Ports: {container} and {host}"),
         };
-        let list = bindings.entry(format!("{}/{protocol}", first + offset)).or_insert_with(|| json!([]));
-        list.as_array_mut().context("lists are ours")?.push(json!({"HostIp": ip, "HostPort": host_port}));
+        let list = bindings.entry(format!("{}/{protocol}", first + offset)).or_default();
+        list.get_or_insert_default().push(PortBinding { host_ip: ip.to_owned(), host_port });
     }
     Ok(())
 }
@@ -54,11 +56,13 @@ pub fn exposed(text: &str) -> anyhow::Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn read(text: &str) -> anyhow::Result<Value> {
-        let mut bindings = Map::new();
-        publish(&mut bindings, text).map(|()| Value::Object(bindings))
+        let mut bindings = BTreeMap::new();
+        publish(&mut bindings, text).map(|()| json!(bindings))
     }
 
     #[test]

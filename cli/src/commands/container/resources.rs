@@ -2,9 +2,10 @@
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde_json::{Map, Value, json};
+use skep_docker_json::types::host_config::{DriverRequest, HostConfig, ThrottleDevice, WeightDevice};
 
-use crate::commands::service::{bytes, nano_cpus};
+use crate::commands::service::values::{bytes, device, nano_cpus};
+use crate::commands::set;
 
 /// Flags of `create`, `run` and `update`.
 #[derive(Debug, Default, Clone, PartialEq, Args)]
@@ -51,31 +52,29 @@ pub struct ResourceFlags {
 }
 
 impl ResourceFlags {
-    /// The keys of the Engine API's `Resources` that were given.
+    /// Applies the flags that were given.
     ///
     /// # Errors
     /// When a size is invalid.
-    pub fn keys(&self) -> anyhow::Result<Map<String, Value>> {
+    pub fn apply(&self, host: &mut HostConfig) -> anyhow::Result<()> {
         let swap = match self.memory_swap.as_deref() {
             Some("-1") => Some(-1),
             _ => bytes("--memory-swap", self.memory_swap.as_ref())?,
         };
-        let all = [
-            ("BlkioWeight", self.blkio_weight.map(Value::from)),
-            ("CpuPeriod", self.cpu_period.map(Value::from)),
-            ("CpuQuota", self.cpu_quota.map(Value::from)),
-            ("CpuRealtimePeriod", self.cpu_rt_period.map(Value::from)),
-            ("CpuRealtimeRuntime", self.cpu_rt_runtime.map(Value::from)),
-            ("CpuShares", self.cpu_shares.map(Value::from)),
-            ("NanoCpus", self.cpus.map(|cpus| nano_cpus(cpus).into())),
-            ("CpusetCpus", self.cpuset_cpus.clone().map(Value::from)),
-            ("CpusetMems", self.cpuset_mems.clone().map(Value::from)),
-            ("Memory", bytes("--memory", self.memory.as_ref())?.map(Value::from)),
-            ("MemoryReservation", bytes("--memory-reservation", self.memory_reservation.as_ref())?.map(Value::from)),
-            ("MemorySwap", swap.map(Value::from)),
-            ("PidsLimit", self.pids_limit.map(Value::from)),
-        ];
-        Ok(all.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
+        set(&mut host.blkio_weight, self.blkio_weight);
+        set(&mut host.cpu_period, self.cpu_period);
+        set(&mut host.cpu_quota, self.cpu_quota);
+        set(&mut host.cpu_realtime_period, self.cpu_rt_period);
+        set(&mut host.cpu_realtime_runtime, self.cpu_rt_runtime);
+        set(&mut host.cpu_shares, self.cpu_shares);
+        set(&mut host.nano_cpus, self.cpus.map(nano_cpus));
+        set(&mut host.cpuset_cpus, self.cpuset_cpus.as_deref());
+        set(&mut host.cpuset_mems, self.cpuset_mems.as_deref());
+        set(&mut host.memory, bytes("--memory", self.memory.as_ref())?);
+        set(&mut host.memory_reservation, bytes("--memory-reservation", self.memory_reservation.as_ref())?);
+        set(&mut host.memory_swap, swap);
+        set(&mut host.pids_limit, self.pids_limit);
+        Ok(())
     }
 }
 
@@ -109,36 +108,34 @@ pub struct DeviceFlags {
 }
 
 impl DeviceFlags {
-    /// Keys of the Engine API's `HostConfig`.
+    /// Applies the flags.
     ///
     /// # Errors
     /// When a value is invalid.
-    pub fn keys(&self) -> anyhow::Result<Map<String, Value>> {
-        let mut keys = Map::new();
-        let mut put = |key: &str, list: Vec<Value>| {
-            if !list.is_empty() {
-                keys.insert(key.to_owned(), Value::Array(list));
-            }
-        };
-        put("BlkioWeightDevice", each(&self.blkio_weight_device, |text| device_value(text, "Weight", false))?);
-        put("BlkioDeviceReadBps", each(&self.device_read_bps, |text| device_value(text, "Rate", true))?);
-        put("BlkioDeviceWriteBps", each(&self.device_write_bps, |text| device_value(text, "Rate", true))?);
-        put("BlkioDeviceReadIOps", each(&self.device_read_iops, |text| device_value(text, "Rate", false))?);
-        put("BlkioDeviceWriteIOps", each(&self.device_write_iops, |text| device_value(text, "Rate", false))?);
-        put("DeviceCgroupRules", self.device_cgroup_rule.iter().cloned().map(Value::from).collect());
+    pub fn apply(&self, host: &mut HostConfig) -> anyhow::Result<()> {
+        host.blkio_weight_device = each(&self.blkio_weight_device, weight)?;
+        host.blkio_device_read_bps = each(&self.device_read_bps, |text| throttle(text, true))?;
+        host.blkio_device_write_bps = each(&self.device_write_bps, |text| throttle(text, true))?;
+        host.blkio_device_read_iops = each(&self.device_read_iops, |text| throttle(text, false))?;
+        host.blkio_device_write_iops = each(&self.device_write_iops, |text| throttle(text, false))?;
+        host.device_cgroup_rules = unless_empty(self.device_cgroup_rule.clone());
         let (named, paths): (Vec<String>, Vec<String>) = self.device.iter().cloned().partition(|text| is_cdi(text));
-        put("Devices", each(&paths, device)?);
+        host.devices = unless_empty(each(&paths, device)?);
         let mut requests = each(self.gpus.as_slice(), gpus)?;
         if !named.is_empty() {
-            requests.push(json!({"Driver": "cdi", "DeviceIDs": named}));
+            requests.push(DriverRequest { driver: "cdi".into(), device_ids: Some(named), ..DriverRequest::default() });
         }
-        put("DeviceRequests", requests);
-        Ok(keys)
+        host.device_requests = unless_empty(requests);
+        Ok(())
     }
 }
 
-fn each(texts: &[String], read: impl Fn(&str) -> anyhow::Result<Value>) -> anyhow::Result<Vec<Value>> {
+fn each<T>(texts: &[String], read: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
     texts.iter().map(|text| read(text)).collect()
+}
+
+fn unless_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
+    (!list.is_empty()).then_some(list)
 }
 
 /// `vendor.com/class=name`; paths begin with a slash.
@@ -147,29 +144,30 @@ fn is_cdi(text: &str) -> bool {
 }
 
 /// Parses `PATH:VALUE`.
-fn device_value(text: &str, key: &str, is_size: bool) -> anyhow::Result<Value> {
+fn device_value(text: &str) -> anyhow::Result<(String, String)> {
     let (path, value) = text.split_once(':').with_context(|| format!("bad format: {text}"))?;
     ensure!(path.starts_with("/dev/"), "bad format for device path: {text}");
-    let number = if is_size { bytes(path, Some(&value.to_owned()))?.unwrap_or(0) } else { value.parse()? };
-    Ok(json!({"Path": path, key: number}))
+    Ok((path.to_owned(), value.to_owned()))
 }
 
-/// Parses `HOST[:CONTAINER[:ACCESS]]`; an access alone may follow the first path.
-fn device(text: &str) -> anyhow::Result<Value> {
-    let is_access = |text: &str| !text.is_empty() && text.chars().all(|letter| "rwm".contains(letter));
-    let (host, container, access) = match text.split(':').collect::<Vec<_>>()[..] {
-        [host] => (host, host, "rwm"),
-        [host, access] if is_access(access) => (host, host, access),
-        [host, container] => (host, container, "rwm"),
-        [host, container, access] if is_access(access) => (host, container, access),
-        _ => anyhow::bail!("invalid device specification: {text}"),
-    };
-    Ok(json!({"PathOnHost": host, "PathInContainer": container, "CgroupPermissions": access}))
+fn weight(text: &str) -> anyhow::Result<WeightDevice> {
+    let (path, value) = device_value(text)?;
+    Ok(WeightDevice { path, weight: value.parse().with_context(|| format!("invalid weight for device: {text}"))? })
+}
+
+fn throttle(text: &str, is_size: bool) -> anyhow::Result<ThrottleDevice> {
+    let (path, value) = device_value(text)?;
+    let rate = if is_size { bytes(&path, Some(&value))?.and_then(|n| n.try_into().ok()) } else { value.parse().ok() };
+    Ok(ThrottleDevice { path, rate: rate.with_context(|| format!("invalid rate for device: {text}"))? })
 }
 
 /// Parses `all`, `2`, or `device=0,driver=nvidia,…` with quotes around parts that contain commas.
-fn gpus(text: &str) -> anyhow::Result<Value> {
-    let mut request = json!({"Driver": "", "Count": 0, "Capabilities": [["gpu"]], "Options": {}});
+fn gpus(text: &str) -> anyhow::Result<DriverRequest> {
+    let mut request = DriverRequest {
+        capabilities: Some(vec![vec!["gpu".into()]]),
+        options: Some([].into()),
+        ..DriverRequest::default()
+    };
     let mut is_quoted = false;
     let parts = text.split(|letter: char| {
         is_quoted ^= letter == '"';
@@ -178,28 +176,27 @@ fn gpus(text: &str) -> anyhow::Result<Value> {
     for part in parts.map(|part| part.trim_matches('"')) {
         let (key, value) = part.split_once('=').unwrap_or(("count", part));
         match key {
-            "count" if value == "all" => request["Count"] = json!(-1),
-            "count" => {
-                let count: i64 = value.parse().with_context(|| format!("count must be an integer: {value}"))?;
-                request["Count"] = json!(count);
-            }
-            "device" => request["DeviceIDs"] = json!(value.split(',').collect::<Vec<_>>()),
-            "driver" => request["Driver"] = json!(value),
+            "count" if value == "all" => request.count = -1,
+            "count" => request.count = value.parse().with_context(|| format!("count must be an integer: {value}"))?,
+            "device" => request.device_ids = Some(value.split(',').map(str::to_owned).collect()),
+            "driver" => request.driver = value.into(),
             "capabilities" => {
                 let names = value.split(',').chain(["gpu"]).collect::<std::collections::BTreeSet<_>>();
-                request["Capabilities"] = json!([names]);
+                request.capabilities = Some(vec![names.into_iter().map(str::to_owned).collect()]);
             }
             _ => anyhow::bail!("unexpected key '{key}' in '{part}'"),
         }
     }
-    if request["Count"] == 0 && request["DeviceIDs"].is_null() {
-        request["Count"] = json!(1);
+    if request.count == 0 && request.device_ids.is_none() {
+        request.count = 1;
     }
     Ok(request)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
@@ -210,9 +207,12 @@ mod tests {
             cpus: Some(0.5),
             ..ResourceFlags::default()
         };
-        let keys = Value::Object(flags.keys().unwrap());
-        assert_eq!(keys, json!({"Memory": 64 << 20, "MemorySwap": -1, "NanoCpus": 500_000_000}));
-        assert!(ResourceFlags::default().keys().unwrap().is_empty());
+        let mut host = HostConfig::default();
+        flags.apply(&mut host).unwrap();
+        assert_eq!(
+            host,
+            HostConfig { memory: 64 << 20, memory_swap: -1, nano_cpus: 500_000_000, ..HostConfig::default() }
+        );
     }
 
     #[test]
@@ -223,18 +223,21 @@ mod tests {
             blkio_weight_device: vec!["/dev/sda:100".into()],
             ..DeviceFlags::default()
         };
-        let keys = Value::Object(flags.keys().unwrap());
+        let mut host = HostConfig::default();
+        flags.apply(&mut host).unwrap();
+        let keys = json!(host);
         assert_eq!(keys["Devices"][0]["CgroupPermissions"], "r");
         assert_eq!(keys["Devices"][1]["PathInContainer"], "/dev/b");
-        assert_eq!(keys["DeviceRequests"], json!([{"Driver": "cdi", "DeviceIDs": ["vendor.com/net=x"]}]));
+        let named = &keys["DeviceRequests"][0];
+        assert_eq!((&named["Driver"], &named["DeviceIDs"]), (&json!("cdi"), &json!(["vendor.com/net=x"])));
         assert_eq!(keys["BlkioDeviceReadBps"], json!([{"Path": "/dev/sda", "Rate": 1 << 20}]));
         assert_eq!(keys["BlkioWeightDevice"], json!([{"Path": "/dev/sda", "Weight": 100}]));
-        assert!(device_value("sda:1", "Rate", true).is_err() && device("/a:/b:/c").is_err());
+        assert!(throttle("sda:1", true).is_err() && device("/a:/b:/c").is_err());
     }
 
     #[test]
     fn gpus_are_counted_or_named() {
-        let of = |text: &str| gpus(text).map(|request| (request["Count"].clone(), request["DeviceIDs"].clone()));
+        let of = |text: &str| gpus(text).map(|request| (json!(request.count), json!(request.device_ids)));
         assert_eq!(of("all").unwrap(), (json!(-1), Value::Null));
         assert_eq!(of("2").unwrap(), (json!(2), Value::Null));
         assert_eq!(of("\"device=0,2\",driver=nvidia").unwrap(), (json!(0), json!(["0", "2"])));

@@ -5,13 +5,12 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use clap::Args;
 use http::Method;
-use serde_json::Value;
+use skep_docker_json::types::container::ContainerCreated;
 
 use super::attach::{self, ExitWaiter};
 use super::flags::ContainerFlags;
-use crate::client::{Client, encode, is_not_found};
+use crate::client::{Client, encode, is_not_found, parse};
 use crate::commands::image::pull;
-use crate::commands::text;
 use crate::output::Status;
 use crate::terminal::session::End;
 
@@ -146,11 +145,8 @@ async fn create(flags: &ContainerFlags, detached: bool, client: &Client) -> anyh
         }
         result => result?,
     };
-    let created: Value = serde_json::from_slice(&created).context("the daemon sent invalid JSON")?;
-    for warning in created["Warnings"].as_array().map(Vec::as_slice).unwrap_or_default() {
-        eprintln!("WARNING: {}", text(warning));
-    }
-    let id = text(&created["Id"]);
+    let ContainerCreated { id, warnings } = parse(&created)?;
+    warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
     if let Some(file) = &flags.cidfile {
         std::fs::write(file, &id).with_context(|| format!("failed to write the container ID to {}", file.display()))?;
     }

@@ -2,10 +2,9 @@
 
 use anyhow::bail;
 use clap::Args;
-use serde_json::Value;
+use skep_docker_json::types::container::{ContainerInspect, PortBinding, Top};
 
 use crate::client::{Client, encode};
-use crate::commands::text;
 use crate::output::table::Table;
 
 /// List a container's processes; without a container, show the cluster's services and nodes
@@ -30,29 +29,23 @@ pub async fn top(flags: TopFlags, client: &Client) -> anyhow::Result<()> {
         return crate::commands::top::run(client).await;
     };
     let path = format!("/containers/{}/top?ps_args={}", encode(container), encode(&options.join(" ")));
-    let found: Value = client.get(&path).await?;
-    let words = |value: &Value| -> Vec<String> { value.as_array().into_iter().flatten().map(text).collect() };
-    let titles = words(&found["Titles"]);
+    let Top { titles, processes } = client.get(&path).await?;
     let mut table = Table::new(&titles.iter().map(String::as_str).collect::<Vec<_>>());
-    for process in found["Processes"].as_array().into_iter().flatten() {
-        table.row(words(process));
-    }
+    processes.into_iter().for_each(|process| table.row(process));
     table.print();
     Ok(())
 }
 
 pub async fn port(flags: PortFlags, client: &Client) -> anyhow::Result<()> {
-    let found: Value = client.get(&format!("/containers/{}/json", encode(&flags.container))).await?;
+    let found: ContainerInspect = client.get(&format!("/containers/{}/json", encode(&flags.container))).await?;
     let wanted = flags.port.as_ref().map(|p| if p.contains('/') { p.clone() } else { format!("{p}/tcp") });
     let mut shown = false;
-    for (port, bindings) in found["NetworkSettings"]["Ports"].as_object().into_iter().flatten() {
+    for (port, bindings) in &found.network_settings.ports {
         if wanted.as_ref().is_some_and(|w| w != port) {
             continue;
         }
-        for binding in bindings.as_array().into_iter().flatten() {
-            let ip = text(&binding["HostIp"]);
-            let ip = if ip.contains(':') { format!("[{ip}]") } else { ip };
-            let host = format!("{ip}:{}", text(&binding["HostPort"]));
+        for PortBinding { host_ip: ip, host_port } in bindings.iter().flatten() {
+            let host = if ip.contains(':') { format!("[{ip}]:{host_port}") } else { format!("{ip}:{host_port}") };
             println!("{}", if wanted.is_some() { host } else { format!("{port} -> {host}") });
             shown = true;
         }

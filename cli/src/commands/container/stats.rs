@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
+use skep_docker_json::types::container::ContainerSummary;
+use skep_docker_json::types::stats::{Memory, Stats};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::client::{Client, encode};
@@ -82,12 +84,12 @@ pub async fn run(flags: StatsFlags, client: &Client) -> anyhow::Result<()> {
 }
 
 async fn running(flags: &StatsFlags, client: &Client) -> anyhow::Result<Vec<String>> {
-    let found: Vec<Value> = client.get(&format!("/containers/json?all={}", u8::from(flags.all))).await?;
-    Ok(found.iter().map(|container| text(&container["Id"])).collect())
+    let found: Vec<ContainerSummary> = client.get(&format!("/containers/json?all={}", u8::from(flags.all))).await?;
+    Ok(found.into_iter().map(|container| container.id).collect())
 }
 
-async fn once(name: &str, client: &Client) -> anyhow::Result<Value> {
-    client.get(&format!("/containers/{}/stats?stream=false", encode(name))).await
+async fn once(name: &str, client: &Client) -> anyhow::Result<Arc<Stats>> {
+    client.get(&format!("/containers/{}/stats?stream=false", encode(name))).await.map(Arc::new)
 }
 
 /// Streams of measurements, one for each container.
@@ -100,8 +102,8 @@ struct Watchers {
 
 struct Watched {
     name: String,
-    /// Null until the first answer, and after the container was removed.
-    latest: Arc<Mutex<Value>>,
+    /// `None` until the first answer, and after the container was removed.
+    latest: Arc<Mutex<Option<Arc<Stats>>>>,
     task: AbortHandle,
 }
 
@@ -112,13 +114,13 @@ impl Watchers {
             if self.watched.iter().any(|watched| watched.name == *name) {
                 continue;
             }
-            let latest: Arc<Mutex<Value>> = Arc::default();
+            let latest: Arc<Mutex<Option<Arc<Stats>>>> = Arc::default();
             let (client, path, shown) = (client.clone(), format!("/containers/{}/stats", encode(name)), latest.clone());
             let task = self.tasks.spawn(async move {
-                let put = |answer| *shown.lock().unwrap_or_else(PoisonError::into_inner) = answer;
+                let put = |answer| *shown.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(answer));
                 // An error means that the container or the daemon has gone, which the table shows.
                 let _ = client.follow(&path, put).await;
-                *shown.lock().unwrap_or_else(PoisonError::into_inner) = Value::Null;
+                *shown.lock().unwrap_or_else(PoisonError::into_inner) = None;
             });
             self.watched.push(Watched { name: name.clone(), latest, task });
         }
@@ -134,13 +136,13 @@ impl Watchers {
         });
     }
 
-    fn answers(&self) -> Vec<Value> {
+    fn answers(&self) -> Vec<Arc<Stats>> {
         let latest = |watched: &Watched| watched.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        self.watched.iter().map(latest).filter(|answer| !answer.is_null()).collect()
+        self.watched.iter().filter_map(latest).collect()
     }
 }
 
-fn render(answers: &[Value], flags: &StatsFlags, format: Option<&Format>) -> anyhow::Result<String> {
+fn render(answers: &[Arc<Stats>], flags: &StatsFlags, format: Option<&Format>) -> anyhow::Result<String> {
     let rows = answers.iter().map(|answer| fields(answer, flags.no_trunc));
     if let Some(format) = format {
         return rows.map(|row| Ok(format.render(&row)? + "\n")).collect();
@@ -154,39 +156,31 @@ fn render(answers: &[Value], flags: &StatsFlags, format: Option<&Format>) -> any
 }
 
 /// Fields for formats, by Docker's names (docker/cli `container/formatter_stats.go`).
-fn fields(answer: &Value, whole: bool) -> Value {
-    let number = |pointer: &str| answer.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
-    let (used, limit) = (memory(answer), number("/memory_stats/limit"));
-    let networks = answer["networks"].as_object().into_iter().flatten();
-    let (received, sent) = networks.fold((0, 0), |(received, sent), (_, network)| {
-        let of = |key: &str| network[key].as_u64().unwrap_or(0);
-        (received + of("rx_bytes"), sent + of("tx_bytes"))
-    });
-    let operations = answer.pointer("/blkio_stats/io_service_bytes_recursive").and_then(Value::as_array);
+fn fields(stats: &Stats, whole: bool) -> Value {
+    let (used, limit) = (memory(&stats.memory_stats), stats.memory_stats.limit);
+    let received = stats.networks.values().map(|network| network.rx_bytes).sum();
+    let sent = stats.networks.values().map(|network| network.tx_bytes).sum();
     let bytes = |letter: char| -> u64 {
-        let is_wanted = |entry: &&Value| text(&entry["op"]).to_ascii_lowercase().starts_with(letter);
-        operations.into_iter().flatten().filter(is_wanted).filter_map(|entry| entry["value"].as_u64()).sum()
+        let entries = stats.blkio_stats.io_service_bytes_recursive.iter().flatten();
+        entries.filter(|entry| entry.op.to_ascii_lowercase().starts_with(letter)).map(|entry| entry.value).sum()
     };
-    let id = text(&answer["id"]);
     json!({
         "BlockIO": format!("{} / {}", size(bytes('r')), size(bytes('w'))),
-        "CPUPerc": format!("{:.2}%", cpu_percent(answer)),
-        "Container": short_id(&id, whole),
-        "ID": short_id(&id, whole),
+        "CPUPerc": format!("{:.2}%", cpu_percent(stats)),
+        "Container": short_id(&stats.id, whole),
+        "ID": short_id(&stats.id, whole),
         "MemPerc": format!("{:.2}%", percent(used, limit)),
         "MemUsage": format!("{} / {}", binary_size(used), binary_size(limit)),
-        "Name": text(&answer["name"]).trim_start_matches('/'),
+        "Name": stats.name.trim_start_matches('/'),
         "NetIO": format!("{} / {}", size(received), size(sent)),
-        "PIDs": number("/pids_stats/current").to_string(),
+        "PIDs": stats.pids_stats.current.to_string(),
     })
 }
 
 /// The memory in use, without the files that the kernel can drop.
-fn memory(answer: &Value) -> u64 {
-    let stats = &answer["memory_stats"];
-    let used = stats["usage"].as_u64().unwrap_or(0);
-    let files = ["total_inactive_file", "inactive_file"].iter().find_map(|key| stats["stats"][*key].as_u64());
-    files.filter(|files| *files < used).map_or(used, |files| used - files)
+fn memory(memory: &Memory) -> u64 {
+    let files = ["total_inactive_file", "inactive_file"].iter().find_map(|key| memory.stats.get(*key));
+    memory.usage - files.filter(|files| **files < memory.usage).unwrap_or(&0)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "two digits are shown")]
@@ -195,13 +189,10 @@ fn percent(part: u64, whole: u64) -> f64 {
 }
 
 /// 100 % is one CPU.
-fn cpu_percent(answer: &Value) -> f64 {
-    let since = |pointer: &str| {
-        let of = |key: &str| answer.pointer(&format!("/{key}{pointer}")).and_then(Value::as_u64).unwrap_or(0);
-        of("cpu_stats").saturating_sub(of("precpu_stats"))
-    };
-    let online = answer.pointer("/cpu_stats/online_cpus").and_then(Value::as_u64).unwrap_or(1);
-    percent(since("/cpu_usage/total_usage") * online, since("/system_cpu_usage"))
+fn cpu_percent(stats: &Stats) -> f64 {
+    let (now, before) = (&stats.cpu_stats, &stats.precpu_stats);
+    let used = now.cpu_usage.total_usage.saturating_sub(before.cpu_usage.total_usage);
+    percent(used * u64::from(now.online_cpus.max(1)), now.system_cpu_usage.saturating_sub(before.system_cpu_usage))
 }
 
 #[cfg(test)]
@@ -219,7 +210,7 @@ mod tests {
             "blkio_stats": {"io_service_bytes_recursive": [{"op": "Read", "value": 4096}, {"op": "write", "value": 1}]},
             "pids_stats": {"current": 2},
         });
-        let row = fields(&answer, false);
+        let row = fields(&serde_json::from_value(answer).unwrap(), false);
         let shown =
             ["ID", "Name", "CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", "PIDs"].map(|key| text(&row[key]));
         let wanted = ["0123456789ab", "web", "50.00%", "2MiB / 64MiB", "3.12%", "2kB / 10B", "4.1kB / 1B", "2"];
@@ -228,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_container_that_does_not_run_uses_nothing() {
-        let row = fields(&json!({"name": "/web", "id": "ab", "memory_stats": {}}), false);
+        let row = fields(&Stats::default(), false);
         assert_eq!((&row["CPUPerc"], &row["MemUsage"]), (&json!("0.00%"), &json!("0B / 0B")));
     }
 }

@@ -1,12 +1,13 @@
 //! `skep update`.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::container::ContainerUpdated;
+use skep_docker_json::types::host_config::HostConfig;
 
+use super::flags::restart_policy;
 use super::resources::ResourceFlags;
-use crate::client::{Client, encode};
-use crate::commands::text;
+use crate::client::{Client, encode, parse};
 
 /// Change limits and the restart policy of containers
 #[derive(Debug, Args)]
@@ -22,13 +23,14 @@ pub struct UpdateFlags {
 
 /// Continues after a container that cannot be changed, as Docker's client does.
 pub async fn run(flags: UpdateFlags, client: &Client) -> anyhow::Result<()> {
-    let mut body = flags.resources.keys()?;
+    let is_given = flags.restart.is_some() || flags.resources != ResourceFlags::default();
+    ensure!(is_given, "you must provide one or more flags when using this command");
+    // The daemon leaves alone what is zero.
+    let mut body = HostConfig::default();
+    flags.resources.apply(&mut body)?;
     if let Some(restart) = &flags.restart {
-        let (policy, retries) = restart.split_once(':').unwrap_or((restart, "0"));
-        let retries: u32 = retries.parse().with_context(|| format!("invalid restart policy format: {restart:?}"))?;
-        body.insert("RestartPolicy".to_owned(), json!({"Name": policy, "MaximumRetryCount": retries}));
+        body.restart_policy = restart_policy(restart)?;
     }
-    ensure!(!body.is_empty(), "you must provide one or more flags when using this command");
     let mut errors = Vec::new();
     for container in &flags.containers {
         let answer = client.post(&format!("/containers/{}/update", encode(container)), &body).await;
@@ -36,10 +38,7 @@ pub async fn run(flags: UpdateFlags, client: &Client) -> anyhow::Result<()> {
             Err(error) => errors.push(crate::output::chain(&error)),
             Ok(answer) => {
                 println!("{container}");
-                let answer: Value = serde_json::from_slice(&answer).context("the daemon sent invalid JSON")?;
-                for warning in answer["Warnings"].as_array().into_iter().flatten() {
-                    eprintln!("{}", text(warning));
-                }
+                parse::<ContainerUpdated>(&answer)?.warnings.iter().flatten().for_each(|text| eprintln!("{text}"));
             }
         }
     }

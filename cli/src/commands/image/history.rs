@@ -2,11 +2,10 @@
 
 use clap::Args;
 use jiff::Timestamp;
-use serde_json::Value;
+use skep_docker_json::types::image::HistoryItem;
 
 use super::platform_query;
 use crate::client::Client;
-use crate::commands::text;
 use crate::output::format::Format;
 use crate::output::human::{duration, short_id, size};
 use crate::output::table::Table;
@@ -40,13 +39,13 @@ pub struct HistoryFlags {
 pub async fn run(flags: HistoryFlags, client: &Client) -> anyhow::Result<()> {
     let format = flags.format.as_deref().map(Format::parse).transpose()?;
     let path = format!("/images/{}/history?{}", flags.image, platform_query(flags.platform.as_deref())?);
-    let steps: Vec<Value> = client.get(&path).await?;
+    let steps: Vec<HistoryItem> = client.get(&path).await?;
     let now = Timestamp::now().as_second();
     let created = if flags.human { "CREATED" } else { "CREATED AT" };
     let mut table = Table::new(&["IMAGE", created, "CREATED BY", "SIZE", "COMMENT"]);
     for step in &steps {
-        let (at, bytes) = (step["Created"].as_i64().unwrap_or(0), step["Size"].as_u64().unwrap_or(0));
-        let id = short_id(&text(&step["Id"]), flags.no_trunc);
+        let (at, bytes) = (step.created, step.size);
+        let id = short_id(&step.id, flags.no_trunc);
         if flags.quiet {
             println!("{id}");
             continue;
@@ -55,9 +54,9 @@ pub async fn run(flags: HistoryFlags, client: &Client) -> anyhow::Result<()> {
         table.row([
             id,
             if flags.human { format!("{} ago", duration(now - at)) } else { date },
-            shortened(&text(&step["CreatedBy"]).replace('\t', " "), flags.no_trunc),
+            shortened(&step.created_by.replace('\t', " "), flags.no_trunc),
             if flags.human { size(bytes) } else { bytes.to_string() },
-            text(&step["Comment"]),
+            step.comment.clone(),
         ]);
     }
     if flags.quiet { Ok(()) } else { table.print_as(format.as_ref()) }

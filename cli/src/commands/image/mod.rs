@@ -13,19 +13,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 use http::Method;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
+use skep_docker_json::types::image::{ImageDeleted, ImageSummary, ImagesPruned};
 use tokio::fs::File;
 use tokio_util::io::ReaderStream;
 
-use super::{confirm, each, filter_pairs, filters, inspect, text};
-use crate::client::{Body, Client, encode, is_not_found, whole};
+use super::{confirm, each, filter_pairs, filters, inspect};
+use crate::client::{Body, Client, encode, is_not_found, parse};
 use crate::output::format::Format;
 use crate::output::human::{duration, short_id, size};
 use crate::output::table::Table;
@@ -214,7 +214,7 @@ async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
         wanted.push(("reference".to_owned(), vec![repository.clone()]));
     }
     let path = format!("/images/json?all={}&filters={}", u8::from(flags.all), filters(&wanted));
-    let images: Vec<Value> = client.get(&path).await?;
+    let images: Vec<ImageSummary> = client.get(&path).await?;
     let now = Timestamp::now().as_second();
     let mut headings = vec!["REPOSITORY", "TAG", "IMAGE ID", "CREATED", "SIZE"];
     if flags.digests {
@@ -222,11 +222,10 @@ async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     }
     let mut table = Table::new(&headings);
     for image in &images {
-        let whole_id = text(&image["Id"]);
-        let id = if flags.no_trunc { whole_id } else { short_id(&whole_id, false) };
+        let id = short_id(&image.id, flags.no_trunc);
         for (repository, tag, digest) in names_of(image) {
-            let created = format!("{} ago", duration(now - image["Created"].as_i64().unwrap_or(now)));
-            let size = size(image["Size"].as_u64().unwrap_or(0));
+            let created = format!("{} ago", duration(now - image.created));
+            let size = size(image.size);
             if flags.quiet {
                 println!("{id}");
             } else if let Some(format) = &format {
@@ -247,14 +246,12 @@ async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
 }
 
 /// Repository, tag and digest for each name of an image.
-fn names_of(image: &Value) -> Vec<(String, String, String)> {
-    let list = |key: &str| -> Vec<String> { image[key].as_array().into_iter().flatten().map(text).collect() };
-    let digests = list("RepoDigests");
+fn names_of(image: &ImageSummary) -> Vec<(String, String, String)> {
+    let (tagged, digests) = (&image.repo_tags, &image.repo_digests);
     let digest_of = |repository: &str| {
         let found = digests.iter().filter_map(|d| d.split_once('@')).find(|(name, _)| *name == repository);
         found.map_or("<none>".to_owned(), |(_, digest)| digest.to_owned())
     };
-    let tagged = list("RepoTags");
     let names = tagged
         .iter()
         .filter_map(|t| t.rsplit_once(':'))
@@ -280,12 +277,10 @@ async fn rm(flags: RmFlags, client: &Client) -> anyhow::Result<()> {
             }
             result => result?,
         };
-        let lines: Vec<Value> = serde_json::from_slice(&lines).context("the daemon sent invalid JSON")?;
-        for line in &lines {
-            match (line["Untagged"].as_str(), line["Deleted"].as_str()) {
-                (Some(name), _) => println!("Untagged: {name}"),
-                (None, Some(id)) => println!("Deleted: {id}"),
-                (None, None) => {}
+        for line in parse::<Vec<ImageDeleted>>(&lines)? {
+            match line {
+                ImageDeleted::Untagged(name) => println!("Untagged: {name}"),
+                ImageDeleted::Deleted(id) => println!("Deleted: {id}"),
             }
         }
         Ok(())
@@ -345,19 +340,18 @@ async fn prune(flags: PruneFlags, client: &Client) -> anyhow::Result<()> {
     let mut wanted = filter_pairs(&flags.filter)?;
     wanted.push(("dangling".to_owned(), vec![(!flags.all).to_string()]));
     let path = format!("/images/prune?filters={}", filters(&wanted));
-    let pruned = client.open(Method::POST, &path, &[], whole(Bytes::new())).await?;
-    let pruned: Value = serde_json::from_slice(&crate::client::collect(pruned).await?)?;
-    let deleted = pruned["ImagesDeleted"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let pruned: ImagesPruned = parse(&client.call(Method::POST, &path, None).await?)?;
+    let deleted = pruned.images_deleted.unwrap_or_default();
     if !deleted.is_empty() {
         println!("Deleted Images:");
         for line in deleted {
-            match line["Untagged"].as_str() {
-                Some(name) => println!("untagged: {name}"),
-                None => println!("deleted: {}", text(&line["Deleted"])),
+            match line {
+                ImageDeleted::Untagged(name) => println!("untagged: {name}"),
+                ImageDeleted::Deleted(id) => println!("deleted: {id}"),
             }
         }
         println!();
     }
-    println!("Total reclaimed space: {}", size(pruned["SpaceReclaimed"].as_u64().unwrap_or(0)));
+    println!("Total reclaimed space: {}", size(pruned.space_reclaimed));
     Ok(())
 }

@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 
 use anyhow::bail;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use clap::Args;
 use http::{Method, Response};
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde_json::Value;
+use skep_docker_json::types::image::Progress as Line;
 
-use crate::client::{Client, credentials, encode, whole};
-use crate::commands::text;
+use crate::client::{Client, credentials, encode, for_each_line, parse, whole};
 
 /// Pull an image to this node
 #[derive(Debug, Args)]
@@ -82,27 +80,7 @@ pub fn canonical(image: &str) -> String {
 /// The error that the daemon reports.
 pub async fn follow(answer: Response<Incoming>, show: Show) -> anyhow::Result<()> {
     let mut progress = Progress::new(show);
-    for_each_line(answer, |line| progress.line(&serde_json::from_slice(line)?)).await
-}
-
-/// Calls `take` for each line of an answer, as soon as it is there.
-pub async fn for_each_line(
-    answer: Response<Incoming>,
-    mut take: impl FnMut(&[u8]) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let mut body = answer.into_body();
-    let mut buffer = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame?.into_data() else { continue };
-        buffer.extend_from_slice(&data);
-        while let Some(end) = buffer.iter().position(|b| *b == b'\n') {
-            let line = buffer.split_to(end + 1);
-            if !line.trim_ascii().is_empty() {
-                take(&line)?;
-            }
-        }
-    }
-    Ok(())
+    for_each_line(answer, |line| progress.line(&parse(line)?)).await
 }
 
 struct Progress {
@@ -122,21 +100,21 @@ impl Progress {
         Self { show, bars: target.map(|target| (MultiProgress::with_draw_target(target), BTreeMap::new())) }
     }
 
-    fn line(&mut self, line: &Value) -> anyhow::Result<()> {
-        if let Some(error) = line["error"].as_str() {
-            bail!("{error}");
+    fn line(&mut self, line: &Line) -> anyhow::Result<()> {
+        if !line.error.is_empty() {
+            bail!("{}", line.error);
         }
         // For programs; the line before it says the same.
-        if !line["aux"].is_null() {
+        if line.aux.is_some() {
             return Ok(());
         }
-        let (id, status) = (text(&line["id"]), text(&line["status"]));
-        let line_text = match line["stream"].as_str() {
-            Some(stream) => stream.trim_end().to_owned(),
-            None if id.is_empty() => status.clone(),
-            None => format!("{id}: {status}"),
+        let Line { id, status, stream, .. } = line;
+        let line_text = match (stream.is_empty(), id.is_empty()) {
+            (false, _) => stream.trim_end().to_owned(),
+            (true, true) => status.clone(),
+            (true, false) => format!("{id}: {status}"),
         };
-        let counts = line["progressDetail"]["current"].as_u64().zip(line["progressDetail"]["total"].as_u64());
+        let counts = line.progress_detail.as_ref().map(|detail| (detail.current, detail.total));
         if let Some((all, bars)) = &mut self.bars
             && !id.is_empty()
             && !status.starts_with("Pulling from")

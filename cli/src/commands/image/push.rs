@@ -4,12 +4,12 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
-use serde_json::json;
+use skep_docker_json::types::extensions::Deliver;
 use skep_proto::model::image_transfer::DeliveredImage;
 
 use super::platform_query;
-use super::pull::{Show, canonical, follow, for_each_line, with_tag};
-use crate::client::{Client, credentials, encode, whole};
+use super::pull::{Show, canonical, follow, with_tag};
+use crate::client::{Client, credentials, encode, for_each_line, whole};
 
 /// Push an image to its registry, or to nodes of the cluster
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ pub async fn run(flags: PushFlags, client: &Client) -> anyhow::Result<()> {
 
 /// Prints a line for each node as soon as it is done.
 async fn deliver(flags: &PushFlags, client: &Client) -> anyhow::Result<()> {
-    let request = json!({"Image": flags.image, "Nodes": flags.nodes}).to_string();
+    let request = serde_json::to_vec(&Deliver { image: flags.image.clone(), nodes: flags.nodes.clone() })?;
     let headers = [("Content-Type", "application/json")];
     let answer = client.open(Method::POST, "/skep/images/deliver", &headers, whole(request)).await?;
     let mut failed = 0;

@@ -1,10 +1,10 @@
 //! `skep search`.
 
 use clap::Args;
-use serde_json::Value;
+use skep_docker_json::types::image::SearchResult;
 
 use crate::client::{Client, credentials, encode, whole};
-use crate::commands::{filter_pairs, filters, text};
+use crate::commands::{filter_pairs, filters};
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -41,14 +41,14 @@ pub async fn run(flags: SearchFlags, client: &Client) -> anyhow::Result<()> {
     let auth = credentials::header_for(&flags.term)?;
     let headers: Vec<(&str, &str)> = auth.iter().map(|auth| ("X-Registry-Auth", auth.as_str())).collect();
     let answer = client.open(http::Method::GET, &path, &headers, whole(bytes::Bytes::new())).await?;
-    let found: Vec<Value> = serde_json::from_slice(&crate::client::collect(answer).await?)?;
+    let found: Vec<SearchResult> = crate::client::parse(&crate::client::collect(answer).await?)?;
     let mut table = Table::new(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
     for repository in &found {
-        let official = if repository["is_official"] == true { "[OK]" } else { "" };
+        let official = if repository.is_official { "[OK]" } else { "" };
         table.row([
-            text(&repository["name"]),
-            shortened(&text(&repository["description"]).replace(['\n', '\r'], " "), flags.no_trunc),
-            repository["star_count"].to_string(),
+            repository.name.clone(),
+            shortened(&repository.description.replace(['\n', '\r'], " "), flags.no_trunc),
+            repository.star_count.to_string(),
             official.to_owned(),
         ]);
     }

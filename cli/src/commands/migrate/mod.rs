@@ -1,5 +1,7 @@
 //! `skep import docker`: takes images, volumes, networks and containers from a Docker daemon on the same host. It only
 //! reads there. What exists here by the same name is left as it is, so an interrupted run is continued by another one.
+//!
+//! Docker's objects stay untyped here: a key that skep does not know must reach the daemon, which refuses it by name.
 
 mod containers;
 mod images;

@@ -2,11 +2,15 @@
 
 use anyhow::{Context, bail};
 use clap::Args;
-use serde_json::{Map, Value, json};
+use skep_docker_json::types::Empty;
+use skep_docker_json::types::service::{
+    ContainerSpec, Driver, EndpointSpec, Placement, Preference, Replicated, ReplicatedJob, ServiceMode, ServiceSpec,
+    Spread, TaskSpec,
+};
 use skep_proto::model::volume::{MOVE, POLICY, STAY};
 
 use super::health::HealthFlags;
-use super::lists::{ListChanges, Lists};
+use super::lists::{ListChanges, Lists, attachments, change};
 use super::mount;
 use super::progress::WaitFlags;
 use super::publish;
@@ -15,7 +19,7 @@ use super::rollout::Rollouts;
 use super::security::{SecurityChanges, SecurityFlags};
 use super::values::{bytes, nano_cpus, nanoseconds, words};
 use crate::commands::file_reference::{CreateFiles, UpdateFiles};
-use crate::commands::pairs;
+use crate::commands::{pairs, set, set_in};
 
 /// Flags that both commands share.
 #[derive(Debug, Default, Args)]
@@ -167,7 +171,7 @@ pub struct UpdateFlags {
     #[arg(long)]
     pub rollback: bool,
     #[command(flatten)]
-    lists: ListChanges,
+    pub lists: ListChanges,
     #[command(flatten)]
     pub files: UpdateFiles,
     #[command(flatten)]
@@ -226,51 +230,48 @@ impl CreateFlags {
     ///
     /// # Errors
     /// When a value is invalid.
-    pub fn spec(&self) -> anyhow::Result<Value> {
-        let mut spec = json!({
-            "Name": self.name.clone().unwrap_or_else(random_name),
-            "Labels": pairs(&self.label),
-            "TaskTemplate": {
-                "ContainerSpec": {"Image": self.image, "Labels": pairs(&self.container_label)},
-                "Placement": {
-                    "Constraints": self.constraint,
-                    "Preferences": preferences(&self.placement_pref)?,
-                    "MaxReplicas": self.replicas_max_per_node,
-                },
+    pub fn spec(&self) -> anyhow::Result<ServiceSpec> {
+        let mut mode = ServiceMode::default();
+        match self.mode.as_str() {
+            "replicated" => mode.replicated = Some(Replicated { replicas: Some(1) }),
+            "global" => mode.global = Some(Empty {}),
+            "replicated-job" => {
+                mode.replicated_job = Some(ReplicatedJob { max_concurrent: Some(1), total_completions: Some(1) });
+            }
+            "global-job" => mode.global_job = Some(Empty {}),
+            other => bail!("the mode is replicated, global, replicated-job or global-job, not {other:?}"),
+        }
+        let mut container = ContainerSpec {
+            image: self.image.clone(),
+            labels: pairs(&self.container_label),
+            command: split(self.entrypoint.as_ref())?.unwrap_or_default(),
+            args: self.command.clone(),
+            env: self.env.clone(),
+            mounts: self.mount.iter().map(|text| mount::parse(text)).collect::<anyhow::Result<_>>()?,
+            ..ContainerSpec::default()
+        };
+        self.security.apply(&mut container)?;
+        let placement = Placement {
+            constraints: self.constraint.clone(),
+            preferences: preferences(&self.placement_pref)?,
+            max_replicas: self.replicas_max_per_node,
+            platforms: Vec::new(),
+        };
+        let ports = self.publish.iter().map(|text| publish::parse(text)).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut spec = ServiceSpec {
+            name: self.name.clone().unwrap_or_else(random_name),
+            labels: pairs(&self.label),
+            task_template: TaskSpec {
+                container_spec: Some(container),
+                placement: Some(placement),
+                networks: attachments(&self.network).collect(),
+                ..TaskSpec::default()
             },
-            "Mode": match self.mode.as_str() {
-                "replicated" => json!({"Replicated": {"Replicas": 1}}),
-                "global" => json!({"Global": {}}),
-                "replicated-job" => json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 1}}),
-                "global-job" => json!({"GlobalJob": {}}),
-                other => bail!("the mode is replicated, global, replicated-job or global-job, not {other:?}"),
-            },
-            "EndpointSpec": {},
-        });
-        let container = &mut spec["TaskTemplate"]["ContainerSpec"];
-        if !self.command.is_empty() {
-            container["Args"] = json!(self.command);
-        }
-        if let Some(line) = &self.entrypoint {
-            container["Command"] = json!(words(line));
-        }
-        if !self.env.is_empty() {
-            container["Env"] = json!(self.env);
-        }
-        if !self.mount.is_empty() {
-            container["Mounts"] =
-                json!(self.mount.iter().map(|m| mount::parse(m)).collect::<anyhow::Result<Vec<_>>>()?);
-        }
-        if !self.network.is_empty() {
-            spec["TaskTemplate"]["Networks"] =
-                json!(self.network.iter().map(|n| json!({"Target": n})).collect::<Vec<_>>());
-        }
-        let ports = self.publish.iter().map(|p| publish::parse(p)).collect::<anyhow::Result<Vec<_>>>()?;
-        if !ports.is_empty() {
-            spec["EndpointSpec"]["Ports"] = json!(ports.concat());
-        }
-        self.lists.apply(&mut spec)?;
-        self.security.apply(&mut spec["TaskTemplate"]["ContainerSpec"])?;
+            mode,
+            endpoint_spec: Some(EndpointSpec { ports: ports.concat(), ..EndpointSpec::default() }),
+            ..ServiceSpec::default()
+        };
+        self.lists.apply(&mut spec.task_template)?;
         self.common.apply(&mut spec)?;
         Ok(spec)
     }
@@ -290,148 +291,121 @@ impl UpdateFlags {
     ///
     /// # Errors
     /// When a value is invalid.
-    pub fn apply(&self, mut spec: Value) -> anyhow::Result<Value> {
-        self.common.apply(&mut spec)?;
-        self.lists.apply(&mut spec)?;
-        self.security.apply(&mut spec["TaskTemplate"]["ContainerSpec"])?;
-        let labels = object(&mut spec["Labels"]);
-        labels.extend(pairs(&self.label_add));
-        self.label_rm.iter().for_each(|key| drop(labels.remove(key)));
-        let task = &mut spec["TaskTemplate"];
-        if self.force {
-            task["ForceUpdate"] = json!(task["ForceUpdate"].as_u64().unwrap_or(0) + 1);
-        }
-        if !self.constraint_add.is_empty() || !self.constraint_rm.is_empty() {
-            let constraints = list(&mut task["Placement"]["Constraints"]);
-            constraints.retain(|c| !self.constraint_rm.iter().any(|rm| c == rm));
-            constraints.extend(self.constraint_add.iter().map(|c| json!(c)));
-        }
-        if !self.placement_pref_add.is_empty() || !self.placement_pref_rm.is_empty() {
-            let gone = preferences(&self.placement_pref_rm)?;
-            let known = list(&mut task["Placement"]["Preferences"]);
-            known.retain(|p| !gone.contains(p));
-            known.extend(preferences(&self.placement_pref_add)?);
-        }
-        set_in(task, "Placement", "MaxReplicas", self.replicas_max_per_node);
-        let container = &mut task["ContainerSpec"];
-        if let Some(image) = &self.image {
-            container["Image"] = json!(image);
-        }
-        if let Some(line) = &self.entrypoint {
-            container["Command"] = json!(words(line));
-        }
-        if let Some(line) = &self.args {
-            container["Args"] = json!(words(line));
-        }
-        if !self.env_add.is_empty() || !self.env_rm.is_empty() {
-            let name_of = |line: &str| line.split('=').next().unwrap_or_default().to_owned();
-            let gone: Vec<String> =
-                self.env_rm.iter().cloned().chain(self.env_add.iter().map(|e| name_of(e))).collect();
-            let env = list(&mut container["Env"]);
-            env.retain(|line| !gone.contains(&name_of(line.as_str().unwrap_or_default())));
-            env.extend(self.env_add.iter().map(|e| json!(e)));
-        }
+    pub fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
+        self.common.apply(spec)?;
+        spec.labels.extend(pairs(&self.label_add));
+        spec.labels.retain(|key, _| !self.label_rm.contains(key));
         if !self.publish_add.is_empty() || !self.publish_rm.is_empty() {
-            let ports = list(&mut spec["EndpointSpec"]["Ports"]);
-            ports.retain(|p| !self.publish_rm.iter().any(|target| p["TargetPort"] == *target));
+            let ports = &mut spec.endpoint_spec.get_or_insert_default().ports;
+            ports.retain(|port| !self.publish_rm.iter().any(|target| port.target_port == u32::from(*target)));
             for port in &self.publish_add {
                 ports.extend(publish::parse(port)?);
             }
         }
-        Ok(spec)
+        let task = &mut spec.task_template;
+        self.lists.apply(task)?;
+        task.force_update += u64::from(self.force);
+        if !self.constraint_add.is_empty() || !self.constraint_rm.is_empty() {
+            change(&mut task.placement.get_or_insert_default().constraints, &self.constraint_add, &self.constraint_rm);
+        }
+        if !self.placement_pref_add.is_empty() || !self.placement_pref_rm.is_empty() {
+            let gone = preferences(&self.placement_pref_rm)?;
+            let known = &mut task.placement.get_or_insert_default().preferences;
+            known.retain(|preference| !gone.contains(preference));
+            known.extend(preferences(&self.placement_pref_add)?);
+        }
+        set_in(&mut task.placement, |placement| &mut placement.max_replicas, self.replicas_max_per_node);
+        let container = task.container_spec.get_or_insert_default();
+        set(&mut container.image, self.image.as_deref());
+        set(&mut container.command, split(self.entrypoint.as_ref())?);
+        set(&mut container.args, split(self.args.as_ref())?);
+        let name_of = |line: &String| line.split('=').next().unwrap_or_default().to_owned();
+        let gone: Vec<String> = self.env_rm.iter().cloned().chain(self.env_add.iter().map(name_of)).collect();
+        container.env.retain(|line| !gone.contains(&name_of(line)));
+        container.env.extend_from_slice(&self.env_add);
+        self.security.apply(container)
     }
 }
 
 impl Common {
-    fn apply_counts(&self, mode: &mut Value) -> anyhow::Result<()> {
-        if mode["ReplicatedJob"].is_object() {
+    fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
+        self.apply_counts(&mut spec.mode)?;
+        set_in(&mut spec.endpoint_spec, |endpoint| &mut endpoint.mode, self.endpoint_mode.as_deref());
+        spec.labels.extend(self.volume_policy.clone().map(|policy| (POLICY.to_owned(), policy)));
+        self.rollouts.apply(spec)?;
+        let task = &mut spec.task_template;
+        self.apply_resources(task)?;
+        let restart = &mut task.restart_policy;
+        set_in(restart, |policy| &mut policy.condition, self.restart_condition.as_deref());
+        set_in(restart, |policy| &mut policy.delay, nanoseconds("--restart-delay", self.restart_delay.as_ref())?);
+        set_in(restart, |policy| &mut policy.max_attempts, self.restart_max_attempts);
+        set_in(restart, |policy| &mut policy.window, nanoseconds("--restart-window", self.restart_window.as_ref())?);
+        set(&mut task.log_driver, self.log_driver.clone().map(|name| Driver { name, ..Driver::default() }));
+        if !self.log_opt.is_empty() {
+            task.log_driver.get_or_insert_default().options.extend(pairs(&self.log_opt));
+        }
+        let container = task.container_spec.get_or_insert_default();
+        set(&mut container.hostname, self.hostname.as_deref());
+        set(&mut container.user, self.user.as_deref());
+        set(&mut container.dir, self.workdir.as_deref());
+        set(&mut container.stop_signal, self.stop_signal.as_deref());
+        set(&mut container.stop_grace_period, nanoseconds("--stop-grace-period", self.stop_grace_period.as_ref())?);
+        set(&mut container.oom_score_adj, self.oom_score_adj);
+        container.tty |= self.tty;
+        container.read_only |= self.read_only;
+        self.health.apply(&mut container.healthcheck)
+    }
+
+    fn apply_counts(&self, mode: &mut ServiceMode) -> anyhow::Result<()> {
+        if let Some(job) = &mut mode.replicated_job {
+            set(&mut job.total_completions, self.replicas);
             // As with Docker's client: without a limit, all tasks run at once.
-            set_in(mode, "ReplicatedJob", "TotalCompletions", self.replicas);
-            set_in(mode, "ReplicatedJob", "MaxConcurrent", self.max_concurrent.or(self.replicas));
+            set(&mut job.max_concurrent, self.max_concurrent.or(self.replicas));
             return Ok(());
         }
         if self.max_concurrent.is_some() {
             bail!("max-concurrent can only be used with replicated-job mode");
         }
-        if self.replicas.is_some() && !mode["Replicated"].is_object() {
+        if self.replicas.is_some() && mode.replicated.is_none() {
             bail!("replicas can only be used with replicated or replicated-job mode");
         }
-        set_in(mode, "Replicated", "Replicas", self.replicas);
+        set_in(&mut mode.replicated, |replicated| &mut replicated.replicas, self.replicas);
         Ok(())
     }
 
-    fn apply(&self, spec: &mut Value) -> anyhow::Result<()> {
-        self.apply_counts(&mut spec["Mode"])?;
-        set(&mut spec["EndpointSpec"], "Mode", self.endpoint_mode.as_deref());
-        set(&mut spec["Labels"], POLICY, self.volume_policy.as_deref());
-        let task = &mut spec["TaskTemplate"];
-        let container = &mut task["ContainerSpec"];
-        set(container, "Hostname", self.hostname.as_deref());
-        set(container, "User", self.user.as_deref());
-        set(container, "Dir", self.workdir.as_deref());
-        set(container, "StopSignal", self.stop_signal.as_deref());
-        set(container, "StopGracePeriod", nanoseconds("--stop-grace-period", self.stop_grace_period.as_ref())?);
-        set(container, "TTY", self.tty.then_some(true));
-        set(container, "ReadOnly", self.read_only.then_some(true));
-        set(container, "OomScoreAdj", self.oom_score_adj);
-        let resources = &mut task["Resources"];
-        set_in(resources, "Limits", "NanoCPUs", self.limit_cpu.map(nano_cpus));
-        set_in(resources, "Limits", "MemoryBytes", bytes("--limit-memory", self.limit_memory.as_ref())?);
-        set_in(resources, "Limits", "Pids", self.limit_pids);
-        set_in(resources, "Reservations", "NanoCPUs", self.reserve_cpu.map(nano_cpus));
-        set_in(resources, "Reservations", "MemoryBytes", bytes("--reserve-memory", self.reserve_memory.as_ref())?);
-        set_in(task, "RestartPolicy", "Condition", self.restart_condition.as_deref());
-        set_in(task, "RestartPolicy", "Delay", nanoseconds("--restart-delay", self.restart_delay.as_ref())?);
-        set_in(task, "RestartPolicy", "MaxAttempts", self.restart_max_attempts);
-        set_in(task, "RestartPolicy", "Window", nanoseconds("--restart-window", self.restart_window.as_ref())?);
-        if let Some(name) = &self.log_driver {
-            task["LogDriver"] = json!({"Name": name});
+    fn apply_resources(&self, task: &mut TaskSpec) -> anyhow::Result<()> {
+        let before = task.resources.clone().unwrap_or_default();
+        let mut resources = before.clone();
+        let (limits, reserved) = (&mut resources.limits, &mut resources.reservations);
+        set_in(limits, |limits| &mut limits.nano_cpus, self.limit_cpu.map(nano_cpus));
+        set_in(limits, |limits| &mut limits.memory_bytes, bytes("--limit-memory", self.limit_memory.as_ref())?);
+        set_in(limits, |limits| &mut limits.pids, self.limit_pids);
+        set_in(reserved, |reserved| &mut reserved.nano_cpus, self.reserve_cpu.map(nano_cpus));
+        let memory = bytes("--reserve-memory", self.reserve_memory.as_ref())?;
+        set_in(reserved, |reserved| &mut reserved.memory_bytes, memory);
+        // An empty part in place of none would count as a change, and replace the tasks.
+        if resources != before {
+            task.resources = Some(resources);
         }
-        if !self.log_opt.is_empty() {
-            object(&mut task["LogDriver"]["Options"]).extend(pairs(&self.log_opt));
-        }
-        self.health.apply(&mut spec["TaskTemplate"]["ContainerSpec"])?;
-        self.rollouts.apply(spec)
+        Ok(())
     }
 }
 
+fn split(line: Option<&String>) -> anyhow::Result<Option<Vec<String>>> {
+    line.map(|line| Ok(words(line))).transpose()
+}
+
 /// Converts `spread=node.labels.zone` to the form of the API.
-fn preferences(given: &[String]) -> anyhow::Result<Vec<Value>> {
+fn preferences(given: &[String]) -> anyhow::Result<Vec<Preference>> {
     let read = |text: &String| {
         let (strategy, over) =
             text.split_once('=').context("placement preference must be of the format \"<strategy>=<arg>\"")?;
         if strategy != "spread" {
             bail!("unsupported placement preference {strategy} (only spread is supported)");
         }
-        Ok(json!({"Spread": {"SpreadDescriptor": over}}))
+        Ok(Preference { spread: Some(Spread { spread_descriptor: over.to_owned() }) })
     };
     given.iter().map(read).collect()
-}
-
-pub(super) fn set(object: &mut Value, key: &str, value: Option<impl Into<Value>>) {
-    if let Some(value) = value {
-        object[key] = value.into();
-    }
-}
-
-pub(super) fn set_in(object: &mut Value, part: &str, key: &str, value: Option<impl Into<Value>>) {
-    if let Some(value) = value {
-        object[part][key] = value.into();
-    }
-}
-
-pub(super) fn object(value: &mut Value) -> &mut Map<String, Value> {
-    if !value.is_object() {
-        *value = json!({});
-    }
-    value.as_object_mut().expect("just made one")
-}
-
-pub(super) fn list(value: &mut Value) -> &mut Vec<Value> {
-    if !value.is_array() {
-        *value = json!([]);
-    }
-    value.as_array_mut().expect("just made one")
 }
 
 fn random_name() -> String {
@@ -441,6 +415,7 @@ fn random_name() -> String {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -452,7 +427,7 @@ mod tests {
 
     fn create(line: &str) -> Value {
         let words = std::iter::once("create").chain(line.split(' '));
-        Create::try_parse_from(words).unwrap().flags.spec().unwrap()
+        json!(Create::try_parse_from(words).unwrap().flags.spec().unwrap())
     }
 
     #[test]
@@ -488,7 +463,7 @@ mod tests {
     fn an_update_config_without_parallelism_changes_one_task_at_a_time() {
         assert_eq!(
             create("--update-order start-first x")["UpdateConfig"],
-            json!({"Parallelism": 1, "Order": "start-first"})
+            json!({"Parallelism": 1, "MaxFailureRatio": 0, "Order": "start-first"})
         );
     }
 }

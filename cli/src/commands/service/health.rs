@@ -1,13 +1,13 @@
-//! Flags of services for health checks.
+//! Flags of services and containers for health checks.
 
 use anyhow::ensure;
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::service::Healthcheck;
 
-use super::flags::set;
 use super::values::nanoseconds;
+use crate::commands::set;
 
-/// Flags for the health check of a service's containers.
+/// Flags for the health check of containers.
 #[derive(Debug, Default, Args)]
 pub struct HealthFlags {
     /// Command line that checks the container's health; empty for the image's
@@ -34,38 +34,34 @@ pub struct HealthFlags {
 }
 
 impl HealthFlags {
-    /// Applies the flags to a container's spec.
+    /// Applies the flags to a container's health check.
     ///
     /// # Errors
     /// When a value is invalid, or `--no-healthcheck` conflicts with another flag.
-    pub fn apply(&self, container: &mut Value) -> anyhow::Result<()> {
-        let spans = [
-            ("Interval", nanoseconds("--health-interval", self.health_interval.as_ref())?),
-            ("Timeout", nanoseconds("--health-timeout", self.health_timeout.as_ref())?),
-            ("StartPeriod", nanoseconds("--health-start-period", self.health_start_period.as_ref())?),
-            ("StartInterval", nanoseconds("--health-start-interval", self.health_start_interval.as_ref())?),
-        ];
-        let is_given =
-            self.health_cmd.is_some() || self.health_retries.is_some() || spans.iter().any(|(_, span)| span.is_some());
+    pub fn apply(&self, check: &mut Option<Healthcheck>) -> anyhow::Result<()> {
+        let spans =
+            [&self.health_interval, &self.health_timeout, &self.health_start_period, &self.health_start_interval];
+        let is_given = self.health_cmd.is_some() || self.health_retries.is_some() || spans.iter().any(|s| s.is_some());
         if self.no_healthcheck {
             ensure!(!is_given, "--no-healthcheck conflicts with --health-* options");
-            container["Healthcheck"] = json!({"Test": ["NONE"]});
+            *check = Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() });
             return Ok(());
         }
         if !is_given {
             return Ok(());
         }
-        if !container["Healthcheck"].is_object() || container["Healthcheck"]["Test"] == json!(["NONE"]) {
-            container["Healthcheck"] = json!({});
-        }
-        let check = &mut container["Healthcheck"];
-        let test = self.health_cmd.as_ref().map(|line| match line.as_str() {
-            "" => json!([]),
-            line => json!(["CMD-SHELL", line]),
+        check.take_if(|check| check.test == ["NONE"]);
+        let check = check.get_or_insert_default();
+        let test = self.health_cmd.as_deref().map(|line| match line {
+            "" => Vec::new(),
+            line => vec!["CMD-SHELL".to_owned(), line.to_owned()],
         });
-        set(check, "Test", test);
-        set(check, "Retries", self.health_retries);
-        spans.into_iter().for_each(|(key, span)| set(check, key, span));
+        set(&mut check.test, test);
+        set(&mut check.retries, self.health_retries);
+        set(&mut check.interval, nanoseconds("--health-interval", self.health_interval.as_ref())?);
+        set(&mut check.timeout, nanoseconds("--health-timeout", self.health_timeout.as_ref())?);
+        set(&mut check.start_period, nanoseconds("--health-start-period", self.health_start_period.as_ref())?);
+        set(&mut check.start_interval, nanoseconds("--health-start-interval", self.health_start_interval.as_ref())?);
         Ok(())
     }
 }
@@ -73,6 +69,7 @@ impl HealthFlags {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -82,22 +79,21 @@ mod tests {
         flags: HealthFlags,
     }
 
-    fn apply(words: &[&str], mut container: Value) -> anyhow::Result<Value> {
+    fn apply(words: &[&str], check: &Value) -> anyhow::Result<Value> {
         let flags = Line::try_parse_from(std::iter::once(&"x").chain(words)).unwrap().flags;
-        flags.apply(&mut container).map(|()| container)
+        let mut check = serde_json::from_value(check.clone()).unwrap();
+        flags.apply(&mut check).map(|()| json!(check))
     }
 
     #[test]
     fn flags_become_what_dockers_client_sends_and_other_settings_stay() {
-        let checked = apply(&["--health-cmd", "ask me", "--health-interval", "2s", "--health-retries", "2"], json!({}));
+        let words = ["--health-cmd", "ask me", "--health-interval", "2s", "--health-retries", "2"];
         let check = json!({"Test": ["CMD-SHELL", "ask me"], "Interval": 2_000_000_000_i64, "Retries": 2});
-        let checked = checked.unwrap();
-        assert_eq!(checked["Healthcheck"], check);
-        let changed = apply(&["--health-retries", "5"], checked.clone()).unwrap();
-        assert_eq!(changed["Healthcheck"]["Test"], check["Test"]);
-        assert_eq!(changed["Healthcheck"]["Retries"], 5);
-        assert_eq!(apply(&[], checked.clone()).unwrap(), checked);
-        assert_eq!(apply(&["--no-healthcheck"], checked).unwrap()["Healthcheck"], json!({"Test": ["NONE"]}));
-        assert!(apply(&["--no-healthcheck", "--health-retries", "1"], json!({})).is_err());
+        assert_eq!(apply(&words, &Value::Null).unwrap(), check);
+        let changed = apply(&["--health-retries", "5"], &check).unwrap();
+        assert_eq!((&changed["Test"], &changed["Retries"]), (&check["Test"], &json!(5)));
+        assert_eq!(apply(&[], &check).unwrap(), check);
+        assert_eq!(apply(&["--no-healthcheck"], &check).unwrap(), json!({"Test": ["NONE"]}));
+        assert!(apply(&["--no-healthcheck", "--health-retries", "1"], &Value::Null).is_err());
     }
 }

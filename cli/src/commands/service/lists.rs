@@ -3,11 +3,14 @@
 
 use anyhow::{Context, bail};
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::network::Network;
+use skep_docker_json::types::service::{
+    ContainerSpec, DiscreteResource, DnsConfig, GenericResource, NetworkAttachment, TaskSpec,
+};
 
-use super::flags::{list, object};
 use super::mount;
-use crate::commands::pairs;
+use crate::client::{Client, encode};
+use crate::commands::{pairs, text_lines};
 
 /// Flags of `service create`.
 #[derive(Debug, Default, Args)]
@@ -90,21 +93,15 @@ impl Lists {
     ///
     /// # Errors
     /// When a value is invalid, or a file cannot be read.
-    pub fn apply(&self, spec: &mut Value) -> anyhow::Result<()> {
-        let task = &mut spec["TaskTemplate"];
+    pub fn apply(&self, task: &mut TaskSpec) -> anyhow::Result<()> {
         reserve(task, &self.generic_resource, &[])?;
-        let container = &mut task["ContainerSpec"];
-        for path in &self.env_file {
-            let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-            let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-            // Variables of the command line come later, and override these.
-            let lines: Vec<Value> = lines.map(|line| json!(line)).collect();
-            list(&mut container["Env"]).splice(0..0, lines);
-        }
-        for (key, values) in [("Nameservers", &self.dns), ("Options", &self.dns_option), ("Search", &self.dns_search)] {
-            change(&mut container["DNSConfig"], key, values, &[]);
-        }
-        change(container, "Hosts", &hosts(&self.add_host)?, &[]);
+        let container = task.container_spec.get_or_insert_default();
+        // Variables of the command line come later, and override these.
+        container.env.splice(0..0, text_lines(&self.env_file)?);
+        change_dns(container, |dns| &mut dns.nameservers, &self.dns, &[]);
+        change_dns(container, |dns| &mut dns.options, &self.dns_option, &[]);
+        change_dns(container, |dns| &mut dns.search, &self.dns_search, &[]);
+        change(&mut container.hosts, &hosts(&self.add_host)?, &[]);
         Ok(())
     }
 }
@@ -114,68 +111,67 @@ impl ListChanges {
     ///
     /// # Errors
     /// When a value is invalid.
-    pub fn apply(&self, spec: &mut Value) -> anyhow::Result<()> {
-        let task = &mut spec["TaskTemplate"];
+    pub fn apply(&self, task: &mut TaskSpec) -> anyhow::Result<()> {
         reserve(task, &self.generic_resource_add, &self.generic_resource_rm)?;
-        if !self.network_add.is_empty() || !self.network_rm.is_empty() {
-            let networks = list(&mut task["Networks"]);
-            networks.retain(|n| !self.network_rm.iter().any(|name| n["Target"] == *name));
-            networks.extend(self.network_add.iter().map(|name| json!({"Target": name})));
-        }
-        let container = &mut task["ContainerSpec"];
-        if !self.container_label_add.is_empty() || !self.container_label_rm.is_empty() {
-            let labels = object(&mut container["Labels"]);
-            self.container_label_rm.iter().for_each(|key| drop(labels.remove(key)));
-            labels.extend(pairs(&self.container_label_add));
-        }
-        for (key, add, rm) in [
-            ("Nameservers", &self.dns_add, &self.dns_rm),
-            ("Options", &self.dns_option_add, &self.dns_option_rm),
-            ("Search", &self.dns_search_add, &self.dns_search_rm),
-        ] {
-            change(&mut container["DNSConfig"], key, add, rm);
-        }
-        self.change_hosts(container)?;
-        if !self.mount_add.is_empty() || !self.mount_rm.is_empty() {
-            let add = self.mount_add.iter().map(|m| mount::parse(m)).collect::<anyhow::Result<Vec<_>>>()?;
-            let mounts = list(&mut container["Mounts"]);
-            mounts.retain(|m| {
-                let is_removed = self.mount_rm.iter().any(|target| m["Target"] == *target);
-                !is_removed && !add.iter().any(|new| new["Target"] == m["Target"])
-            });
-            mounts.extend(add);
-        }
+        let container = task.container_spec.get_or_insert_default();
+        container.labels.retain(|key, _| !self.container_label_rm.contains(key));
+        container.labels.extend(pairs(&self.container_label_add));
+        change_dns(container, |dns| &mut dns.nameservers, &self.dns_add, &self.dns_rm);
+        change_dns(container, |dns| &mut dns.options, &self.dns_option_add, &self.dns_option_rm);
+        change_dns(container, |dns| &mut dns.search, &self.dns_search_add, &self.dns_search_rm);
+        container.hosts.retain(|line| !self.removes_host(line));
+        change(&mut container.hosts, &hosts(&self.host_add)?, &[]);
+        let added = self.mount_add.iter().map(|text| mount::parse(text)).collect::<anyhow::Result<Vec<_>>>()?;
+        let is_replaced = |target: &String| added.iter().any(|new| new.target == *target);
+        container.mounts.retain(|mount| !self.mount_rm.contains(&mount.target) && !is_replaced(&mount.target));
+        container.mounts.extend(added);
         Ok(())
     }
 
-    fn change_hosts(&self, container: &mut Value) -> anyhow::Result<()> {
-        if self.host_add.is_empty() && self.host_rm.is_empty() {
-            return Ok(());
+    /// Applies `--network-rm` and `--network-add`. The spec has ids, and users write names.
+    ///
+    /// # Errors
+    /// When a network to remove does not exist.
+    pub async fn change_networks(&self, networks: &mut Vec<NetworkAttachment>, client: &Client) -> anyhow::Result<()> {
+        for name in &self.network_rm {
+            let found: Network = client.get(&format!("/networks/{}", encode(name))).await?;
+            networks.retain(|network| network.target != found.id && network.target != found.name);
         }
-        let is_removed = |line: &Value| {
-            let (ip, names) = line.as_str().unwrap_or_default().split_once(' ').unwrap_or_default();
-            self.host_rm.iter().any(|rm| {
-                let (name, address) = rm.split_once(':').map_or((rm.as_str(), None), |(n, a)| (n, Some(a)));
-                names.split_whitespace().any(|n| n == name) && address.is_none_or(|a| a == ip)
-            })
-        };
-        list(&mut container["Hosts"]).retain(|line| !is_removed(line));
-        change(container, "Hosts", &hosts(&self.host_add)?, &[]);
+        networks.extend(attachments(&self.network_add));
         Ok(())
+    }
+
+    fn removes_host(&self, line: &str) -> bool {
+        let (ip, names) = line.split_once(' ').unwrap_or_default();
+        self.host_rm.iter().any(|rm| {
+            let (name, address) = rm.split_once(':').map_or((rm.as_str(), None), |(n, a)| (n, Some(a)));
+            names.split_whitespace().any(|n| n == name) && address.is_none_or(|a| a == ip)
+        })
     }
 }
 
-/// Removes strings from the list under `key`, and adds missing ones.
-fn change(object: &mut Value, key: &str, add: &[String], rm: &[String]) {
-    if add.is_empty() && rm.is_empty() {
-        return;
-    }
-    let values = list(&mut object[key]);
-    values.retain(|value| !rm.iter().any(|text| value == text));
+pub fn attachments(networks: &[String]) -> impl Iterator<Item = NetworkAttachment> {
+    networks.iter().map(|name| NetworkAttachment { target: name.clone(), ..NetworkAttachment::default() })
+}
+
+/// Removes strings from a list, and adds missing ones.
+pub fn change(values: &mut Vec<String>, add: &[String], rm: &[String]) {
+    values.retain(|value| !rm.contains(value));
     for text in add {
-        if !values.iter().any(|value| value == text) {
-            values.push(json!(text));
+        if !values.contains(text) {
+            values.push(text.clone());
         }
+    }
+}
+
+fn change_dns(
+    container: &mut ContainerSpec,
+    list: fn(&mut DnsConfig) -> &mut Vec<String>,
+    add: &[String],
+    rm: &[String],
+) {
+    if !add.is_empty() || !rm.is_empty() {
+        change(list(container.dns_config.get_or_insert_default()), add, rm);
     }
 }
 
@@ -188,7 +184,7 @@ fn hosts(given: &[String]) -> anyhow::Result<Vec<String>> {
     given.iter().map(read).collect()
 }
 
-fn reserve(task: &mut Value, add: &[String], rm: &[String]) -> anyhow::Result<()> {
+fn reserve(task: &mut TaskSpec, add: &[String], rm: &[String]) -> anyhow::Result<()> {
     if add.is_empty() && rm.is_empty() {
         return Ok(());
     }
@@ -200,18 +196,20 @@ fn reserve(task: &mut Value, add: &[String], rm: &[String]) -> anyhow::Result<()
                 "invalid generic-resource request `{text}`, Named Generic Resources is not supported for service create or update"
             )
         };
-        wanted.push((kind, amount));
+        wanted.push(DiscreteResource { kind: kind.to_owned(), value: amount });
     }
-    let known = list(&mut task["Resources"]["Reservations"]["GenericResources"]);
-    let kind = |resource: &Value| resource["DiscreteResourceSpec"]["Kind"].as_str().unwrap_or_default().to_owned();
-    known.retain(|r| !rm.contains(&kind(r)) && !wanted.iter().any(|(k, _)| *k == kind(r)));
-    known.extend(wanted.iter().map(|(kind, n)| json!({"DiscreteResourceSpec": {"Kind": kind, "Value": n}})));
+    let known = &mut task.resources.get_or_insert_default().reservations.get_or_insert_default().generic_resources;
+    let is_gone = |old: &DiscreteResource| rm.contains(&old.kind) || wanted.iter().any(|new| new.kind == old.kind);
+    known.retain(|resource| !resource.discrete_resource_spec.as_ref().is_some_and(is_gone));
+    let generic = |resource| GenericResource { discrete_resource_spec: Some(resource), named_resource_spec: None };
+    known.extend(wanted.into_iter().map(generic));
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use serde_json::json;
 
     use super::*;
 
@@ -227,36 +225,31 @@ mod tests {
         changes: ListChanges,
     }
 
-    fn container(spec: &Value) -> &Value {
-        &spec["TaskTemplate"]["ContainerSpec"]
-    }
-
     #[test]
     fn update_removes_what_create_added() {
         let given = "x --dns 1.1.1.1 --add-host h:1.2.3.4 --add-host i:1.2.3.4 --generic-resource gpu=2";
-        let mut spec = json!({});
-        Create::try_parse_from(given.split(' ')).unwrap().lists.apply(&mut spec).unwrap();
-        let wanted = json!({
-            "DNSConfig": {"Nameservers": ["1.1.1.1"]}, "Hosts": ["1.2.3.4 h", "1.2.3.4 i"],
-        });
-        assert_eq!(container(&spec), &wanted);
-        let generic = |spec: &Value| spec["TaskTemplate"]["Resources"]["Reservations"]["GenericResources"].clone();
-        assert_eq!(generic(&spec), json!([{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 2}}]));
+        let mut task = TaskSpec::default();
+        Create::try_parse_from(given.split(' ')).unwrap().lists.apply(&mut task).unwrap();
+        let wanted = json!({"DNSConfig": {"Nameservers": ["1.1.1.1"]}, "Hosts": ["1.2.3.4 h", "1.2.3.4 i"]});
+        assert_eq!(json!(task.container_spec), wanted);
+        let reserved = json!({"GenericResources": [{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 2}}]});
+        assert_eq!(json!(task.resources), json!({"Reservations": reserved}));
 
         let change = "x --dns-rm 1.1.1.1 --dns-add 2.2.2.2 --host-rm h --generic-resource-rm gpu \
-                      --container-label-add a=b --network-add n --mount-add type=tmpfs,target=/t";
-        Update::try_parse_from(change.split_whitespace()).unwrap().changes.apply(&mut spec).unwrap();
-        assert_eq!(container(&spec)["DNSConfig"]["Nameservers"], json!(["2.2.2.2"]));
-        assert_eq!(container(&spec)["Hosts"], json!(["1.2.3.4 i"]));
-        assert_eq!((generic(&spec), &container(&spec)["Labels"]), (json!([]), &json!({"a": "b"})));
-        assert_eq!(spec["TaskTemplate"]["Networks"], json!([{"Target": "n"}]));
-        assert_eq!(container(&spec)["Mounts"][0]["Target"], "/t");
+                      --container-label-add a=b --mount-add type=tmpfs,target=/t";
+        Update::try_parse_from(change.split_whitespace()).unwrap().changes.apply(&mut task).unwrap();
+        let wanted = json!({
+            "DNSConfig": {"Nameservers": ["2.2.2.2"]}, "Hosts": ["1.2.3.4 i"], "Labels": {"a": "b"},
+            "Mounts": [{"Type": "tmpfs", "Target": "/t"}],
+        });
+        assert_eq!(json!(task.container_spec), wanted);
+        assert_eq!(json!(task.resources), json!({"Reservations": {}}));
     }
 
     #[test]
     fn a_reservation_is_an_amount() {
-        let mut spec = json!({});
         let lists = Create::try_parse_from(["x", "--generic-resource", "gpu=UUID1"]).unwrap().lists;
-        assert!(lists.apply(&mut spec).unwrap_err().to_string().contains("Named Generic Resources is not supported"));
+        let error = lists.apply(&mut TaskSpec::default()).unwrap_err().to_string();
+        assert!(error.contains("Named Generic Resources is not supported"));
     }
 }

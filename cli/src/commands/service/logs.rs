@@ -7,12 +7,14 @@ use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use http_body_util::BodyExt;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use skep_docker_json::types::service::Service;
+use skep_docker_json::types::swarm::Node;
+use skep_docker_json::types::task::Task;
 
 use crate::client::output::{Demultiplexer, own};
 use crate::client::{Client, encode, is_not_found, whole};
 use crate::commands::container::LogFlags;
-use crate::commands::text;
 use crate::output::human::short_id;
 
 /// The keys in a line's details that name its origin (swarmkit).
@@ -42,19 +44,19 @@ pub struct LogsFlags {
 
 pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
     let id = encode(&flags.service);
-    let (path, object): (String, Value) = match client.get(&format!("/services/{id}")).await {
-        Ok(service) => (format!("/services/{id}/logs"), service),
-        Err(error) if is_not_found(&error) => match client.get(&format!("/tasks/{id}")).await {
-            Ok(task) => (format!("/tasks/{id}/logs"), task),
+    let (path, spec, replicas) = match client.get::<Service>(&format!("/services/{id}")).await {
+        Ok(Service { spec, .. }) => {
+            (format!("/services/{id}/logs"), spec.task_template, spec.mode.replicated.and_then(|mode| mode.replicas))
+        }
+        Err(error) if is_not_found(&error) => match client.get::<Task>(&format!("/tasks/{id}")).await {
+            Ok(task) => (format!("/tasks/{id}/logs"), task.spec, None),
             Err(error) if is_not_found(&error) => anyhow::bail!("no such task or service: {}", flags.service),
             Err(error) => return Err(error),
         },
         Err(error) => return Err(error),
     };
-    let is_terminal = object["Spec"]["TaskTemplate"]["ContainerSpec"]["TTY"] == true
-        || object["Spec"]["ContainerSpec"]["TTY"] == true;
-    let raw = flags.raw || is_terminal;
-    let digits = object["Spec"]["Mode"]["Replicated"]["Replicas"].as_u64().map_or(1, |n| n.to_string().len());
+    let raw = flags.raw || spec.container_spec.is_some_and(|container| container.tty);
+    let digits = replicas.map_or(1, |count| count.to_string().len());
     // The details name the origin of a line.
     let query = flags.lines.query("", !raw || flags.lines.details)?;
     let response = client.open(Method::GET, &format!("{path}?{query}"), &[], whole(Bytes::new())).await?;
@@ -116,22 +118,21 @@ impl Names<'_> {
 
     /// Returns `SERVICE.SLOT.TASK@NODE`. A removed object is named by its id.
     async fn find(&self, service: &str, task: &str, node: &str) -> String {
-        let found: Value = self.client.get(&format!("/tasks/{task}")).await.unwrap_or_default();
-        let slot = found["Slot"].as_u64().unwrap_or(0).to_string();
-        let mut label = format!("{}.{slot}", self.name(&format!("/services/{service}"), "Spec", "Name", service).await);
+        let found: Task = self.client.get(&format!("/tasks/{task}")).await.unwrap_or_default();
+        let slot = found.slot.to_string();
+        let mut label = format!("{}.{slot}", self.name("services", service, |found: Service| found.spec.name).await);
         if !self.flags.no_task_ids {
             label.push('.');
             label.push_str(&short_id(task, self.flags.no_trunc));
         }
-        let node = self.name(&format!("/nodes/{node}"), "Description", "Hostname", node).await;
+        let node = self.name("nodes", node, |found: Node| found.description.hostname).await;
         let padding = " ".repeat(self.digits.saturating_sub(slot.len()));
         format!("{label}@{node}{padding}")
     }
 
-    async fn name(&self, path: &str, part: &str, key: &str, id: &str) -> String {
+    async fn name<T: DeserializeOwned>(&self, kind: &str, id: &str, name_of: fn(T) -> String) -> String {
         if !self.flags.no_resolve {
-            let found: Value = self.client.get(path).await.unwrap_or_default();
-            let name = text(&found[part][key]);
+            let name = self.client.get(&format!("/{kind}/{id}")).await.map(name_of).unwrap_or_default();
             if !name.is_empty() {
                 return name;
             }

@@ -1,7 +1,7 @@
 //! `skep service`.
 
 mod flags;
-mod health;
+pub mod health;
 mod lists;
 mod logs;
 pub mod mount;
@@ -16,13 +16,17 @@ pub mod values;
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_docker_json::types::CreatedId;
+use skep_docker_json::types::network::Network;
+use skep_docker_json::types::service::Service;
 
-use super::{TaskFlags, each, filter_pairs, filters, remove_each, text};
-use crate::client::Client;
+use super::tasks::port_text;
+use super::{TaskFlags, each, filter_pairs, filters, remove_each};
+use crate::client::{Client, parse};
 use crate::output::format::Format;
 use crate::output::human::short_id;
 use crate::output::table::Table;
@@ -31,7 +35,7 @@ use flags::{CreateFlags, UpdateFlags};
 use progress::WaitFlags;
 pub use progress::wait_until_converged;
 pub use registry::print_warnings;
-pub use values::{bytes, nano_cpus, nanoseconds};
+pub use values::bytes;
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -123,10 +127,10 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<()>
     match command.action {
         Action::Create(flags) => {
             let mut spec = flags.spec()?;
-            flags.files.apply(&mut spec, client).await?;
+            flags.files.apply(spec.task_template.container_spec.get_or_insert_default(), client).await?;
             let path = "/services/create";
             let created = flags.registry.post(client, path, &spec, true).await?;
-            let id = text(&serde_json::from_slice::<Value>(&created)?["ID"]);
+            let id = parse::<CreatedId>(&created)?.id;
             println!("{id}");
             flags.wait.until_converged(client, &id).await?;
         }
@@ -136,13 +140,13 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<()>
         Action::Rebalance { services, all, detach } => rebalance(client, services, all, detach).await?,
         Action::Ls { filter, format, quiet } => {
             let query = filters(&filter_pairs(&filter)?);
-            let services: Vec<Value> = client.get(&format!("/services?status=true&filters={query}")).await?;
+            let services: Vec<Service> = client.get(&format!("/services?status=true&filters={query}")).await?;
             print_services(&services, format.as_deref(), quiet)?;
         }
         Action::Ps { services, flags } => {
             let mut ids = Vec::new();
             for service in &services {
-                ids.push(text(&get(client, service).await?["ID"]));
+                ids.push(get(client, service).await?.id);
             }
             flags.print(client, "service", ids).await?;
         }
@@ -155,9 +159,9 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<()>
 
 async fn rebalance(client: &Client, mut services: Vec<String>, all: bool, detach: bool) -> anyhow::Result<()> {
     if all {
-        let found: Vec<Value> = client.get("/services").await?;
-        let replicated = found.iter().filter(|s| s["Spec"]["Mode"]["Replicated"].is_object());
-        services = replicated.map(|s| text(&s["Spec"]["Name"])).collect();
+        let found: Vec<Service> = client.get("/services").await?;
+        let replicated = found.into_iter().filter(|service| service.spec.mode.replicated.is_some());
+        services = replicated.map(|service| service.spec.name).collect();
     }
     for service in &services {
         client.call(Method::POST, &format!("/skep/services/{service}/rebalance"), None).await?;
@@ -167,52 +171,58 @@ async fn rebalance(client: &Client, mut services: Vec<String>, all: bool, detach
         return Ok(());
     }
     for service in &services {
-        while get(client, service).await?["Spec"]["Labels"]["skep.rebalance"] == "once" {
+        while get(client, service).await?.spec.labels.get("skep.rebalance").is_some_and(|value| value == "once") {
             tokio::time::sleep(POLL).await;
         }
     }
     Ok(())
 }
 
-async fn get(client: &Client, service: &str) -> anyhow::Result<Value> {
+async fn get(client: &Client, service: &str) -> anyhow::Result<Service> {
     client.get(&format!("/services/{service}")).await
+}
+
+/// A service, and the path to which its changed spec is sent.
+async fn get_for_update(client: &Client, service: &str) -> anyhow::Result<(Service, String)> {
+    let found: Service = client.get_for_update(&format!("/services/{service}")).await?;
+    let path = format!("/services/{}/update?version={}", found.id, found.meta.version.index);
+    Ok((found, path))
 }
 
 async fn update(client: &Client, flags: &UpdateFlags) -> anyhow::Result<()> {
     if flags.rollback {
         return roll_back(client, flags.service(), &flags.wait).await;
     }
-    let found = get(client, flags.service()).await?;
-    let id = text(&found["ID"]);
-    let mut spec = flags.apply(found["Spec"].clone())?;
-    flags.files.apply(&mut spec, client).await?;
-    let path = format!("/services/{id}/update?version={}", found["Version"]["Index"]);
+    let (Service { id, mut spec, .. }, path) = get_for_update(client, flags.service()).await?;
+    flags.apply(&mut spec)?;
+    flags.lists.change_networks(&mut spec.task_template.networks, client).await?;
+    flags.files.apply(spec.task_template.container_spec.get_or_insert_default(), client).await?;
     flags.registry.post(client, &path, &spec, flags.has_image()).await?;
     println!("{}", flags.service());
     flags.wait.until_converged(client, &id).await
 }
 
 async fn roll_back(client: &Client, service: &str, wait: &WaitFlags) -> anyhow::Result<()> {
-    let found = get(client, service).await?;
-    let id = text(&found["ID"]);
-    let path = format!("/services/{id}/update?version={}&rollback=previous", found["Version"]["Index"]);
-    client.post(&path, &found["Spec"]).await?;
+    let (found, path) = get_for_update(client, service).await?;
+    client.post(&format!("{path}&rollback=previous"), &found.spec).await?;
     println!("{service}");
-    wait.until_converged(client, &id).await
+    wait.until_converged(client, &found.id).await
 }
 
 async fn inspect(client: &Client, format: Option<&str>, pretty: bool, services: &[String]) -> anyhow::Result<()> {
     let format = format.map(Format::parse).transpose()?;
-    let mut found = Vec::new();
+    let mut found: Vec<Value> = Vec::new();
     let result = each(services, async |service: &str| {
-        found.push(get(client, service).await?);
+        found.push(client.get(&format!("/services/{service}")).await?);
         Ok(())
     });
     let result = result.await;
     if pretty {
-        let networks: Vec<Value> = client.get("/networks").await?;
-        let networks = networks.iter().map(|n| (text(&n["Id"]), text(&n["Name"]))).collect();
-        found.iter().for_each(|service| print!("{}", pretty::text(service, &networks)));
+        let networks: Vec<Network> = client.get("/networks").await?;
+        let networks = networks.into_iter().map(|network| (network.id, network.name)).collect();
+        for service in found {
+            print!("{}", pretty::text(&skep_docker_json::decode::read(service)?, &networks));
+        }
     } else if let Some(format) = &format {
         for service in &found {
             println!("{}", format.render(service)?);
@@ -233,20 +243,13 @@ async fn scale(client: &Client, arguments: &[String], detach: bool) -> anyhow::R
     }
     let mut ids = Vec::new();
     for (service, count) in wanted {
-        let found = get(client, service).await?;
-        let mut spec = found["Spec"].clone();
-        let mode = &mut spec["Mode"];
-        ensure!(
-            mode["Replicated"].is_object() || mode["ReplicatedJob"].is_object(),
-            "{service}: scale can only be used with replicated or replicated-job mode"
-        );
-        if mode["ReplicatedJob"].is_object() {
-            mode["ReplicatedJob"]["TotalCompletions"] = json!(count);
-        } else {
-            mode["Replicated"]["Replicas"] = json!(count);
+        let (Service { id, mut spec, .. }, path) = get_for_update(client, service).await?;
+        match (&mut spec.mode.replicated_job, &mut spec.mode.replicated) {
+            (Some(job), _) => job.total_completions = Some(count),
+            (None, Some(replicated)) => replicated.replicas = Some(count),
+            (None, None) => bail!("{service}: scale can only be used with replicated or replicated-job mode"),
         }
-        let id = text(&found["ID"]);
-        client.post(&format!("/services/{id}/update?version={}", found["Version"]["Index"]), &spec).await?;
+        client.post(&path, &spec).await?;
         println!("{service} scaled to {count}");
         ids.push(id);
     }
@@ -262,60 +265,53 @@ async fn scale(client: &Client, arguments: &[String], detach: bool) -> anyhow::R
 ///
 /// # Errors
 /// When the format is invalid.
-pub fn print_services(services: &[Value], format: Option<&str>, quiet: bool) -> anyhow::Result<()> {
+pub fn print_services(services: &[Service], format: Option<&str>, quiet: bool) -> anyhow::Result<()> {
     let format = format.map(Format::parse).transpose()?;
     if quiet {
-        services.iter().for_each(|s| println!("{}", text(&s["ID"])));
+        services.iter().for_each(|service| println!("{}", service.id));
         return Ok(());
     }
-    service_table(services).print_as(format.as_ref())
-}
-
-fn service_table(services: &[Value]) -> Table {
-    let mut rows: Vec<&Value> = services.iter().collect();
-    rows.sort_by_key(|s| text(&s["Spec"]["Name"]));
+    let mut rows: Vec<&Service> = services.iter().collect();
+    rows.sort_by_key(|service| &service.spec.name);
     let mut table = Table::new(&["ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS"]);
     for service in rows {
-        let image = text(&service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]);
+        let ingress = service.endpoint.ports.iter().filter(|port| port.publish_mode == "ingress");
         table.row([
-            short_id(&text(&service["ID"]), false),
-            text(&service["Spec"]["Name"]),
+            short_id(&service.id, false),
+            service.spec.name.clone(),
             mode_of(service).to_owned(),
             replicas_of(service),
-            image.split('@').next().unwrap_or_default().to_owned(),
-            published_ports(service),
+            service.spec.task_template.image().split('@').next().unwrap_or_default().to_owned(),
+            ingress.map(port_text).collect::<Vec<_>>().join(", "),
         ]);
     }
-    table
+    table.print_as(format.as_ref())
 }
 
 /// The mode as Docker's client names it.
-fn mode_of(service: &Value) -> &'static str {
-    let modes = [("Global", "global"), ("ReplicatedJob", "replicated job"), ("GlobalJob", "global job")];
-    let is = |(key, _): &&(&str, &'static str)| service["Spec"]["Mode"][*key].is_object();
-    modes.iter().find(is).map_or("replicated", |(_, word)| word)
+fn mode_of(service: &Service) -> &'static str {
+    let mode = &service.spec.mode;
+    match (mode.global, &mode.replicated_job, mode.global_job) {
+        (Some(_), _, _) => "global",
+        (_, Some(_), _) => "replicated job",
+        (_, _, Some(_)) => "global job",
+        (None, None, None) => "replicated",
+    }
 }
 
 /// Running and desired tasks; for a job also the completed ones.
-fn replicas_of(service: &Value) -> String {
-    let status = &service["ServiceStatus"];
-    let count = |key: &str| status[key].as_u64().unwrap_or_default();
-    let (running, desired, completed) = (count("RunningTasks"), count("DesiredTasks"), count("CompletedTasks"));
-    let mode = &service["Spec"]["Mode"];
+fn replicas_of(service: &Service) -> String {
+    let counts = service.service_status.as_ref().map(|s| (s.running_tasks, s.desired_tasks, s.completed_tasks));
+    let (running, desired, completed) = counts.unwrap_or_default();
+    let mode = &service.spec.mode;
     let mut shown = format!("{running}/{desired}");
-    if let Some(total) = mode["ReplicatedJob"]["TotalCompletions"].as_u64() {
+    if let Some(total) = mode.replicated_job.as_ref().and_then(|job| job.total_completions) {
         shown += &format!(" ({completed}/{total} completed)");
-    } else if mode["GlobalJob"].is_object() {
+    } else if mode.global_job.is_some() {
         shown += &format!(" ({completed}/{} completed)", completed + desired);
     }
-    let most = service["Spec"]["TaskTemplate"]["Placement"]["MaxReplicas"].as_u64().unwrap_or_default();
-    if most > 0 { format!("{shown} (max {most} per node)") } else { shown }
-}
-
-fn published_ports(service: &Value) -> String {
-    let ports = service["Endpoint"]["Ports"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let ingress = ports.iter().filter(|p| p["PublishMode"] == "ingress");
-    let shown: Vec<String> =
-        ingress.map(|p| format!("*:{}->{}/{}", p["PublishedPort"], p["TargetPort"], text(&p["Protocol"]))).collect();
-    shown.join(", ")
+    match service.spec.task_template.placement.as_ref().map_or(0, |placement| placement.max_replicas) {
+        0 => shown,
+        most => format!("{shown} (max {most} per node)"),
+    }
 }

@@ -1,54 +1,51 @@
 //! `skep service inspect --pretty`: readable text, in the order of Docker's client.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
-use serde_json::Value;
+use skep_docker_json::types::service::{ContainerSpec, FileTarget, Placement, Service, UpdateConfig};
 
-use super::{mode_of, text as word};
+use super::mode_of;
 
 /// Formats one service. `networks` maps ids to names.
-pub fn text(service: &Value, networks: &BTreeMap<String, String>) -> String {
-    let spec = &service["Spec"];
+pub fn text(service: &Service, networks: &BTreeMap<String, String>) -> String {
+    let (spec, task) = (&service.spec, &service.spec.task_template);
     let mut out = Lines::default();
-    out.line("ID", &word(&service["ID"]));
-    out.line("Name", &word(&spec["Name"]));
-    out.pairs("Labels", &spec["Labels"]);
+    out.line("ID", &service.id);
+    out.line("Name", &spec.name);
+    if !spec.labels.is_empty() {
+        out.head("Labels");
+        out.0.extend(spec.labels.iter().map(|(key, value)| format!(" {key}={value}\n")));
+    }
     out.line("Service Mode", &title(mode_of(service)));
-    let mode = &spec["Mode"];
-    out.below("Replicas", &mode["Replicated"]["Replicas"]);
-    out.below("Max Concurrent", &mode["ReplicatedJob"]["MaxConcurrent"]);
-    out.below("Total Completions", &mode["ReplicatedJob"]["TotalCompletions"]);
-    let update = &service["UpdateStatus"];
-    if update.is_object() {
+    let job = spec.mode.replicated_job.as_ref();
+    out.below_some("Replicas", spec.mode.replicated.as_ref().and_then(|mode| mode.replicas));
+    out.below_some("Max Concurrent", job.and_then(|job| job.max_concurrent));
+    out.below_some("Total Completions", job.and_then(|job| job.total_completions));
+    if let Some(update) = &service.update_status {
         out.head("UpdateStatus");
-        out.below("State", &update["State"]);
-        out.below("Started", &update["StartedAt"]);
-        out.below("Completed", &update["CompletedAt"]);
-        out.below("Message", &update["Message"]);
+        out.below("State", &update.state);
+        out.below("Started", &update.started_at);
+        out.below_some("Completed", update.completed_at.as_ref());
+        out.below("Message", &update.message);
     }
-    let task = &spec["TaskTemplate"];
-    out.placement(&task["Placement"]);
-    out.rollout("UpdateConfig", &spec["UpdateConfig"]);
-    out.rollout("RollbackConfig", &spec["RollbackConfig"]);
-    out.container(&task["ContainerSpec"]);
-    out.resources(&task["Resources"]);
-    let attached: Vec<String> = values(&task["Networks"])
-        .map(|n| word(&n["Target"]))
-        .map(|id| networks.get(&id).cloned().unwrap_or(id))
-        .collect();
-    if !attached.is_empty() {
-        out.line("Networks", &attached.join(" "));
+    task.placement.iter().for_each(|placement| out.placement(placement));
+    spec.update_config.iter().for_each(|config| out.rollout("UpdateConfig", config));
+    spec.rollback_config.iter().for_each(|config| out.rollout("RollbackConfig", config));
+    task.container_spec.iter().for_each(|container| out.container(container));
+    if let Some(resources) = &task.resources {
+        resources.reservations.iter().for_each(|r| out.resources("Reservations", r.nano_cpus, r.memory_bytes, 0));
+        resources.limits.iter().for_each(|l| out.resources("Limits", l.nano_cpus, l.memory_bytes, l.pids));
     }
-    out.line("Endpoint Mode", &word(&service["Endpoint"]["Spec"]["Mode"]));
-    let ports: Vec<&Value> = values(&service["Endpoint"]["Ports"]).collect();
-    if !ports.is_empty() {
+    let attached = task.networks.iter().map(|network| networks.get(&network.target).unwrap_or(&network.target));
+    out.line("Networks", &attached.cloned().collect::<Vec<_>>().join(" "));
+    out.line("Endpoint Mode", &service.endpoint.spec.mode);
+    if !service.endpoint.ports.is_empty() {
         out.head("Ports");
     }
-    for port in ports {
-        for key in ["PublishedPort", "Protocol", "TargetPort", "PublishMode"] {
-            let _ = writeln!(out.0, " {key} = {}", shown(&port[key]));
-        }
+    for port in &service.endpoint.ports {
+        let _ = writeln!(out.0, " PublishedPort = {}\n Protocol = {}", port.published_port, port.protocol);
+        let _ = writeln!(out.0, " TargetPort = {}\n PublishMode = {}", port.target_port, port.publish_mode);
     }
     out.0.push('\n');
     out.0
@@ -68,104 +65,72 @@ impl Lines {
         let _ = writeln!(self.0, "{name}:");
     }
 
-    /// Adds an indented line, if the value exists.
-    fn below(&mut self, name: &str, value: &Value) {
-        let value = shown(value);
-        if !value.is_empty() {
-            let _ = writeln!(self.0, " {name}:\t{}{value}", if name.len() < 6 { "\t" } else { "" });
-        }
+    /// Adds an indented line, unless the value is empty.
+    fn below(&mut self, name: &str, value: &str) {
+        self.line(&format!(" {name}"), value);
     }
 
-    fn pairs(&mut self, name: &str, object: &Value) {
-        let Some(object) = object.as_object().filter(|o| !o.is_empty()) else { return };
-        self.head(name);
-        for (key, value) in object {
-            let _ = writeln!(self.0, " {key}={}", shown(value));
-        }
+    fn below_some(&mut self, name: &str, value: Option<impl Display>) {
+        self.below(name, &value.map(|value| value.to_string()).unwrap_or_default());
     }
 
-    fn placement(&mut self, placement: &Value) {
-        let constraints: Vec<String> = values(&placement["Constraints"]).map(shown).collect();
-        let preferences: Vec<String> =
-            values(&placement["Preferences"]).map(|p| word(&p["Spread"]["SpreadDescriptor"])).collect();
-        let most = placement["MaxReplicas"].as_u64().filter(|n| *n > 0);
-        if constraints.is_empty() && preferences.is_empty() && most.is_none() {
+    fn placement(&mut self, placement: &Placement) {
+        let spreads = placement.preferences.iter().flat_map(|preference| &preference.spread);
+        let spreads: Vec<&str> = spreads.map(|spread| spread.spread_descriptor.as_str()).collect();
+        let most = Some(placement.max_replicas).filter(|most| *most > 0);
+        if placement.constraints.is_empty() && spreads.is_empty() && most.is_none() {
             return;
         }
         self.head("Placement");
-        self.below("Constraints", &Value::from(constraints.join(", ")));
-        self.below("Preferences", &Value::from(preferences.join(", ")));
-        self.below("Max Replicas Per Node", &most.map_or(Value::Null, Value::from));
+        self.below("Constraints", &placement.constraints.join(", "));
+        self.below("Preferences", &spreads.join(", "));
+        self.below_some("Max Replicas Per Node", most);
     }
 
-    fn rollout(&mut self, name: &str, config: &Value) {
-        if !config.is_object() {
-            return;
-        }
+    fn rollout(&mut self, name: &str, config: &UpdateConfig) {
+        let seconds = |nanoseconds| from_nano(nanoseconds).map(|seconds| format!("{seconds}s"));
         self.head(name);
-        self.below("Parallelism", &config["Parallelism"]);
-        self.below("Delay", &duration(&config["Delay"]));
-        self.below("On failure", &config["FailureAction"]);
-        self.below("Monitoring Period", &duration(&config["Monitor"]));
-        self.below("Max failure ratio", &config["MaxFailureRatio"]);
-        self.below("Order", &config["Order"]);
+        self.below_some("Parallelism", Some(config.parallelism));
+        self.below_some("Delay", seconds(config.delay));
+        self.below("On failure", &config.failure_action);
+        self.below_some("Monitoring Period", seconds(config.monitor));
+        self.below_some("Max failure ratio", Some(config.max_failure_ratio.0));
+        self.below("Order", &config.order);
     }
 
-    fn container(&mut self, container: &Value) {
+    fn container(&mut self, container: &ContainerSpec) {
         self.head("ContainerSpec");
-        self.below("Image", &container["Image"]);
-        let words = |value: &Value| Value::from(values(value).map(shown).collect::<Vec<_>>().join(" "));
-        self.below("Command", &words(&container["Command"]));
-        self.below("Args", &words(&container["Args"]));
-        self.below("Env", &words(&container["Env"]));
-        self.below("Dir", &container["Dir"]);
-        self.below("User", &container["User"]);
-        self.below("Init", &container["Init"]);
-        for mount in values(&container["Mounts"]) {
-            let (target, source) = (word(&mount["Target"]), word(&mount["Source"]));
-            self.below("Mount", &Value::from(format!("{} {source} -> {target}", word(&mount["Type"]))));
+        self.below("Image", &container.image);
+        self.below("Command", &container.command.join(" "));
+        self.below("Args", &container.args.join(" "));
+        self.below("Env", &container.env.join(" "));
+        self.below("Dir", &container.dir);
+        self.below("User", &container.user);
+        self.below_some("Init", container.init);
+        for mount in &container.mounts {
+            self.below("Mount", &format!("{} {} -> {}", mount.kind, mount.source, mount.target));
         }
-        for (name, key) in [("Secret", "Secrets"), ("Config", "Configs")] {
-            for file in values(&container[key]) {
-                let (of, target) = (word(&file[format!("{name}Name")]), word(&file["File"]["Name"]));
-                self.below(name, &Value::from(format!("{of} -> {target}")));
-            }
-        }
+        container.secrets.iter().for_each(|secret| self.file("Secret", &secret.name, secret.file.as_ref()));
+        container.configs.iter().for_each(|config| self.file("Config", &config.name, config.file.as_ref()));
     }
 
-    fn resources(&mut self, resources: &Value) {
-        for (name, part) in [("Reservations", &resources["Reservations"]), ("Limits", &resources["Limits"])] {
-            let cpus = part["NanoCPUs"].as_f64().filter(|n| *n > 0.0).map(|n| n / 1e9);
-            let memory = part["MemoryBytes"].as_u64().filter(|n| *n > 0);
-            let pids = part["Pids"].as_i64().filter(|n| *n > 0);
-            if cpus.is_none() && memory.is_none() && pids.is_none() {
-                continue;
-            }
+    fn file(&mut self, kind: &str, name: &str, target: Option<&FileTarget>) {
+        self.below(kind, &format!("{name} -> {}", target.map_or("", |target| &target.name)));
+    }
+
+    fn resources(&mut self, name: &str, nano_cpus: i64, memory: i64, pids: i64) {
+        if nano_cpus > 0 || memory > 0 || pids > 0 {
             self.head(&format!("Resources {name}"));
-            self.below("CPU", &cpus.map_or(Value::Null, Value::from));
-            self.below("Memory", &memory.map_or(Value::Null, |n| Value::from(format!("{n} B"))));
-            self.below("Pids", &pids.map_or(Value::Null, Value::from));
+            self.below_some("CPU", from_nano(nano_cpus));
+            self.below_some("Memory", (memory > 0).then(|| format!("{memory} B")));
+            self.below_some("Pids", (pids > 0).then_some(pids));
         }
     }
 }
 
-fn values(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-/// A value without JSON quotes; empty for `null`.
-fn shown(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
-}
-
-/// Converts nanoseconds to text in seconds; `null` for zero.
-fn duration(nanoseconds: &Value) -> Value {
-    let seconds = nanoseconds.as_f64().filter(|n| *n > 0.0).map(|n| n / 1e9);
-    seconds.map_or(Value::Null, |s| Value::from(format!("{s}s")))
+/// Seconds of nanoseconds, or CPUs of nano-CPUs; `None` for zero.
+fn from_nano(nano: i64) -> Option<f64> {
+    (nano > 0).then(|| nano as f64 / 1e9)
 }
 
 /// Capitalises each word.
@@ -198,11 +163,12 @@ mod tests {
             ]},
         });
         let wanted = "ID:\t\tabc\nName:\t\tweb\nLabels:\n a=b\nService Mode:\tReplicated\n Replicas:\t3\n\
-                      UpdateConfig:\n Parallelism:\t1\n Delay:\t\t2s\n Order:\t\tstart-first\n\
+                      UpdateConfig:\n Parallelism:\t1\n Delay:\t\t2s\n Max failure ratio:\t0\n\
+                      \x20Order:\t\tstart-first\n\
                       ContainerSpec:\n Image:\t\tx:1\n Args:\t\ta b\nResources Limits:\n CPU:\t\t0.5\n\
                       Networks:\tback n2\nEndpoint Mode:\tvip\nPorts:\n PublishedPort = 80\n Protocol = tcp\n\
                       \x20TargetPort = 8080\n PublishMode = ingress\n\n";
         let networks = BTreeMap::from([("n1".to_owned(), "back".to_owned())]);
-        assert_eq!(text(&service, &networks), wanted);
+        assert_eq!(text(&serde_json::from_value(service).unwrap(), &networks), wanted);
     }
 }

@@ -1,17 +1,17 @@
 //! Parses the value of `--publish` of services.
 
 use anyhow::{Context, bail, ensure};
-use serde_json::{Value, json};
+use skep_docker_json::types::service::PortConfig;
 
 /// Parses `[PUBLISHED:]TARGET[/PROTOCOL]`, with ranges of ports, or `published=…,target=…,protocol=…,mode=…`.
 ///
 /// # Errors
 /// When the text is invalid.
-pub fn parse(text: &str) -> anyhow::Result<Vec<Value>> {
+pub fn parse(text: &str) -> anyhow::Result<Vec<PortConfig>> {
     if text.contains('=') { long(text).map(|port| vec![port]) } else { short(text) }
 }
 
-fn long(text: &str) -> anyhow::Result<Value> {
+fn long(text: &str) -> anyhow::Result<PortConfig> {
     let (mut published, mut target, mut protocol, mut mode) = (None, None, "tcp", "ingress");
     for part in text.split(',') {
         let (key, value) =
@@ -28,7 +28,7 @@ fn long(text: &str) -> anyhow::Result<Value> {
     Ok(entry(published, target, protocol, mode))
 }
 
-fn short(text: &str) -> anyhow::Result<Vec<Value>> {
+fn short(text: &str) -> anyhow::Result<Vec<PortConfig>> {
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (published, target) = match numbers.split(':').collect::<Vec<_>>().as_slice() {
         [target] => (None, range(target)?),
@@ -53,26 +53,30 @@ fn port(text: &str) -> anyhow::Result<u16> {
     text.parse().ok().filter(|n| *n > 0).with_context(|| format!("{text:?} is not a port from 1 to 65535"))
 }
 
-fn entry(published: Option<u16>, target: u16, protocol: &str, mode: &str) -> Value {
-    let mut value = json!({"Protocol": protocol, "TargetPort": target, "PublishMode": mode});
-    if let Some(published) = published {
-        value["PublishedPort"] = json!(published);
+fn entry(published: Option<u16>, target: u16, protocol: &str, mode: &str) -> PortConfig {
+    PortConfig {
+        name: String::new(),
+        protocol: protocol.to_owned(),
+        target_port: target.into(),
+        published_port: published.unwrap_or(0).into(),
+        publish_mode: mode.to_owned(),
     }
-    value
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn both_forms_are_parsed_and_invalid_values_are_refused() {
         assert_eq!(
-            parse("8080:80").unwrap(),
-            [json!({"Protocol": "tcp", "TargetPort": 80, "PublishMode": "ingress", "PublishedPort": 8080})]
+            json!(parse("8080:80").unwrap()[0]),
+            json!({"Protocol": "tcp", "TargetPort": 80, "PublishMode": "ingress", "PublishedPort": 8080})
         );
         assert_eq!(parse("53-54:53-54/udp").unwrap().len(), 2);
-        assert_eq!(parse("target=80,mode=host").unwrap()[0]["PublishMode"], "host");
+        assert_eq!(parse("target=80,mode=host").unwrap()[0].publish_mode, "host");
         for wrong in ["", "0", "a", "80:", "1:2:3", "1-2:3", "target=x", "mode=host", "targt=80"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

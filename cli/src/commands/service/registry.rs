@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
-use serde_json::Value;
+use skep_docker_json::types::service::{ServiceSpec, ServiceUpdated};
 
-use crate::client::{Client, collect, credentials, whole};
+use crate::client::{Client, collect, credentials, parse, whole};
 
 /// Flags about the image's registry.
 #[derive(Debug, Default, Args)]
@@ -24,8 +24,14 @@ impl RegistryFlags {
     ///
     /// # Errors
     /// Unreadable credentials, and errors of the daemon.
-    pub async fn post(&self, client: &Client, path: &str, spec: &Value, is_new_image: bool) -> anyhow::Result<Bytes> {
-        let image = spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().unwrap_or_default();
+    pub async fn post(
+        &self,
+        client: &Client,
+        path: &str,
+        spec: &ServiceSpec,
+        is_new_image: bool,
+    ) -> anyhow::Result<Bytes> {
+        let image = spec.task_template.image();
         let auth = if self.with_registry_auth { credentials::header_for(image)? } else { None };
         let headers: Vec<(&str, &str)> = auth.iter().map(|auth| ("X-Registry-Auth", auth.as_str())).collect();
         let resolve = match (self.no_resolve_image, is_new_image) {
@@ -43,7 +49,6 @@ impl RegistryFlags {
 
 /// Prints the warnings of an answer to a request that created or changed a service.
 pub fn print_warnings(answer: &[u8]) {
-    let answer: Value = serde_json::from_slice(answer).unwrap_or_default();
-    let warnings = answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    warnings.for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
+    let answer: ServiceUpdated = parse(answer).unwrap_or_default();
+    answer.warnings.iter().flatten().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
 }

@@ -1,9 +1,10 @@
 //! Flags of `service create` and `service update` for updates and rollbacks.
 
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::service::{Ratio, ServiceSpec, UpdateConfig};
 
 use super::values::nanoseconds;
+use crate::commands::set_in;
 
 /// Flags of updates and rollbacks.
 #[derive(Debug, Default, Args)]
@@ -62,7 +63,7 @@ impl Rollouts {
     ///
     /// # Errors
     /// When a duration is invalid.
-    pub fn apply(&self, spec: &mut Value) -> anyhow::Result<()> {
+    pub fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
         let update = Rollout {
             name: "update",
             parallelism: self.update_parallelism,
@@ -81,32 +82,23 @@ impl Rollouts {
             monitor: self.rollback_monitor.as_ref(),
             max_failure_ratio: self.rollback_max_failure_ratio,
         };
-        update.apply(&mut spec["UpdateConfig"])?;
-        rollback.apply(&mut spec["RollbackConfig"])?;
-        if let Some(spec) = spec.as_object_mut() {
-            spec.retain(|key, value| !(value.is_null() && ["UpdateConfig", "RollbackConfig"].contains(&key.as_str())));
-        }
-        Ok(())
+        update.apply(&mut spec.update_config)?;
+        rollback.apply(&mut spec.rollback_config)
     }
 }
 
 impl Rollout<'_> {
-    fn apply(&self, config: &mut Value) -> anyhow::Result<()> {
+    fn apply(&self, config: &mut Option<UpdateConfig>) -> anyhow::Result<()> {
         let time = |what: &str, text| nanoseconds(&format!("--{}-{what}", self.name), text);
-        let parts = [
-            ("Parallelism", self.parallelism.map(|n| json!(n))),
-            ("Delay", time("delay", self.delay)?.map(|n| json!(n))),
-            ("Order", self.order.map(|word| json!(word))),
-            ("FailureAction", self.failure_action.map(|word| json!(word))),
-            ("Monitor", time("monitor", self.monitor)?.map(|n| json!(n))),
-            ("MaxFailureRatio", self.max_failure_ratio.map(|share| json!(share))),
-        ];
-        let given: Vec<(&str, Value)> = parts.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+        let is_new = config.is_none();
+        set_in(config, |config| &mut config.delay, time("delay", self.delay)?);
+        set_in(config, |config| &mut config.order, self.order);
+        set_in(config, |config| &mut config.failure_action, self.failure_action);
+        set_in(config, |config| &mut config.monitor, time("monitor", self.monitor)?);
+        set_in(config, |config| &mut config.max_failure_ratio, self.max_failure_ratio.map(Ratio));
         // In the API, a missing number means 0, which is "all at once".
-        if !given.is_empty() && !config.is_object() {
-            config["Parallelism"] = json!(1);
-        }
-        given.into_iter().for_each(|(key, value)| config[key] = value);
+        let default = (is_new && config.is_some()).then_some(1);
+        set_in(config, |config| &mut config.parallelism, self.parallelism.or(default));
         Ok(())
     }
 }

@@ -1,10 +1,10 @@
 //! Flags of services for privileges and limits of their processes.
 
-use anyhow::{Context, bail};
 use clap::Args;
-use serde_json::{Value, json};
+use skep_docker_json::types::service::ContainerSpec;
 
-use super::flags::{list, object};
+use super::lists::change;
+use super::values::{device, ulimit};
 use crate::commands::pairs;
 
 /// Flags of `service create`.
@@ -70,7 +70,7 @@ impl SecurityFlags {
     ///
     /// # Errors
     /// When a value is invalid.
-    pub fn apply(&self, container: &mut Value) -> anyhow::Result<()> {
+    pub fn apply(&self, container: &mut ContainerSpec) -> anyhow::Result<()> {
         let as_changes = SecurityChanges {
             cap_add: self.cap_add.clone(),
             cap_drop: self.cap_drop.clone(),
@@ -79,15 +79,12 @@ impl SecurityFlags {
             group_add: self.group.clone(),
             ..SecurityChanges::default()
         };
-        if self.privileged {
-            container["Privileges"]["Privileged"] = json!(true);
+        if self.privileged || !self.device.is_empty() {
+            let privileges = container.privileges.get_or_insert_default();
+            privileges.privileged = self.privileged;
+            privileges.devices = self.device.iter().map(|flag| device(flag)).collect::<anyhow::Result<_>>()?;
         }
-        if !self.device.is_empty() {
-            container["Privileges"]["Devices"] = self.device.iter().map(|flag| device(flag)).collect();
-        }
-        if self.init {
-            container["Init"] = json!(true);
-        }
+        container.init = self.init.then_some(true);
         as_changes.apply(container)
     }
 }
@@ -97,37 +94,19 @@ impl SecurityChanges {
     ///
     /// # Errors
     /// When a value is invalid.
-    pub fn apply(&self, container: &mut Value) -> anyhow::Result<()> {
-        for (part, names, other) in
-            [("CapabilityAdd", &self.cap_add, "CapabilityDrop"), ("CapabilityDrop", &self.cap_drop, "CapabilityAdd")]
-        {
-            let names: Vec<String> = names.iter().map(|name| capability(name)).collect();
-            if !names.is_empty() {
-                list(&mut container[other]).retain(|known| !names.iter().any(|name| known == name));
-                let list = list(&mut container[part]);
-                list.retain(|known| !names.iter().any(|name| known == name));
-                list.extend(names.into_iter().map(Value::from));
-            }
-        }
-        if !self.sysctl_add.is_empty() || !self.sysctl_rm.is_empty() {
-            let sysctls = object(&mut container["Sysctls"]);
-            self.sysctl_rm.iter().for_each(|name| drop(sysctls.remove(name)));
-            sysctls.extend(pairs(&self.sysctl_add));
-        }
-        if !self.ulimit_add.is_empty() || !self.ulimit_rm.is_empty() {
-            let added = self.ulimit_add.iter().map(|flag| ulimit(flag)).collect::<anyhow::Result<Vec<_>>>()?;
-            let limits = list(&mut container["Ulimits"]);
-            limits.retain(|known| {
-                let is_named = |name: &String| known["Name"] == *name;
-                !self.ulimit_rm.iter().any(is_named) && !added.iter().any(|new| new["Name"] == known["Name"])
-            });
-            limits.extend(added);
-        }
-        if !self.group_add.is_empty() || !self.group_rm.is_empty() {
-            let groups = list(&mut container["Groups"]);
-            groups.retain(|known| !self.group_rm.iter().chain(&self.group_add).any(|name| known == name));
-            groups.extend(self.group_add.iter().map(|name| json!(name)));
-        }
+    pub fn apply(&self, container: &mut ContainerSpec) -> anyhow::Result<()> {
+        let [added, dropped] =
+            [&self.cap_add, &self.cap_drop].map(|names| Vec::from_iter(names.iter().map(|name| capability(name))));
+        change(&mut container.capability_add, &added, &[]);
+        change(&mut container.capability_drop, &dropped, &added);
+        change(&mut container.capability_add, &[], &dropped);
+        container.sysctls.retain(|name, _| !self.sysctl_rm.contains(name));
+        container.sysctls.extend(pairs(&self.sysctl_add));
+        let limits = self.ulimit_add.iter().map(|flag| ulimit(flag)).collect::<anyhow::Result<Vec<_>>>()?;
+        let is_replaced = |name: &String| limits.iter().any(|new| new.name == *name);
+        container.ulimits.retain(|limit| !self.ulimit_rm.contains(&limit.name) && !is_replaced(&limit.name));
+        container.ulimits.extend(limits);
+        change(&mut container.groups, &self.group_add, &self.group_rm);
         Ok(())
     }
 }
@@ -138,49 +117,30 @@ fn capability(name: &str) -> String {
     if upper == "ALL" || upper.starts_with("CAP_") { upper } else { format!("CAP_{upper}") }
 }
 
-fn device(flag: &str) -> Value {
-    let mut parts = flag.split(':');
-    let host = parts.next().unwrap_or_default();
-    json!({"PathOnHost": host, "PathInContainer": parts.next().unwrap_or(host), "CgroupPermissions": parts.next().unwrap_or("rwm")})
-}
-
-fn ulimit(flag: &str) -> anyhow::Result<Value> {
-    let wrong = || format!("--ulimit {flag}: write NAME=SOFT[:HARD], like nofile=1024:2048");
-    let (name, limits) = flag.split_once('=').with_context(wrong)?;
-    let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-    let (soft, hard): (i64, i64) = (soft.parse().with_context(wrong)?, hard.parse().with_context(wrong)?);
-    if hard != -1 && (soft > hard || soft == -1) {
-        bail!("--ulimit {flag}: the soft limit is above the hard one");
-    }
-    Ok(json!({"Name": name, "Soft": soft, "Hard": hard}))
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn dropping_a_capability_removes_it_from_the_added_ones() {
-        let mut container = json!({});
+        let mut container = ContainerSpec::default();
         let add = SecurityFlags {
             cap_add: vec!["net_admin".into()],
             ulimit: vec!["nofile=1:2".into()],
             ..Default::default()
         };
         add.apply(&mut container).unwrap();
-        assert_eq!(container["CapabilityAdd"], json!(["CAP_NET_ADMIN"]));
-        assert_eq!(container["Ulimits"], json!([{"Name": "nofile", "Soft": 1, "Hard": 2}]));
+        assert_eq!(container.capability_add, ["CAP_NET_ADMIN"]);
+        assert_eq!(json!(container.ulimits), json!([{"Name": "nofile", "Soft": 1, "Hard": 2}]));
         let drop = SecurityChanges {
             cap_drop: vec!["NET_ADMIN".into()],
             ulimit_rm: vec!["nofile".into()],
             ..Default::default()
         };
         drop.apply(&mut container).unwrap();
-        assert_eq!(
-            (&container["CapabilityAdd"], &container["CapabilityDrop"]),
-            (&json!([]), &json!(["CAP_NET_ADMIN"]))
-        );
-        assert_eq!(container["Ulimits"], json!([]));
+        assert_eq!(json!(container), json!({"CapabilityDrop": ["CAP_NET_ADMIN"]}));
         assert!(ulimit("nofile=3:2").is_err() && ulimit("nofile").is_err());
     }
 }

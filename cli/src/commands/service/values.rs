@@ -1,6 +1,8 @@
 //! Parses the values of flags.
 
 use anyhow::{Context, bail};
+use skep_docker_json::types::host_config::DeviceRequest;
+use skep_docker_json::types::service::Ulimit;
 
 /// Splits a line at whitespace.
 pub fn words(line: &str) -> Vec<String> {
@@ -42,4 +44,39 @@ pub fn nanoseconds(flag: &str, text: Option<&String>) -> anyhow::Result<Option<i
     let wrong = || format!("{flag} {text}: write a duration like 10s or 1m30s");
     let span: jiff::SignedDuration = text.parse().with_context(wrong)?;
     Ok(Some(i64::try_from(span.as_nanos()).with_context(wrong)?))
+}
+
+/// Parses `NAME=SOFT[:HARD]`.
+///
+/// # Errors
+/// When the text is invalid.
+pub fn ulimit(text: &str) -> anyhow::Result<Ulimit> {
+    let wrong = || format!("--ulimit {text}: write NAME=SOFT[:HARD], like nofile=1024:2048");
+    let (name, limits) = text.split_once('=').with_context(wrong)?;
+    let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
+    let (soft, hard): (i64, i64) = (soft.parse().with_context(wrong)?, hard.parse().with_context(wrong)?);
+    if hard != -1 && (soft > hard || soft == -1) {
+        bail!("--ulimit {text}: the soft limit is above the hard one");
+    }
+    Ok(Ulimit { name: name.to_owned(), soft, hard })
+}
+
+/// Parses `HOST[:CONTAINER[:ACCESS]]`; an access alone may follow the first path.
+///
+/// # Errors
+/// When the text is invalid.
+pub fn device(text: &str) -> anyhow::Result<DeviceRequest> {
+    let is_access = |text: &str| !text.is_empty() && text.chars().all(|letter| "rwm".contains(letter));
+    let (host, container, access) = match text.split(':').collect::<Vec<_>>()[..] {
+        [host] => (host, host, "rwm"),
+        [host, access] if is_access(access) => (host, host, access),
+        [host, container] => (host, container, "rwm"),
+        [host, container, access] if is_access(access) => (host, container, access),
+        _ => bail!("invalid device specification: {text}"),
+    };
+    Ok(DeviceRequest {
+        path_on_host: host.into(),
+        path_in_container: container.into(),
+        cgroup_permissions: access.into(),
+    })
 }
