@@ -15,11 +15,10 @@ find_clients() {
   find_buildx
   find_conda_clients
   find_stand_ins
-  unset SKEP_RELEASE
-  local release
-  for release in 6d35e3e 717b748; do
-    find_release $release || printf 'left out: upgrades from %s, which is not kept here; tests/scripts/upgrade-from builds it\n' $release
-  done
+  find_prometheus
+  # Ubuntu has no package of Chromium, and hosts with Docker have its runc.
+  command -v chromium >/dev/null || need_packages chromium || true
+  command -v runc >/dev/null || need_packages runc || true
 }
 
 # Unpacks packages of the distribution into a folder, and installs only the libraries that they need: as installed packages
@@ -99,6 +98,22 @@ find_nginx() {
     say 'unpacking nginx'
     unpack "$place" nginx || fail 'the package nginx cannot be downloaded; the tests need it: apt-get download nginx'
   fi
+}
+
+# The distribution's Prometheus as PROMETHEUS.
+find_prometheus() {
+  local place="${CARGO_TARGET_DIR:-$top/target}/prometheus"
+  [ -x "$place/usr/bin/prometheus" ] || unpack "$place" prometheus || return 0
+  export PROMETHEUS="$place/usr/bin/prometheus"
+}
+
+# Puts cargo-deny on the PATH: the installed one, else that of conda-forge, else one that is compiled here.
+find_cargo_deny() {
+  local place="${CARGO_TARGET_DIR:-$top/target}/cargo-deny" version=0.19.0
+  PATH=$PATH:$place/bin
+  command -v cargo-deny >/dev/null ||
+    micromamba create -y -q -p "$place" -c conda-forge "cargo-deny=$version" >/dev/null 2>&1 ||
+    cargo install --quiet --debug --locked --root "$place" "cargo-deny@$version"
 }
 
 # Other programs that copy images from and to a Docker socket, as BUILDAH and PODMAN.

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use skep_test_support::missing::optional;
 use skep_tests::registry::{LAB_SUBNETS, PASSWORD, Registry, USER};
 use skep_tests::{Lab, docker_program, images};
 
@@ -56,9 +57,7 @@ impl Buildx<'_> {
 #[test]
 #[ignore = "needs root"]
 fn docker_buildx_builds_with_the_default_builder() {
-    let Some(plugin) = std::env::var_os("BUILDX") else {
-        return eprintln!("left out: BUILDX names no docker-buildx");
-    };
+    let Some(plugin) = optional("BUILDX") else { return };
     let registry = Registry::start();
     let lab = Lab::up(1, 0, &["--insecure-registry", LAB_SUBNETS]);
     let host = format!("{}:{}", lab.gateway(), registry.port());

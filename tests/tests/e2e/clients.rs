@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
+use skep_test_support::missing::left_out;
 use skep_tests::{Lab, eventually, images};
 
 #[test]
@@ -26,7 +27,7 @@ fn clients_of_others_find_and_run_containers() {
             let variables = [("NODE_PATH", &modules[..]), ("TESTCONTAINERS_RYUK_DISABLED", "true")];
             run_script(&lab, "node", &variables, "with_testcontainers.js");
         }
-        Err(_) => eprintln!("SKIPPED: dockerode and testcontainers for Node.js, because there is no npm"),
+        Err(_) => left_out("npm, for dockerode and testcontainers"),
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
+use skep_test_support::missing::optional;
 use skep_tests::{Lab, eventually, images};
 
 const PROJECT: &str = r#"
@@ -114,9 +115,7 @@ volumes: { data: {} }
 #[test]
 #[ignore = "needs root"]
 fn docker_compose_1_29_builds_a_project_and_runs_it() {
-    let Some(program) = std::env::var_os("COMPOSE_EARLIER") else {
-        return eprintln!("left out: COMPOSE_EARLIER names no docker-compose 1.29");
-    };
+    let Some(program) = optional("COMPOSE_EARLIER") else { return };
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     let dir = tempfile::tempdir().unwrap();

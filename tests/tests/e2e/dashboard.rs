@@ -11,6 +11,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use skep_test_support::missing::left_out;
 use skep_tests::chromium::Chromium;
 use skep_tests::dashboard::Visitor;
 use skep_tests::{Lab, docker_program, eventually};
@@ -203,8 +204,7 @@ const LIVE_AND_LOADED: &str = "(async () => {
 /// Pages run without errors, fit a phone screen, and match a fresh load after live updates.
 fn a_browser_runs_the_scripts(lab: &Lab) {
     let Some(mut chromium) = Chromium::start().unwrap() else {
-        eprintln!("SKIPPED: there is no chromium");
-        return;
+        return left_out("chromium");
     };
     let visitor = Visitor::new(lab, "m1", "alice").unwrap();
     let base = format!("http://127.0.0.1:{}", visitor.port);

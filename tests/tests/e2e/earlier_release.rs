@@ -1,20 +1,20 @@
 //! Upgrade compatibility: a new release opens an earlier release's data, and nodes of both interoperate during the
 //! upgrade.
 //!
-//! `SKEP_RELEASE` lists directories, separated by colons, each with an earlier release: `skep`, `skep-shim` and
-//! optionally `cluster.tar.zst`, a stored cluster. `tests/scripts/upgrade-from` creates one; without any these tests print a
-//! notice and return.
+//! `SKEP_RELEASE` lists directories, separated by colons, each with the `skep` and `skep-shim` of an earlier release.
+//! The stored clusters are in `tests/releases/`.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use skep_test_support::missing::optional;
+use skep_test_support::run;
 use skep_tests::api::Api;
 use skep_tests::churn::client::Clients;
 use skep_tests::load::Load;
@@ -27,11 +27,7 @@ const ELECTIONS: usize = 20;
 const HEARTBEAT: &str = "20s";
 
 fn earlier_releases() -> Vec<PathBuf> {
-    let Some(folders) = std::env::var_os("SKEP_RELEASE") else {
-        println!("left out: SKEP_RELEASE names no earlier release; see tests/scripts/upgrade-from");
-        return Vec::new();
-    };
-    std::env::split_paths(&folders).collect()
+    optional("SKEP_RELEASE").map_or_else(Vec::new, |folders| std::env::split_paths(&folders).collect())
 }
 
 fn programs(release: &Path) -> Programs {
@@ -195,26 +191,21 @@ fn upgrade_from(release: &Path) {
 #[test]
 #[ignore = "needs root"]
 fn a_stored_cluster_of_an_earlier_release_opens_whole() {
-    for release in earlier_releases() {
-        let archive = release.join("cluster.tar.zst");
-        if !archive.exists() {
-            println!("left out: {} has no stored cluster", release.display());
-            continue;
-        }
-        let lab = boot(&archive);
-        has_what_docker_made(&lab);
-        if !release.ends_with("6d35e3e") {
-            has_what_kubectl_made(&lab);
-        }
-    }
+    has_what_docker_made(&boot("0.1.0"));
+    let lab = boot("0.2.0");
+    has_what_docker_made(&lab);
+    has_what_kubectl_made(&lab);
 }
 
-fn boot(archive: &Path) -> Lab {
+fn boot(version: &str) -> Lab {
     // Its records name absolute paths.
     let dir = Path::new("/var/tmp/skep-released");
     assert!(!dir.exists(), "{} is there already: skep lab down --dir {0}, then remove it", dir.display());
-    let unpacked = Command::new("tar").args(["-C", "/var/tmp", "-xf"]).arg(archive).status().unwrap();
-    assert!(unpacked.success());
+    let archive = format!("{}/releases/{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    run(&format!("tar -C /var/tmp -xf '{archive}'"));
+    // The archive has zeros in place of the built-in image's program.
+    let shim = skep_test_support::programs::shim();
+    run(&format!("find {} -path '*/fs/whoami' -exec cp '{}' {{}} ';'", dir.display(), shim.display()));
     let lab = Lab::boot(Programs::current(), dir);
     wait_until_whole(&lab, "m1");
     lab

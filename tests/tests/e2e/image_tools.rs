@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use skep_test_support::missing::left_out;
 use skep_tests::registry::{LAB_SUBNETS, PASSWORD, Registry, USER};
 use skep_tests::{Lab, images};
 
@@ -47,9 +48,9 @@ fn images_are_copied_by_skopeo_and_buildah() {
 
     match std::env::var("BUILDAH") {
         Ok(program) => buildah_builds_on_an_image_and_returns_it(&lab, &program, dir.path()),
-        Err(_) => eprintln!("left out: BUILDAH names no program"),
+        Err(_) => left_out("$BUILDAH"),
     }
-    let Ok(podman) = std::env::var("PODMAN") else { return eprintln!("left out: PODMAN names no program") };
+    let Ok(podman) = std::env::var("PODMAN") else { return left_out("$PODMAN") };
     let url = format!("unix://{}", lab.socket(NODE));
     let refused = on_the_usual_socket(&lab, &podman, &["--remote", "--url", &url, "ps"]).unwrap_err();
     assert!(refused.contains("skep serves Docker's API and not podman's: use `docker`"), "{refused}");

@@ -1,9 +1,10 @@
 //! Other clients of the Kubernetes API, unchanged: Helm with a chart, a kubectl of an earlier year, the Python client.
 //! `tests/scripts/clients.sh` installs them.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::ensure;
+use skep_test_support::missing::optional;
 use skep_tests::{Lab, eventually, images};
 
 use crate::clients::run_script;
@@ -15,17 +16,10 @@ fn clients_of_kubernetes_drive_the_cluster() {
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     let kubectl = Kubectl::new(&lab, "m1", "admin");
-    let program = |variable: &str| {
-        let found = std::env::var_os(variable).map(PathBuf::from);
-        if found.is_none() {
-            eprintln!("SKIPPED: the program {variable}, which tests/scripts/clients.sh installs where it can");
-        }
-        found
-    };
-    if let Some(helm) = program("HELM") {
+    if let Some(helm) = optional("HELM") {
         helm_releases_a_chart(&lab, &kubectl, &helm);
     }
-    if let Some(earlier) = program("KUBECTL_EARLIER") {
+    if let Some(earlier) = optional("KUBECTL_EARLIER") {
         the_main_verbs_work(&lab, &kubectl.with_program(earlier));
     }
     let python =

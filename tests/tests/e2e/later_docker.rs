@@ -1,14 +1,13 @@
 //! Docker's CLI 29, which speaks API 1.52. `$DOCKER_LATER` names it; `find_later_cli` of `tests/scripts/clients.sh` sets it.
 
 use serde_json::Value;
+use skep_test_support::missing::optional;
 use skep_tests::{Lab, eventually, images};
 
 #[test]
 #[ignore = "needs root"]
 fn docker_29_runs_containers_and_updates_services() {
-    let Some(program) = std::env::var_os("DOCKER_LATER") else {
-        return eprintln!("left out: DOCKER_LATER names no docker CLI");
-    };
+    let Some(program) = optional("DOCKER_LATER") else { return };
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     let docker = |words: &str| {

@@ -4,32 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use skep_test_support::missing::optional;
 use skep_tests::{Lab, eventually};
-
-/// The program: `$PROMETHEUS`, else the distribution's package, unpacked beside the test and never installed.
-fn prometheus() -> Option<PathBuf> {
-    if let Some(program) = std::env::var_os("PROMETHEUS") {
-        return Some(program.into());
-    }
-    let own = std::env::current_exe().unwrap();
-    let place = own.ancestors().nth(3).unwrap().join("prometheus");
-    let program = place.join("usr/bin/prometheus");
-    if !program.exists() {
-        std::fs::create_dir_all(&place).unwrap();
-        let unpack = "apt-get download prometheus && dpkg-deb -x prometheus_*.deb . && rm prometheus_*.deb";
-        let done = Command::new("sh").args(["-c", unpack]).current_dir(&place).output().unwrap();
-        if !done.status.success() {
-            eprintln!("SKIPPED: there is no Prometheus: {}", String::from_utf8_lossy(&done.stderr));
-            return None;
-        }
-    }
-    Some(program)
-}
 
 /// Kills the process on drop.
 struct Running(Child);
@@ -63,7 +43,7 @@ fn dashboard(lab: &Lab) -> (Running, String) {
 #[test]
 #[ignore = "needs root"]
 fn prometheus_finds_nodes_services_and_tasks() {
-    let Some(program) = prometheus() else { return };
+    let Some(program) = optional("PROMETHEUS") else { return };
     let lab = Lab::up(1, 1, &[]);
     lab.docker("m1", "network create -d overlay net").unwrap();
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "2", "--network", "net", "-p", "8080:80"];

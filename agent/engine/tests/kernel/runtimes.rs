@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use skep_proto::model::engine::{ContainerConfig, ExecConfig};
+use skep_test_support::missing::left_out;
 
 use crate::support::Node;
 
@@ -11,8 +12,7 @@ use crate::support::Node;
 #[ignore = "needs root"]
 async fn another_runtime_runs_containers_as_the_built_in_one_does() {
     if Command::new("runc").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: there is no runc");
-        return;
+        return left_out("runc");
     }
     let mut node = Node::new().await;
     node.config.runtimes.add("other", vec!["runc".into()]).unwrap();

@@ -5,6 +5,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_test_support::missing::left_out;
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
 
@@ -25,11 +26,15 @@ struct Ran {
     stderr: String,
 }
 
+fn docker() -> std::ffi::OsString {
+    std::env::var_os("DOCKER").unwrap_or_else(|| "docker".into())
+}
+
 impl Socket {
     /// `None`, with a note, without a docker CLI.
     async fn open(world: Arc<World>) -> Option<Self> {
-        if std::process::Command::new("docker").arg("--version").output().is_err() {
-            eprintln!("SKIPPED 1: there is no docker CLI on the PATH");
+        if std::process::Command::new(docker()).arg("--version").output().is_err() {
+            left_out("a docker CLI");
             return None;
         }
         let folder = tempfile::tempdir().unwrap();
@@ -41,7 +46,7 @@ impl Socket {
     }
 
     fn command(&self, args: &[&str]) -> tokio::process::Command {
-        let mut command = tokio::process::Command::new("docker");
+        let mut command = tokio::process::Command::new(docker());
         command
             .args(args)
             .env("DOCKER_HOST", format!("unix://{}", self.folder.path().join("docker.sock").display()))
