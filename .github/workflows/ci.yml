@@ -1,0 +1,54 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+  schedule:
+    # New advisories appear without a commit.
+    - cron: "17 4 * * 1"
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    # deploy/test is developed on Debian, whose packages it uses as clients and as the content of images.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --cgroupns=host --volume /var/tmp --volume /tmp
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build the earlier releases from their commits.
+          fetch-depth: 0
+      - uses: actions/setup-node@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
+      - run: .ci/run
+
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+
+  release:
+    if: startsWith(github.ref, 'refs/tags/v')
+    needs: [test, advisories]
+    # The package runs on the release of the C library that it was built with, and on later ones.
+    runs-on: ubuntu-22.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - run: deploy/package release && cd release && sha256sum -- * >SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --notes 'See CHANGELOG.md; read its upgrade steps first.' release/*
+        env:
+          GH_TOKEN: ${{ github.token }}
