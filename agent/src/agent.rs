@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use skep_identity::Clock;
+use skep_proto::model::Clock;
 use skep_proto::model::session::ManagerPeer;
 use skep_proto::model::{NodeDescription, NodeId};
 use tokio::sync::watch;
@@ -49,7 +49,7 @@ pub struct AgentDeps {
     /// The node's description. Changes are sent to the managers.
     pub description: watch::Receiver<NodeDescription>,
     /// Wall time.
-    pub clock: Arc<dyn Clock>,
+    pub clock: Clock,
     /// Draws the pauses between attempts to reach a manager.
     pub rng: StdRng,
     /// Shared with the executor, which reads secrets and configs from it.

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
 use skep_proto::model::service::PortConfig;
 use skep_proto::model::session::{AssignedSpec, AssignedTask};
 use skep_proto::model::{ContainerId, HealthStatus, Labels, NodeId, TaskId};
@@ -42,11 +43,11 @@ impl TaskUnit {
     /// The labels that Docker adds to a task's container. They replace labels of the spec.
     pub fn swarm_labels(&self, node: NodeId) -> Labels {
         [
-            ("com.docker.swarm.node.id", node.to_string()),
-            ("com.docker.swarm.service.id", self.task.spec.service.to_string()),
+            (NODE_ID_LABEL, node.to_string()),
+            (SERVICE_ID_LABEL, self.task.spec.service.to_string()),
             ("com.docker.swarm.service.name", self.spec.service_name.clone()),
             ("com.docker.swarm.task", String::new()),
-            ("com.docker.swarm.task.id", self.task.id.to_string()),
+            (TASK_ID_LABEL, self.task.id.to_string()),
             ("com.docker.swarm.task.name", self.name(node)),
         ]
         .map(|(key, value)| (key.to_owned(), value))

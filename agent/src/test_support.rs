@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use redb::Database;
 use redb::backends::InMemoryBackend;
-use skep_identity::Clock;
 use skep_proto::model::session::{AssignedSpec, AssignedTask, SpecKey, StatusReport, TaskVitals};
 use skep_proto::model::{ContainerSpec, NodeId, ServiceId, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp};
 
@@ -15,13 +14,8 @@ use crate::state::{self, LocalState, Placement};
 pub const NODE: NodeId = NodeId(77);
 
 /// A clock that always shows the same time.
-#[derive(Debug)]
-pub struct Noon;
-
-impl Clock for Noon {
-    fn now(&self) -> Timestamp {
-        Timestamp(43_200_000)
-    }
+pub fn noon() -> Timestamp {
+    Timestamp(43_200_000)
 }
 
 pub fn address(last: u8) -> SocketAddr {

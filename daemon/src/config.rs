@@ -17,6 +17,7 @@ use skep_engine::images::Mirror;
 use skep_engine::log_drivers;
 use skep_network::config::{ENCRYPTED_PORT, WIREGUARD_PORT};
 use skep_proto::model::container::Driver;
+use skep_proto::units::parse_size;
 
 use super::api::ApiConfig;
 use super::resources::GenericResources;
@@ -372,18 +373,8 @@ fn parse_cpus(text: &str) -> Result<i64, String> {
 
 /// Reads a size in Docker's notation: units are powers of 1024, whether `G`, `GB` or `GiB`.
 fn parse_bytes(text: &str) -> Result<i64, String> {
-    let wrong = || format!("{text:?} is not a size: write 512MiB or 8GiB");
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let shift = match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        "t" | "tb" | "tib" => 40,
-        _ => return Err(wrong()),
-    };
-    number.parse::<i64>().ok().and_then(|n| n.checked_mul(1 << shift)).filter(|n| *n > 0).ok_or_else(wrong)
+    let bytes = parse_size(text).and_then(|bytes| i64::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
+    bytes.ok_or_else(|| format!("{text:?} is not a size: write 512MiB or 8GiB"))
 }
 
 /// Collects problems, so that all are reported at once.

@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use skep_agent::executor::Executor;
 use skep_agent::executor::files::Files;
-use skep_agent::executor::node::{ExecutorParts, NodeExecutor, SCRATCH};
+use skep_agent::executor::node::{ExecutorParts, NodeExecutor};
 use skep_agent::session::streams::{Http, StreamService};
 use skep_containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_docker as docker;
@@ -18,20 +17,21 @@ use skep_engine::log_drivers;
 use skep_engine::runtime::rootfs::OverlayApi;
 use skep_engine::runtime::{apparmor, detached_cgroup};
 use skep_engine::volumes::{ANONYMOUS, Volumes};
+pub use skep_identity::clock::now;
 use skep_manager::store::CLUSTER_VERSION;
 use skep_network::netd;
+use skep_proto::labels::IPV6_LABEL;
+use skep_proto::labels::{PINNED_LABEL, SCRATCH_LABEL};
 use skep_proto::model::engine::Volume;
 use skep_proto::model::task::Platform;
 use skep_proto::model::volume::MAX_REPORTED;
-use skep_proto::model::{Labels, NodeDescription, NodeId, Timestamp};
-use skep_runner::{PINNED, Runner, RunnerParts};
+use skep_proto::model::{Labels, NodeDescription, NodeId};
+use skep_runner::{Runner, RunnerParts};
 
 use super::config::Config;
 use super::managers::Managers;
 use super::network::ClusterNetwork;
 
-/// Engine label: `true` where tasks can use IPv6 addresses.
-const IPV6_LABEL: &str = "io.skep.ipv6";
 /// Containers created or started at a time: the kernel serialises most of the work.
 const PARALLEL_STARTS: usize = 8;
 
@@ -46,12 +46,6 @@ pub struct NodeServices {
     pub engine: Arc<NodeEngine>,
     /// Distinguishes this run of the daemon from that of a copy of the node.
     pub instance: u64,
-}
-
-/// The wall clock.
-pub fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 impl NodeServices {
@@ -167,7 +161,7 @@ impl NodeServices {
 
     /// Volumes that pin their tasks to this node.
     pub fn pinned_volumes(&self) -> Vec<String> {
-        let all = self.volumes.list().into_iter().filter(|volume| volume.labels.contains_key(PINNED));
+        let all = self.volumes.list().into_iter().filter(|volume| volume.labels.contains_key(PINNED_LABEL));
         all.map(|volume| volume.name).take(MAX_REPORTED).collect()
     }
 
@@ -177,7 +171,7 @@ impl NodeServices {
         let is_local = |volume: &Volume| {
             volume.driver == "local"
                 && volume.options.is_empty()
-                && ![ANONYMOUS, PINNED, SCRATCH].iter().any(|l| volume.labels.contains_key(*l))
+                && ![ANONYMOUS, PINNED_LABEL, SCRATCH_LABEL].iter().any(|l| volume.labels.contains_key(*l))
         };
         self.volumes.list().into_iter().filter(is_local).map(|volume| volume.name).take(MAX_REPORTED).collect()
     }

@@ -1,36 +1,28 @@
-//! The wall clock, as a trait, so that simulations and tests can control it.
+//! The system's clock, and clocks for rustls.
 
-use std::fmt::Debug;
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::fmt;
+use std::time::SystemTime;
 
 use rustls_pki_types::UnixTime;
-use skep_proto::model::Timestamp;
+use skep_proto::model::{Clock, Timestamp};
 
-/// The source of the time of day.
-pub trait Clock: Debug + Send + Sync + 'static {
-    /// The current time.
-    fn now(&self) -> Timestamp;
-}
-
-/// The system clock.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct SystemClock;
-
-impl Clock for SystemClock {
-    fn now(&self) -> Timestamp {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-    }
+/// The system's time of day. Parts that tests must control take it as a [`Clock`].
+pub fn now() -> Timestamp {
+    SystemTime::now().into()
 }
 
 /// Adapts [`Clock`] to rustls.
-#[derive(Debug)]
-pub(crate) struct TlsClock(pub(crate) Arc<dyn Clock>);
+pub(crate) struct TlsClock(pub(crate) Clock);
+
+impl fmt::Debug for TlsClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TlsClock")
+    }
+}
 
 impl rustls::time_provider::TimeProvider for TlsClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(unix_time(self.0.now()))
+        Some(unix_time((self.0)()))
     }
 }
 

@@ -5,12 +5,12 @@
 //! of another one. The roots are written first. During a root rotation they include the old and the new root, so both
 //! versions of `node.pem` match them.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use skep_io::file::{self, Kind};
 use skep_proto::model::NodeRole;
 
 use crate::credentials::{Credentials, CredentialsError};
@@ -162,20 +162,8 @@ impl Disk {
     }
 
     fn replace(&self, name: &str, text: &str) -> Result<(), DiskError> {
-        let (path, new) = (self.dir.join(name), self.dir.join(format!(".{name}.new")));
-        let write = || -> io::Result<()> {
-            // A file that a crash left may have other permissions, so it is not reused.
-            match fs::remove_file(&new) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-                _ => {}
-            }
-            let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&new, &path)?;
-            sync_dir(&self.dir)
-        };
-        write().map_err(io_error("write", &path))
+        let path = self.dir.join(name);
+        file::replace(&path, text.as_bytes(), Kind::Secret).map_err(io_error("write", &path))
     }
 }
 
@@ -225,12 +213,12 @@ mod tests {
             let disk = Disk::new(dir.path());
             disk.save(&old).unwrap();
             if step > 0 {
-                fs::write(dir.path().join(".roots.pem.new"), "half").unwrap();
+                fs::write(dir.path().join("roots.pem.new"), "half").unwrap();
             }
             if step > 1 {
-                fs::rename(dir.path().join(".roots.pem.new"), dir.path().join("x")).unwrap();
+                fs::rename(dir.path().join("roots.pem.new"), dir.path().join("x")).unwrap();
                 disk.replace("roots.pem", &new.roots_pem()).unwrap();
-                fs::write(dir.path().join(".node.pem.new"), &new.node_pem()[..50]).unwrap();
+                fs::write(dir.path().join("node.pem.new"), &new.node_pem()[..50]).unwrap();
             }
             if step > 2 {
                 disk.replace("node.pem", &new.node_pem()).unwrap();

@@ -15,12 +15,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::model::Clock;
 use skep_proto::model::{Availability, NodeRole, Timestamp};
 use skep_proto::wire::ca::certificate_authority_client::CertificateAuthorityClient;
 use skep_proto::wire::ca::{GetRootCaRequest, IssueCertificateRequest, JoinAvailability};
 use tonic::transport::Channel;
 
-use crate::clock::Clock;
 use crate::credentials::{Credentials, CredentialsError, root_store};
 use crate::dial::{ConnectError, Dialer, connect_with};
 use crate::key::{KeyError, NodeKey};
@@ -102,7 +102,7 @@ pub async fn join(
     address: SocketAddr,
     request: &JoinRequest,
     dialer: Arc<dyn Dialer>,
-    clock: Arc<dyn Clock>,
+    clock: Clock,
 ) -> Result<Credentials, JoinError> {
     let roots = verified_roots(address, request, &dialer, &clock).await?;
     let expect = Expect::Role(NodeRole::Manager);
@@ -117,7 +117,7 @@ pub async fn join(
             Availability::Drain => JoinAvailability::Drain,
         }
         .into(),
-        now_ms: clock.now().0,
+        now_ms: clock().0,
     });
     call.set_timeout(CALL_TIMEOUT);
     let issued = client.issue_certificate(call).await.map_err(|status| refusal(address, &status))?.into_inner();
@@ -130,7 +130,7 @@ async fn verified_roots(
     address: SocketAddr,
     request: &JoinRequest,
     dialer: &Arc<dyn Dialer>,
-    clock: &Arc<dyn Clock>,
+    clock: &Clock,
 ) -> Result<String, JoinError> {
     let anyone = ClientSide::new(Trust::Anyone, Expect::Role(NodeRole::Manager));
     let mut client = client(address, anyone, dialer, clock).await?;
@@ -143,7 +143,7 @@ async fn verified_roots(
         let (expected, found) = (request.token.root, RootDigest::of(&roots[0]));
         return Err(JoinError::WrongCluster { address, expected, found });
     }
-    check_clocks(clock.now(), Timestamp(answer.now_ms))?;
+    check_clocks(clock(), Timestamp(answer.now_ms))?;
     // Only the root that matches the token is trusted. The others arrive with the certificate, over a verified
     // connection.
     Ok(pem::encode_certificates(&matching))
@@ -164,7 +164,7 @@ async fn client(
     address: SocketAddr,
     verifier: Arc<ClientSide>,
     dialer: &Arc<dyn Dialer>,
-    clock: &Arc<dyn Clock>,
+    clock: &Clock,
 ) -> Result<CertificateAuthorityClient<Channel>, JoinError> {
     let tls = client_config(verifier, None, Arc::clone(clock));
     let channel = connect_with(address, tls, Arc::clone(dialer)).await.map_err(JoinError::Unreachable)?;

@@ -20,11 +20,11 @@ pub mod pem;
 pub mod renew;
 pub mod revoked;
 pub mod seal;
+pub mod tls;
 pub mod token;
 mod user;
 mod verify;
 
-pub use clock::{Clock, SystemClock};
 pub use credentials::{Credentials, CredentialsError, Validity};
 pub use dial::{ConnectError, Connector, Dialer, Stream, TcpDialer, Timing};
 pub use disk::{Disk, DiskError};

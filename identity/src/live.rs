@@ -8,10 +8,12 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use rustls_pki_types::CertificateDer;
+use skep_proto::model::Clock;
 use skep_proto::model::NodeId;
+use skep_proto::model::Timestamp;
 use tokio::sync::watch;
 
-use crate::clock::{Clock, TlsClock};
+use crate::clock::TlsClock;
 use crate::credentials::{Credentials, provider};
 use crate::peer::Identity;
 use crate::revoked::Revoked;
@@ -24,11 +26,16 @@ const ALPN: &[u8] = b"h2";
 #[derive(Debug, Clone)]
 pub struct LiveIdentity(pub(crate) Arc<Inner>);
 
-#[derive(Debug)]
 pub(crate) struct Inner {
     credentials: watch::Sender<Arc<Credentials>>,
     revoked: Revoked,
-    clock: Arc<dyn Clock>,
+    clock: Clock,
+}
+
+impl std::fmt::Debug for Inner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.credentials.borrow().identity.fmt(f)
+    }
 }
 
 /// A certificate is for another node or cluster.
@@ -41,7 +48,7 @@ pub struct OtherNode {
 
 impl LiveIdentity {
     /// Starts with `credentials`; handshakes refuse the nodes in `revoked`.
-    pub fn new(credentials: Credentials, revoked: Revoked, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(credentials: Credentials, revoked: Revoked, clock: Clock) -> Self {
         Self(Arc::new(Inner { credentials: watch::Sender::new(Arc::new(credentials)), revoked, clock }))
     }
 
@@ -58,8 +65,12 @@ impl LiveIdentity {
         &self.0.revoked
     }
 
-    pub fn clock(&self) -> &Arc<dyn Clock> {
+    pub fn clock(&self) -> &Clock {
         &self.0.clock
+    }
+
+    pub fn now(&self) -> Timestamp {
+        (self.0.clock)()
     }
 
     /// Subscribes to replacements of the credentials.
@@ -130,7 +141,7 @@ impl Inner {
 pub(crate) fn client_config(
     verifier: Arc<ClientSide>,
     certificate: Option<Arc<dyn ResolvesClientCert>>,
-    clock: Arc<dyn Clock>,
+    clock: Clock,
 ) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(TlsClock(clock)))
         .with_protocol_versions(&[&rustls::version::TLS13])

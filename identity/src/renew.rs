@@ -86,7 +86,7 @@ impl Renewer {
                 }
                 Err(error) => {
                     let live = self.connector.live();
-                    let is_valid = live.current().validity.contains(live.clock().now());
+                    let is_valid = live.current().validity.contains(live.now());
                     let longest = if is_valid { LONGEST_SLEEP } else { LONGEST_RETRY_EXPIRED };
                     let pause = retry.map_or(FIRST_RETRY, |last: Duration| (last * 2).min(longest));
                     tracing::warn!(error = &error as &dyn std::error::Error, ?pause, "certificate not renewed");
@@ -115,7 +115,7 @@ impl Renewer {
     async fn renew_at(&self, address: SocketAddr) -> Result<NodeRole, RenewError> {
         let live = self.connector.live();
         let key = NodeKey::generate()?;
-        let (current, now) = (live.current(), live.clock().now());
+        let (current, now) = (live.current(), live.now());
         let renewal = RenewCertificateRequest { csr: key.request()?.into(), now_ms: now.0 };
         let client = |channel| CertificateAuthorityClient::new(channel).max_decoding_message_size(64 << 10);
         let manager = Expect::Role(NodeRole::Manager);
@@ -147,7 +147,7 @@ impl Renewer {
     fn until_due(&self) -> Duration {
         let live = self.connector.live();
         let current = live.current();
-        due(&current).since(live.clock().now())
+        due(&current).since(live.now())
     }
 }
 

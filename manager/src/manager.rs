@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use skep_backend::control::ClusterCounts;
 use skep_backend::events::EventLog;
-use skep_identity::{Clock, Connector};
+use skep_identity::Connector;
+use skep_proto::model::Clock;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -139,7 +140,7 @@ impl Manager {
         config: Config,
         listener: impl Listener,
         connector: Connector,
-        clock: Arc<dyn Clock>,
+        clock: Clock,
         new: Option<NewCluster>,
     ) -> Result<Self, ManagerError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -161,17 +162,9 @@ impl Manager {
         let handle = runtime.handle().clone();
         let raft = Raft::start(settings, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
 
-        let now: reconcile::Clock = {
-            let clock = Arc::clone(&clock);
-            Arc::new(move || clock.now())
-        };
-        let millis = Arc::clone(&now);
-        let proposer = Proposer::start(
-            &raft,
-            Arc::new(Codec { proposer: config.node }),
-            Arc::new(move || millis().0),
-            Limits::default(),
-        );
+        let now = Arc::clone(&clock);
+        let proposer =
+            Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), Arc::clone(&now), Limits::default());
         let proposer: Arc<dyn Propose> = Arc::new(Proposals(proposer));
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -426,7 +419,7 @@ struct Leader {
     store: Arc<Store>,
     raft: Raft,
     proposer: Arc<dyn Propose>,
-    clock: reconcile::Clock,
+    clock: Clock,
 }
 
 impl Leader {

@@ -5,13 +5,20 @@
 //! converts between the two. [`template`] expands the placeholders of services, secrets and configs. Nothing here does
 //! I/O, reads the clock or generates random numbers by itself.
 
+pub mod command_line;
 pub mod convert;
+pub mod digest;
 mod error;
 pub mod glob;
+pub mod labels;
 pub mod model;
 pub mod path;
+pub mod percent;
+pub mod platform;
+pub mod reference;
 pub mod template;
 pub mod text;
+pub mod units;
 pub mod wire;
 
 pub use error::chain;

@@ -13,20 +13,24 @@ pub fn clip(text: &str) -> &str {
 /// One line that a terminal shows and does not interpret: line breaks and tabs become spaces, and other control
 /// characters are written as escapes.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    // Separators of lines and paragraphs, and the overrides of direction, are not in the category of controls.
-    let is_special = |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    if !text.contains(is_special) {
+    if !text.contains(is_unprintable) {
         return text.into();
     }
     let mut line = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
             '\n' | '\r' | '\t' => line.push(' '),
-            c if is_special(c) => line.extend(c.escape_unicode()),
+            c if is_unprintable(c) => line.extend(c.escape_unicode()),
             c => line.push(c),
         }
     }
     line.into()
+}
+
+/// Whether a terminal would interpret a character, or reorder text because of it.
+pub fn is_unprintable(c: char) -> bool {
+    // Separators of lines and paragraphs, and the overrides of direction, are not in the category of controls.
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]

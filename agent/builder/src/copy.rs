@@ -148,7 +148,9 @@ impl Build<'_> {
             let lower = Merged::open(&known.folders.0, &place, OverlayApi::default());
             let lower = lower.map_err(|error| errors::io("opening the layers", &error))?;
             let mut places = given.iter().map(|path| skep_engine::archive::resolve(&lower.root, path.as_bytes()));
-            Ok(places.all(|place| place.is_ok_and(|place| place.node.is_some_and(|node| node.is_dir()))))
+            Ok::<_, BuildError>(
+                places.all(|place| place.is_ok_and(|place| place.node.is_some_and(|node| node.is_dir()))),
+            )
         });
         if exists.await? {
             return Ok(None);

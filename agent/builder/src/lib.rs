@@ -48,6 +48,7 @@ use skep_backend::build::{
 };
 use skep_backend::image_transfer::Archive;
 use skep_engine::images::{Clock, Images};
+use skep_io::thread::blocking;
 use skep_proto::model::image_transfer::{ImageFormat, PushProgress, PushTarget};
 use skep_runner::{KeyLocks, Runner};
 
@@ -181,7 +182,7 @@ impl Builder for NodeBuilder {
 
     async fn cache(&self) -> Result<Vec<CacheRecord>, BuildError> {
         let cache = self.builds.0.cache.clone();
-        let listed = blocking(move || Ok(cache.list())).await?;
+        let listed = blocking(move || Ok::<_, BuildError>(cache.list())).await?;
         Ok(listed
             .into_iter()
             .filter(|(entry, ..)| entry.has_content())
@@ -238,16 +239,5 @@ fn show(entry: CacheEntry, in_use: bool, shared: bool) -> CacheRecord {
         created: entry.created,
         last_used: Some(entry.last_used),
         uses: entry.uses,
-    }
-}
-
-/// Runs blocking work on the blocking pool. It continues when the caller is cancelled.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, BuildError> + Send + 'static,
-) -> Result<T, BuildError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => Err(BuildError::new(BuildErrorKind::Internal, "the daemon is stopping")),
     }
 }

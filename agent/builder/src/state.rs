@@ -9,8 +9,6 @@ use skep_backend::build::StepId;
 use skep_dockerfile::{Command, Expander, ExposedPorts, Kind};
 use skep_engine::images::{Digest, Draft, Hold, Images};
 use skep_engine::runtime::spec::{DEFAULT_PATH, parse_signal};
-use skep_proto::model::container::Healthcheck;
-use skep_proto::model::service::Protocol;
 
 use super::remote_cache::LayerKeys;
 use super::variables::Variables;
@@ -152,16 +150,7 @@ impl State {
 
     /// The words of a command; the shell form runs in the image's shell.
     pub fn words(&self, command: &Command) -> Vec<String> {
-        match command {
-            Command::Exec(words) => words.clone(),
-            Command::Shell(text) => {
-                let shell = &self.draft.config.shell;
-                let mut words =
-                    if shell.is_empty() { vec!["/bin/sh".to_owned(), "-c".to_owned()] } else { shell.clone() };
-                words.push(text.clone());
-                words
-            }
-        }
+        command.words(&self.draft.config.shell)
     }
 
     /// A path relative to the working directory.
@@ -223,7 +212,7 @@ impl State {
                 // Their order means nothing, and must not change the image.
                 ports.sort_unstable();
                 for text in &ports {
-                    let (protocol, numbers) = exposed(text)?;
+                    let ExposedPorts { protocol, numbers } = text.parse()?;
                     expander.spend(numbers.len() * 16)?;
                     self.size += numbers.len() * 4;
                     config.exposed.extend(numbers.map(|number| (protocol, number)));
@@ -256,14 +245,7 @@ impl State {
                 format!("ENTRYPOINT {:?}", config.entrypoint)
             }
             Kind::Healthcheck(check) => {
-                config.healthcheck = Some(Healthcheck {
-                    test: check.test.clone(),
-                    interval: check.interval,
-                    timeout: check.timeout,
-                    start_period: check.start_period,
-                    start_interval: check.start_interval,
-                    retries: check.retries,
-                });
+                config.healthcheck = Some(check.clone());
                 format!("HEALTHCHECK {:?}", check.test)
             }
             Kind::Onbuild(text) => {
@@ -306,14 +288,4 @@ pub struct Given<'a> {
     /// From before the first `FROM`, and those that describe platforms.
     pub global: &'a BTreeMap<String, String>,
     pub is_classic: bool,
-}
-
-fn exposed(text: &str) -> Result<(Protocol, std::ops::RangeInclusive<u16>), String> {
-    let ExposedPorts { numbers, protocol } = text.parse()?;
-    let protocol = match protocol {
-        "udp" => Protocol::Udp,
-        "sctp" => Protocol::Sctp,
-        _ => Protocol::Tcp,
-    };
-    Ok((protocol, numbers))
 }

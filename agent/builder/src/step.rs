@@ -110,7 +110,7 @@ impl Build<'_> {
         if self.request.client.follows_instructions() && !self.is_cache_inline() {
             let key = Fingerprint::of("mark", &(&state.lineage, text)).finish();
             let (cache, again) = (self.builder.cache().clone(), state.no_cache);
-            let (created, is_cached) = blocking(move || Ok(cache.mark(&key, again))).await?;
+            let (created, is_cached) = blocking(move || Ok::<_, BuildError>(cache.mark(&key, again))).await?;
             state.draft.created = created;
             if is_cached {
                 self.request.client.instruction(InstructionProgress::Cached);
@@ -171,7 +171,7 @@ impl Build<'_> {
         let description = text.chars().take(1000).collect();
         let new = NewEntry { keys, layer: layer.clone(), parent: state.record.clone(), description, created };
         let cache = self.builder.cache().clone();
-        let record = blocking(move || Ok(cache.add(new))).await?;
+        let record = blocking(move || Ok::<_, BuildError>(cache.add(new))).await?;
         let keys = LayerKeys { keys: record.keys, created: self.dated(created) };
         Ok(Made { layer, record: record.id, keys, is_cached: false })
     }

@@ -13,6 +13,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use skep_io::file::{Kind, replace};
 use skep_wireguard::{PrivateKey, PublicKey};
 
 use crate::tunnel::Key;
@@ -138,12 +139,7 @@ fn make(dir: &Path) -> io::Result<Key> {
 }
 
 fn set_current(dir: &Path, key: Key) -> io::Result<()> {
-    let new = dir.join("current.new");
-    let mut file = fs::File::create(&new)?;
-    file.write_all(hex(key).as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, dir.join(CURRENT))?;
-    fs::File::open(dir)?.sync_all()
+    replace(&dir.join(CURRENT), hex(key).as_bytes(), Kind::Durable)
 }
 
 fn remove(dir: &Path, key: Key) -> io::Result<()> {

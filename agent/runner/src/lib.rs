@@ -42,7 +42,6 @@ pub use self::connection::Connection;
 pub use self::defaults::ContainerDefaults;
 pub use self::error::RunError;
 pub use self::locks::KeyLocks;
-pub use self::mounts::PINNED;
 pub use self::network::NetworkLayer;
 pub use self::owner::Owner;
 pub use self::release::volumes_of;

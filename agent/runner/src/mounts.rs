@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use skep_engine::volumes::{NewVolume, Volumes};
+use skep_proto::labels::PINNED_LABEL;
 use skep_proto::model::container::{ANONYMOUS_VOLUME as ANONYMOUS, ContainerSpec, Mount, MountKind};
 use skep_proto::model::engine::{ImageConfig, ResolvedMount};
 use skep_proto::model::{ContainerId, Labels};
@@ -13,9 +14,6 @@ use skep_proto::path::clean_absolute;
 use super::RunError;
 
 mod subpath;
-
-/// Label of a volume that keeps the tasks that use it on its node.
-pub const PINNED: &str = "skep.pinned";
 
 /// Finds or creates the source of each mount, and an anonymous volume for each one that the image declares. Volumes are
 /// mounted when this returns. `driver` creates those whose mount names none.
@@ -151,7 +149,7 @@ async fn volume(
     }
     let mut new = NewVolume { name, driver: driver.name, options: driver.options, labels };
     if options.pinned {
-        new.labels.entry(PINNED.to_owned()).or_default();
+        new.labels.entry(PINNED_LABEL.to_owned()).or_default();
     }
     let name = volumes.create(new).await?.name;
     let root = match volumes.mount(&name).await {

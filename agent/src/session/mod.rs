@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use rand::rngs::StdRng;
-use skep_identity::Clock;
+use skep_proto::model::Clock;
 use skep_proto::model::session::{
     AgentMessage, Assignments, Hello, ManagerMessage, ManagerPeer, OpenStream, StatusReport, Welcome,
 };
@@ -75,7 +75,7 @@ pub struct Deps {
     pub status: watch::Sender<SessionStatus>,
     /// Becomes true when the operator removes the node from the cluster, or shuts it down.
     pub leaving: watch::Receiver<bool>,
-    pub clock: Arc<dyn Clock>,
+    pub clock: Clock,
     /// See [`Hello::instance`].
     pub instance: u64,
 }
@@ -233,7 +233,7 @@ impl Session {
                     }
                 }
                 reports = self.deps.reports.next() => send(&to_manager, statuses(reports)).await?,
-                _ = heartbeat.tick() => send(&to_manager, AgentMessage::Heartbeat { at: self.deps.clock.now() }).await?,
+                _ = heartbeat.tick() => send(&to_manager, AgentMessage::Heartbeat { at: (self.deps.clock)() }).await?,
                 Ok(()) = self.deps.description.changed() => {
                     let description = self.deps.description.borrow_and_update().clone();
                     send(&to_manager, AgentMessage::Describe(description)).await?;

@@ -17,7 +17,7 @@ use crate::executor::files::Files;
 use crate::network::{Network, NetworkError};
 use crate::session::streams::Http;
 use crate::state::{self, Placement};
-use crate::test_support::{NODE, Noon, address, database, task};
+use crate::test_support::{NODE, address, database, noon, task};
 
 /// A network that always matches the view.
 struct NoNetwork;
@@ -68,7 +68,7 @@ impl World {
             transport: Arc::new(Arc::clone(&self.managers)),
             streams: Arc::new(Http(tower::service_fn(echo_path))),
             description: self.described.clone(),
-            clock: Arc::new(Noon),
+            clock: Arc::new(noon),
             rng: StdRng::seed_from_u64(7),
             files: Files::default(),
             instance: 1,

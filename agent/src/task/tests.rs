@@ -14,7 +14,7 @@ use crate::executor::{Containers, Executor, ExecutorError, Exit};
 use crate::reports::Reports;
 use crate::session::tests::World;
 use crate::state::Placement;
-use crate::test_support::{NODE, Noon, address, database, task, unit};
+use crate::test_support::{NODE, address, database, noon, task, unit};
 
 const SLOW: Duration = Duration::from_secs(30);
 
@@ -274,7 +274,7 @@ async fn containers_are_not_started_before_that_is_on_disk() {
     let deps = Deps {
         node: NODE,
         executor: Arc::clone(&node) as _,
-        clock: Arc::new(Noon),
+        clock: Arc::new(noon),
         reports: Arc::new(Reports::new(state, [])),
     };
     let (_goal, goal) = watch::channel(Goal::Running);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_identity::Clock;
+use skep_proto::model::Clock;
 use skep_proto::model::session::{StatusReport, TaskVitals};
 use skep_proto::model::{NodeId, TaskState, TaskStatus};
 use tokio::sync::watch;
@@ -25,7 +25,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
 pub struct Deps {
     pub node: NodeId,
     pub executor: Arc<dyn Executor>,
-    pub clock: Arc<dyn Clock>,
+    pub clock: Clock,
     pub reports: Arc<Reports>,
 }
 
@@ -66,7 +66,7 @@ impl Worker {
         let known = unit.task.observed;
         let status = recorded.filter(|status| status.state >= known).unwrap_or_else(|| TaskStatus {
             state: known,
-            at: deps.clock.now(),
+            at: (deps.clock)(),
             message: String::new(),
             error: String::new(),
             exit_code: None,
@@ -275,7 +275,7 @@ impl Worker {
         debug!(task.id = %self.unit.task.id, state.from = self.status.state.as_str(), state.to = state.as_str(), "the state of the task changes");
         let status = TaskStatus {
             state,
-            at: self.deps.clock.now(),
+            at: (self.deps.clock)(),
             message: message(state).unwrap_or(&self.status.message).to_owned(),
             error,
             exit_code,

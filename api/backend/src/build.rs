@@ -415,6 +415,12 @@ pub enum BuildErrorKind {
     Internal,
 }
 
+impl From<tokio::task::JoinError> for BuildError {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::new(BuildErrorKind::Internal, format!("the build was interrupted: {error}"))
+    }
+}
+
 impl BuildError {
     pub fn new(kind: BuildErrorKind, text: impl Into<String>) -> Self {
         Self { kind, text: text.into(), place: None, exit_code: None }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use sha2::{Digest, Sha256};
+use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{ContainerSpec, NodeId, NodeState, ServiceSpec};
+use skep_proto::reference;
 
 use crate::engine::{Distribution, EngineError};
 use crate::image_transfer::SharedManifest;
@@ -177,8 +178,7 @@ fn by_age(a: &SharedManifest, b: &SharedManifest) -> Ordering {
 fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
     let SharedManifest { manifest, index, is_local, platform, .. } = shared;
     let (given, index) = (reference.split_once('@').map(|(_, digest)| digest), index.as_ref().filter(|_| !is_local));
-    let own = || Sha256::digest(manifest).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let digest = given.or(index.map(String::as_str)).map_or_else(|| format!("sha256:{}", own()), str::to_owned);
+    let digest = given.or(index.map(String::as_str)).map_or_else(|| Digest::of(manifest).to_string(), str::to_owned);
     let document: serde_json::Value = serde_json::from_slice(manifest).unwrap_or_default();
     let media_type = match index {
         Some(_) => INDEX,
@@ -203,9 +203,7 @@ fn platforms(found: Distribution) -> Vec<Platform> {
 
 /// `NAME:TAG@DIGEST`, as Docker's client writes it.
 fn with_digest(image: &str, digest: &str) -> String {
-    let has_tag = image.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    let tag = if has_tag { "" } else { ":latest" };
-    format!("{image}{tag}@{digest}")
+    format!("{}@{digest}", reference::with_default_tag(image))
 }
 
 /// Docker's text (moby `client/service_create.go`).

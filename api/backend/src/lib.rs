@@ -25,7 +25,7 @@ pub mod volumes;
 
 use std::sync::Arc;
 
-use skep_proto::model::{NodeId, Timestamp};
+use skep_proto::model::{Clock, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use control::{ControlError, ControlPlane, Swarm};
@@ -40,7 +40,7 @@ pub struct Backend {
     pub engine: Arc<dyn Engine>,
     /// The engines of other nodes.
     pub remote: Arc<dyn RemoteEngines>,
-    pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
+    pub clock: Clock,
     pub requests: Arc<counters::RequestDurations>,
     /// Who makes the changes, as the cluster's events name them.
     pub author: Option<Arc<str>>,

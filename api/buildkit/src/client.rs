@@ -11,6 +11,7 @@ use skep_backend::BoxDuplex;
 use skep_backend::build::{BuildClient, BuildError};
 use skep_backend::image_transfer::Archive;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::reference::{DEFAULT_REGISTRY, DEFAULT_REGISTRY_HOST};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -87,7 +88,7 @@ impl BuildClient for Client {
             return Ok(None);
         }
         // Clients know the default registry by the name of its API.
-        let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
+        let host = if registry == DEFAULT_REGISTRY { DEFAULT_REGISTRY_HOST } else { registry };
         let answer = session.auth().credentials(CredentialsRequest { host: host.into() }).await;
         let login = answer.map_err(|status| error::of_client(&status))?.into_inner();
         if login.secret.is_empty() {

@@ -12,6 +12,7 @@ use skep_backend::build::{
 };
 use skep_proto::model::Timestamp;
 use skep_proto::model::image_transfer::{ImageFormat, PushProgress, PushTarget};
+use skep_proto::reference::split_registry;
 
 use crate::client::Client;
 use crate::outputs::{CacheOutput, CachePlace, Exports, Output, Push};
@@ -195,9 +196,7 @@ impl Export<'_> {
         is_insecure: bool,
         format: &ImageFormat,
     ) -> Result<String, BuildError> {
-        // Without a dot or port, the first part belongs to a name on Docker Hub.
-        let host = name.split_once('/').map_or("", |(host, _)| host);
-        let host = if host.contains(['.', ':']) || host == "localhost" { host } else { "docker.io" };
+        let (host, _) = split_registry(name);
         let auth = Client { face: self.face.clone(), session: self.session.into() }.credentials(host).await?;
         let mut steps =
             self.face.builder.push_image(built, PushTarget { name: name.into(), auth, is_insecure }, format).await?;
@@ -240,6 +239,5 @@ fn identify(digest: &str, id: &str, names: &[String]) -> BTreeMap<String, String
 }
 
 fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Timestamp(u64::try_from(since.as_millis()).unwrap_or_default())
+    SystemTime::now().into()
 }

@@ -10,6 +10,7 @@ use std::io;
 use futures_util::StreamExt;
 use skep_backend::build::{BuildError, BuildErrorKind, Selection};
 use skep_proto::glob::Ignore;
+use skep_proto::percent;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
@@ -240,7 +241,7 @@ fn on_disk(what: &str, error: &io::Error) -> BuildError {
 fn add_header(metadata: &mut MetadataMap, key: &'static str, values: &[String]) -> Result<(), BuildError> {
     let is_escaped = !values.iter().all(|value| value.is_ascii());
     for value in values {
-        let value = if is_escaped { escape(value) } else { value.clone() };
+        let value = if is_escaped { percent::encode(value) } else { value.clone() };
         let value = value.parse().map_err(|_| broken(&format!("{value:?} fits no header")))?;
         metadata.append(key, value);
     }
@@ -252,19 +253,6 @@ fn add_header(metadata: &mut MetadataMap, key: &'static str, values: &[String]) 
         );
     }
     Ok(())
-}
-
-/// As in the query of a URL.
-fn escape(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
 use serde_json::{Map, Value, json};
 use skep_proto::model::container::RegistryAuth;
-
-/// The registry of images whose name has none.
-const HUB: &str = "docker.io";
+use skep_proto::reference::{
+    DEFAULT_REGISTRY, DEFAULT_REGISTRY_HOST, DEFAULT_SERVER, Parts, server_host, split_registry,
+};
 
 /// Credentials by registry. `Debug` does not print them.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Credentials {
     pub fn insert(&mut self, image: &str, auth: &RegistryAuth) {
         let decoded = BASE64_URL_SAFE.decode(&auth.0).or_else(|_| BASE64_STANDARD.decode(&auth.0)).unwrap_or_default();
         if let Ok(Value::Object(entry)) = serde_json::from_slice(&decoded) {
-            let (registry, path) = split(image);
+            let (registry, path) = split_registry(Parts::of(image).name);
             self.0.insert(format!("{registry}/{path}"), Value::Object(entry));
         }
     }
@@ -58,7 +58,7 @@ impl Credentials {
     /// The credentials for an image, from the most specific matching key (kubelet, `pkg/credentialprovider`: a host,
     /// whose parts between dots may be patterns, then a prefix of the path).
     pub fn for_image(&self, image: &str) -> Option<RegistryAuth> {
-        let (registry, path) = split(image);
+        let (registry, path) = split_registry(Parts::of(image).name);
         let matches = |key: &str| {
             let (host, below) = parts(key);
             let in_path = below.is_empty()
@@ -74,7 +74,7 @@ impl Credentials {
 /// The value of `X-Registry-Auth` for an entry; `None` for an empty entry.
 fn header_of(entry: &Value, registry: &str) -> Option<RegistryAuth> {
     let text = |key: &str| entry[key].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-    let server = if registry == HUB { "https://index.docker.io/v1/" } else { registry };
+    let server = if registry == DEFAULT_REGISTRY { DEFAULT_SERVER } else { registry };
     for token in ["identitytoken", "registrytoken"] {
         if let Some(value) = text(token) {
             return Some(encoded(&json!({token: value, "serveraddress": server})));
@@ -96,26 +96,12 @@ fn encoded(value: &Value) -> RegistryAuth {
     RegistryAuth(BASE64_URL_SAFE.encode(value.to_string()))
 }
 
-/// Splits an image's name into registry and path, without tag and digest. The first part is a registry if it has a dot
-/// or a port, or is `localhost` (distribution/reference).
-pub fn split(image: &str) -> (&str, &str) {
-    let name = image.split('@').next().unwrap_or_default();
-    let (registry, path) = match name.split_once('/') {
-        Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => (host, rest),
-        _ => (HUB, name),
-    };
-    let registry = if registry == "index.docker.io" { HUB } else { registry };
-    // Only the part after the last slash can have a tag.
-    let end = path.rfind(':').filter(|colon| path.rfind('/').is_none_or(|slash| *colon > slash));
-    let path = &path[..end.unwrap_or(path.len())];
-    (registry, path)
-}
-
 /// Splits a key into host and path: `https://index.docker.io/v1/`, `registry.example:5000`, `*.example/team`.
 fn parts(key: &str) -> (String, &str) {
     let bare = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
     let (host, path) = bare.split_once('/').unwrap_or((bare, ""));
-    let host = if ["index.docker.io", "registry-1.docker.io"].contains(&host) { HUB } else { host };
+    let host =
+        if [DEFAULT_REGISTRY, DEFAULT_REGISTRY_HOST].contains(&server_host(host)) { DEFAULT_REGISTRY } else { host };
     // `v1` and `v2` are versions of the registry protocol, not paths of images.
     let path = if ["v1", "v2"].contains(&path) { "" } else { path };
     (host.to_owned(), path)
@@ -188,12 +174,5 @@ mod tests {
         assert_eq!(user(&read, "nginx").as_deref(), Some("hub"));
         assert_eq!(user(&read, "r.example:5000/other"), None);
         assert_eq!((Credentials::from_header("%"), Credentials::from_header("W10=")), (None, None));
-    }
-
-    #[test]
-    fn images_are_split_at_their_registry() {
-        assert_eq!(split("localhost/a/b:1"), ("localhost", "a/b"));
-        assert_eq!(split("team/app"), ("docker.io", "team/app"));
-        assert_eq!(split("r:5000/a@sha256:1"), ("r:5000", "a"));
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skep_proto::model::Timestamp;
+use skep_proto::units::parse_duration;
 
 /// Go's zero time, which means "never".
 pub const ZERO: &str = "0001-01-01T00:00:00Z";
@@ -60,34 +61,11 @@ pub fn parse_time(text: &str) -> Result<Option<u64>, String> {
 /// # Errors
 /// A message with the text, for any other format.
 pub fn parse_past_time(text: &str, now: Timestamp) -> Result<Timestamp, String> {
-    if let Some(span) = parse_duration(text) {
+    if let Some(span) = parse_duration(text).filter(|_| text != "0") {
         let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         return Ok(Timestamp(now.0.saturating_sub(millis)));
     }
     Ok(Timestamp(parse_time(text)?.unwrap_or(0) / 1_000_000))
-}
-
-/// Parses Go's durations: `1.5h`, `10m30s`, `500ms`.
-fn parse_duration(text: &str) -> Option<Duration> {
-    let (mut rest, mut total) = (text, Duration::ZERO);
-    while !rest.is_empty() {
-        let unit = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(unit);
-        let end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let seconds = match &tail[..end] {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        let span = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        total = total.checked_add(span)?;
-        rest = &tail[end..];
-    }
-    (!text.is_empty()).then_some(total)
 }
 
 /// Converts to Go's `time.Duration`.

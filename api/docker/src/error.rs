@@ -10,6 +10,7 @@ use skep_backend::build::{BuildError, BuildErrorKind};
 use skep_backend::{BackendError, ControlError, EngineError};
 use skep_docker_json::RequestError;
 use skep_docker_json::detach::InvalidKeys;
+use skep_proto::reference::with_default_tag;
 
 /// An HTTP status and the text that the client shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,9 +75,7 @@ impl ApiError {
     pub(crate) fn inspecting_image(name: &str, error: EngineError) -> Self {
         match error {
             EngineError::NoSuchImage(_) => {
-                let last = name.rsplit('/').next().unwrap_or(name);
-                let tagged = if last.contains([':', '@']) { name.to_owned() } else { format!("{name}:latest") };
-                Self::not_found(format!("no such image: {name}: No such image: {tagged}"))
+                Self::not_found(format!("no such image: {name}: No such image: {}", with_default_tag(name)))
             }
             other => other.into(),
         }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use axum::Router;
 use skep_backend::{Backend, Engine};
 use skep_buildkit::BuildKit;
-use skep_proto::model::Timestamp;
+use skep_proto::model::Clock;
 use tokio_util::task::TaskTracker;
 
 pub use access::read_only;
@@ -79,7 +79,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
 }
 
 /// Routes for this node's own containers, exec sessions and builds only. Managers call them on other nodes.
-pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Arc<dyn Fn() -> Timestamp + Send + Sync>) -> Router {
+pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Router {
     let local = Local { engine, clock, stream_tasks: TaskTracker::new() };
     let routes =
         routes::containers::container_routes().merge(routes::exec::routes()).merge(routes::networks::node_routes());

@@ -18,6 +18,7 @@ use hyper_util::rt::TokioIo;
 use skep_backend::ControlPlane;
 use skep_backend::locate::Location;
 use skep_proto::model::NodeId;
+use skep_proto::percent;
 
 use crate::api_version::PEER_VERSION;
 use crate::error::ApiError;
@@ -57,24 +58,9 @@ fn parameter(request: &Request, name: &str) -> Option<String> {
     query.0.into_iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value)
 }
 
-/// Undoes percent-encoding. A result that is not UTF-8 becomes empty, which names nothing.
+/// A result that is not UTF-8 becomes empty, which names nothing.
 fn decode(part: &str) -> String {
-    let mut bytes = Vec::with_capacity(part.len());
-    let mut rest = part.as_bytes();
-    while let Some((&byte, tail)) = rest.split_first() {
-        let hex = tail.get(..2).and_then(|h| std::str::from_utf8(h).ok()).and_then(|h| u8::from_str_radix(h, 16).ok());
-        match (byte, hex) {
-            (b'%', Some(value)) => {
-                bytes.push(value);
-                rest = &tail[2..];
-            }
-            _ => {
-                bytes.push(byte);
-                rest = tail;
-            }
-        }
-    }
-    String::from_utf8(bytes).unwrap_or_default()
+    percent::decode(part).unwrap_or_default()
 }
 
 /// Posts `body`, which names a container, to the container's node. `None` when that is this node.

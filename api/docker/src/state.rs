@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
 use skep_backend::{Backend, ControlPlane, Engine};
-use skep_proto::model::{ContainerId, NodeId, Timestamp};
+use skep_proto::model::{Clock, ContainerId, NodeId};
 use tokio_util::task::TaskTracker;
 
 use crate::error::ApiError;
@@ -29,7 +29,7 @@ pub struct Host {
 #[derive(Clone)]
 pub(crate) struct Local {
     pub engine: Arc<dyn Engine>,
-    pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
+    pub clock: Clock,
     /// Owns the tasks that copy the bytes of hijacked connections.
     pub stream_tasks: TaskTracker,
 }

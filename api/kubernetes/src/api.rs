@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use skep_backend::access::{Credential, Role, Token, find_token, is_token};
 use skep_backend::state::ClusterState;
 use skep_backend::{Backend, ControlPlane};
+use skep_proto::platform::host_architecture;
 
 use crate::list::{List, Parts};
 use crate::options::{ReadOptions, Wanted, WatchOptions};
@@ -147,16 +148,10 @@ impl Api {
 
     fn version(&self) -> Value {
         let (major, minor) = VERSION;
-        // Go's names.
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
         // The Python client refuses an answer that lacks one of these.
         json!({"major": major, "minor": minor, "gitVersion": format!("v{major}.{minor}.0+skep-{}", self.version),
             "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z", "goVersion": "none",
-            "compiler": "rustc", "platform": format!("linux/{architecture}")})
+            "compiler": "rustc", "platform": format!("linux/{}", host_architecture())})
     }
 
     async fn of_objects(

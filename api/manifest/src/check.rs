@@ -1,14 +1,13 @@
 //! Finds specs that the cluster would refuse, so that they are reported with their location before anything is created.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
 
-use regex::Regex;
 use skep_docker_json::requests;
 use skep_docker_json::spec::validate;
 use skep_proto::model::FileKind;
 use skep_proto::model::service::{EndpointMode, Protocol, PublishMode};
 use skep_proto::model::{ContainerSpec, ServiceMode, ServiceSpec};
+use skep_proto::reference;
 use skep_proto::template::task;
 
 use super::placement::{check_constraint, check_preference};
@@ -25,15 +24,6 @@ const MAX_REPLICAS: u64 = 100_000;
 const MIN_MEMORY: i64 = 4 << 20;
 /// In nano-CPUs.
 const MIN_NANO_CPUS: i64 = 1_000_000;
-
-/// An image reference (distribution `reference/regexp.go`): `[HOST[:PORT]/]PATH[:TAG][@DIGEST]`.
-static IMAGE: LazyLock<Regex> = LazyLock::new(|| {
-    let part = "[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*";
-    let host = r"(?:[a-zA-Z0-9](?:[a-zA-Z0-9.-]*[a-zA-Z0-9])?|\[[0-9a-fA-F:]+\])(?::[0-9]+)?";
-    let rest = r"(?::\w[\w.-]{0,127})?(?:@[a-z0-9]+(?:[+._-][a-z0-9]+)*:[0-9a-fA-F]{32,})?";
-    // ASCII only. With Unicode, the repeated `\w` of a tag would also take megabytes to compile.
-    Regex::new(&format!("(?-u)^(?:{host}/)?{part}(?:/{part})*{rest}$")).expect("it is tested")
-});
 
 /// Checks the objects of all files.
 pub fn stack(parts: &Parts, problems: &mut Problems) {
@@ -80,7 +70,7 @@ pub fn network_name(name: &str) -> Option<String> {
 /// Why a text is no image. A missing image is reported by its reader.
 pub fn image(image: &str) -> Option<String> {
     let hint = if image.chars().any(|c| c.is_ascii_uppercase()) { ": names are in lower case" } else { "" };
-    (!image.is_empty() && !IMAGE.is_match(image))
+    (!image.is_empty() && !reference::is_plausible(image))
         .then(|| format!("{image:?} is not a valid image, like nginx:1.27 or registry.example:5000/app{hint}"))
 }
 
@@ -214,10 +204,10 @@ mod tests {
             "[::1]:5000/x",
             "x@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
         ] {
-            assert!(IMAGE.is_match(good), "{good}");
+            assert!(image(good).is_none(), "{good}");
         }
         for wrong in ["nginx:", "Nginx", "a b", "nginx:1:2", "/x", "x/", "-x", "x@sha256:12", "https://x/y", "x:ü"] {
-            assert!(!IMAGE.is_match(wrong), "{wrong}");
+            assert!(image(wrong).is_some(), "{wrong}");
         }
     }
 

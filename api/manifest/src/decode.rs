@@ -5,6 +5,9 @@ use std::rc::Rc;
 use std::str::FromStr;
 use std::time::Duration;
 
+use skep_proto::command_line;
+use skep_proto::units::{parse_duration, parse_size};
+
 use crate::problem::Problems;
 use crate::yaml::{Entry, Node, Value};
 
@@ -78,52 +81,13 @@ pub fn command(node: &Node, what: &str, problems: &mut Problems) -> Vec<String> 
     match &node.value {
         Value::Scalar { .. } if !node.is_null() => {
             let line = text(node, what, problems);
-            split_words(&line).unwrap_or_else(|| {
+            command_line::split(&line).unwrap_or_else(|| {
                 problems.add(node.location, format!("a quotation mark of {what} is not closed"));
                 Vec::new()
             })
         }
         _ => items(node, what, problems).iter().map(|item| text(item, what, problems)).collect(),
     }
-}
-
-/// Splits a line at spaces, with quotes and backslashes as in POSIX shells. `None` for an unclosed quote.
-fn split_words(line: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut started) = (Vec::new(), String::new(), false);
-    let mut chars = line.chars();
-    while let Some(c) = chars.next() {
-        match c {
-            ' ' | '\t' | '\n' => {
-                if std::mem::take(&mut started) {
-                    words.push(std::mem::take(&mut word));
-                }
-                continue;
-            }
-            '\'' => loop {
-                match chars.next()? {
-                    '\'' => break,
-                    c => word.push(c),
-                }
-            },
-            '"' => loop {
-                match chars.next()? {
-                    '"' => break,
-                    '\\' => match chars.next()? {
-                        c @ ('"' | '\\' | '$' | '`') => word.push(c),
-                        c => word.extend(['\\', c]),
-                    },
-                    c => word.push(c),
-                }
-            },
-            '\\' => word.push(chars.next()?),
-            c => word.push(c),
-        }
-        started = true;
-    }
-    if started {
-        words.push(word);
-    }
-    Some(words)
 }
 
 /// A list of `KEY=VALUE`, or a mapping.
@@ -152,67 +116,20 @@ pub fn text_map(node: &Node, what: &str, problems: &mut Problems) -> BTreeMap<St
 /// A duration in Compose's format: `1m30s`, `500ms`. A number without a unit is refused.
 pub fn duration(node: &Node, what: &str, problems: &mut Problems) -> Option<Duration> {
     let text = text(node, what, problems);
-    let value = duration_of(&text);
+    let value = parse_duration(&text);
     if value.is_none() {
         problems.add(node.location, format!("{what} is a duration like 10s or 1m30s, not {text:?}"));
     }
     value
 }
 
-/// Parses a duration in Compose's format.
-pub fn duration_of(text: &str) -> Option<Duration> {
-    let (mut rest, mut total) = (text, Duration::ZERO);
-    if rest == "0" {
-        return Some(total);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').filter(|n| *n > 0)?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let unit = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        let seconds = match &rest[..unit] {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        total = total.checked_add(Duration::try_from_secs_f64(number * seconds).ok()?)?;
-        rest = &rest[unit..];
-    }
-    Some(total)
-}
-
 /// A size in Compose's format: `512M`, `1.5gb`. Units are powers of 1024.
 pub fn bytes(node: &Node, what: &str, problems: &mut Problems) -> i64 {
     let text = text(node, what, problems);
-    bytes_of(&text).unwrap_or_else(|| {
+    parse_size(&text).and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or_else(|| {
         problems.add(node.location, format!("{what} is a size like 512M or 2GB, not {text:?}"));
         0
     })
-}
-
-/// Parses a size in Compose's format into bytes.
-pub fn bytes_of(text: &str) -> Option<i64> {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let number: f64 = text[..end].parse().ok()?;
-    let shift = match text[end..].trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        "t" | "tb" | "tib" => 40,
-        _ => return None,
-    };
-    let value = number * f64::from(1u32 << shift.min(30)) * if shift == 40 { 1024.0 } else { 1.0 };
-    // Whole numbers below 2^53 are exact.
-    #[expect(clippy::cast_possible_truncation, reason = "the range was checked")]
-    (0.0..9e15).contains(&value).then_some(value as i64)
 }
 
 /// Adds a problem for an unknown key, with the most similar known key.
@@ -245,25 +162,6 @@ fn distance(a: &str, b: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lines_are_split_like_in_a_shell() {
-        let words = split_words(r#"sh -c "echo \"a b\" $X" 'it'\''s' """#).unwrap();
-        assert_eq!(words, ["sh", "-c", "echo \"a b\" $X", "it's", ""]);
-        assert_eq!(split_words("echo 'open"), None);
-    }
-
-    #[test]
-    fn durations_and_sizes_are_read_in_compose_units() {
-        assert_eq!(duration_of("1m30s"), Some(Duration::from_secs(90)));
-        assert_eq!(duration_of("1.5s500ms"), Some(Duration::from_secs(2)));
-        for wrong in ["", "5", "5x", "s", "1e9h", "-1s"] {
-            assert_eq!(duration_of(wrong), None, "{wrong}");
-        }
-        assert_eq!(bytes_of("1.5gb"), Some(3 << 29));
-        assert_eq!(bytes_of("64M"), Some(64 << 20));
-        assert_eq!(bytes_of("1 parsec"), None);
-    }
 
     #[test]
     fn the_distance_counts_edits() {

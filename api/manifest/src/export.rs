@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+pub use skep_docker_json::spec::network::VNI_OPTION;
 use skep_proto::model::FileKind;
 
 use super::stack::Content;
-
-/// The driver option with the VXLAN network identifier, which the cluster allocates.
-pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// The cluster's objects of a stack in the API's format, with names in place of ids.
 #[derive(Debug, Clone, Default)]

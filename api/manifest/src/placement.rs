@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde_json::Value;
+use skep_proto::platform::is_same_architecture;
 
 /// Node attributes for constraints, and their JSON pointers in the API.
 const KEYS: [(&str, &str); 6] = [
@@ -72,7 +73,7 @@ pub fn satisfies(constraint: &str, node: &Value) -> bool {
     };
     let is = found.is_some_and(|found| match key.to_ascii_lowercase().as_str() {
         "node.ip" => found.parse().is_ok_and(|address| is_address(wanted, address)),
-        "node.platform.arch" => architecture(found) == architecture(wanted),
+        "node.platform.arch" => is_same_architecture(found, wanted),
         _ => found.eq_ignore_ascii_case(wanted),
     });
     is == is_equal
@@ -80,14 +81,6 @@ pub fn satisfies(constraint: &str, node: &Value) -> bool {
 
 fn is_address(text: &str, address: IpAddr) -> bool {
     text.parse::<IpAddr>().is_ok_and(|a| a == address) || text.parse::<IpNet>().is_ok_and(|net| net.contains(&address))
-}
-
-fn architecture(name: &str) -> String {
-    match name.to_ascii_lowercase().as_str() {
-        "x86_64" | "x86-64" => "amd64".to_owned(),
-        "aarch64" => "arm64".to_owned(),
-        other => other.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use skep_proto::text::is_unprintable;
+
 /// Identifies one of the files that are read together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct FileId(u32);
@@ -218,7 +220,7 @@ impl Problems {
             // A long line is shown from shortly before the column.
             let start = if location.column > MAX_EXCERPT { location.column - MAX_EXCERPT / 2 } else { 0 };
             let shown: String =
-                line.chars().skip(start).take(MAX_EXCERPT).map(|c| if c.is_control() { ' ' } else { c }).collect();
+                line.chars().skip(start).take(MAX_EXCERPT).map(|c| if is_unprintable(c) { ' ' } else { c }).collect();
             let number = location.line.to_string();
             write!(f, "\n  {number} | {shown}")?;
             let column = location.column.saturating_sub(start).max(1);

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
+use skep_proto::labels::DEPENDS_ON_LABEL;
+pub use skep_proto::labels::IMAGE_LABEL;
+pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::VolumeOptions;
 pub use skep_proto::model::dependency::{Condition, Dependency};
 pub use skep_proto::model::schedule::{Concurrency, Schedule};
@@ -11,11 +14,6 @@ use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec, dependency};
 
 pub use super::kube::earlier::Object;
 use super::problem::{Problems, SourceLocation};
-
-/// Docker's label for the objects of a stack.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
-/// Docker's label for the image as the file names it.
-pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// Objects have their names in the cluster (`STACK_NAME`), in references too.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,7 +140,7 @@ impl StackService {
     pub fn whole_spec(&self) -> ServiceSpec {
         let mut spec = self.spec.clone();
         if !self.depends_on.is_empty() {
-            spec.annotations.labels.insert(dependency::LABEL.to_owned(), dependency::write(&self.depends_on));
+            spec.annotations.labels.insert(DEPENDS_ON_LABEL.to_owned(), dependency::write(&self.depends_on));
         }
         if let Some(schedule) = &self.schedule {
             schedule.write(&mut spec.annotations.labels);

@@ -4,6 +4,7 @@
 use std::fmt::Write;
 
 use serde_json::Value;
+use skep_proto::text::is_unprintable;
 
 /// How dollar signs in values are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,9 +30,9 @@ pub fn comment(text: &str) -> String {
     format!("# {}\n", escaped(text))
 }
 
-/// Whether YAML 1.1 or 1.2 takes a character for a line break, or allows it only as an escape (YAML 1.2, 5.1 and 5.4).
+/// Whether a terminal interprets a character, or YAML allows it only as an escape (YAML 1.2, 5.1 and 5.4).
 fn is_special(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+    is_unprintable(c) || matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
 /// Writes special characters as escapes, so that a text stays on its line.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use skep_proto::model::finding::Subject;
 use skep_proto::model::{TaskState, Timestamp};
+use skep_proto::reference::without_digest;
 
 use crate::findings::end_of;
-use crate::overview::{Condition, Overview, image_name};
+use crate::overview::{Condition, Overview};
 use skep_backend::events::{Event, EventKind};
 
 /// The same within this time is one entry with a number.
@@ -70,7 +71,7 @@ fn of_event(overview: &Overview, event: &Event) -> Option<Entry> {
         let (old, new) = (value("old"), value("new"));
         (old != new).then(|| (old.unwrap_or("none").to_owned(), new.unwrap_or("none").to_owned()))
     };
-    let difference = |(old, new): (String, String)| format!("{} → {}", image_name(&old), image_name(&new));
+    let difference = |(old, new): (String, String)| format!("{} → {}", without_digest(&old), without_digest(&new));
     let (subject, noun) = match event.kind {
         EventKind::Service => (Subject::Service(name.clone()), String::new()),
         EventKind::Node => (Subject::Node(name.clone()), String::new()),

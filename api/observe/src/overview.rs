@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
+use skep_proto::labels::SCHEDULE_LABEL;
+pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
-use skep_proto::model::{Availability, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp, schedule};
+use skep_proto::model::{Availability, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp};
+use skep_proto::reference::without_digest;
 
 use skep_backend::control::ManagerStatus;
 use skep_backend::state::{ClusterState, TaskCounts};
 
 pub use slots::{Slot, is_live};
-
-/// Label of the stack that an object belongs to, as `docker stack` sets it.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The condition of a task or service, in the order of attention that it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -151,7 +151,7 @@ impl ServiceOverview {
 
     /// The image of its first container, without the digest.
     pub fn image(&self) -> &str {
-        self.service.spec.task.containers.first().map_or("", |c| image_name(&c.image))
+        self.service.spec.task.containers.first().map_or("", |c| without_digest(&c.image))
     }
 
     pub fn is_updating(&self) -> bool {
@@ -168,11 +168,6 @@ impl ServiceOverview {
         };
         overview.tasks[self.tasks.clone()].iter().filter(|task| is_new(task)).count()
     }
-}
-
-/// An image's reference without its digest.
-pub fn image_name(reference: &str) -> &str {
-    reference.split('@').next().unwrap_or_default()
 }
 
 /// A name's text and final number, so that `w2` comes before `w10`.
@@ -253,7 +248,7 @@ fn condition(service: &Service, counts: TaskCounts, slots: &[Slot]) -> Condition
         Some(Condition::Running) if !is_job && (counts.running < counts.desired || is_updating) => Condition::Starting,
         Some(worst) => worst,
         // It has not run yet.
-        None if is_job && service.spec.annotations.labels.contains_key(schedule::LABEL) => Condition::Off,
+        None if is_job && service.spec.annotations.labels.contains_key(SCHEDULE_LABEL) => Condition::Off,
         None if is_job => Condition::Completed,
         None => Condition::Waiting,
     }

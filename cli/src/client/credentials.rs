@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -12,9 +11,8 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
 use serde_json::{Value, json};
-
-/// The key of Docker Hub in the file.
-pub const HUB: &str = "https://index.docker.io/v1/";
+use skep_io::file::{self, Kind};
+use skep_proto::reference::{DEFAULT_REGISTRY, DEFAULT_REGISTRY_HOST, DEFAULT_SERVER, server_host, split_registry};
 
 /// With this user name, the password is an identity token.
 const TOKEN: &str = "<token>";
@@ -140,14 +138,8 @@ impl Credentials {
     fn write(&self) -> anyhow::Result<()> {
         let dir = self.path.parent().context("the file has a directory")?;
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
-        let fresh = self.path.with_extension(format!("json.{}", std::process::id()));
-        let written = || -> io::Result<()> {
-            let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-            file.write_all(&serde_json::to_vec_pretty(&self.content)?)?;
-            file.sync_all()?;
-            fs::rename(&fresh, &self.path)
-        };
-        written().with_context(|| format!("writing {}", self.path.display()))
+        file::replace(&self.path, &serde_json::to_vec_pretty(&self.content)?, Kind::SharedSecret)
+            .with_context(|| format!("writing {}", self.path.display()))
     }
 }
 
@@ -221,17 +213,16 @@ pub fn header_for_all() -> anyhow::Result<String> {
 
 /// The key of an image's registry in the file.
 fn server_of(image: &str) -> String {
-    match skep_docker_json::credentials::split(image).0 {
-        "docker.io" => HUB.to_owned(),
+    match split_registry(image).0 {
+        DEFAULT_REGISTRY => DEFAULT_SERVER.to_owned(),
         host => host.to_owned(),
     }
 }
 
 /// The key of a registry that the user names.
 pub fn key_of(server: &str) -> String {
-    let bare = server.trim_start_matches("https://").trim_start_matches("http://");
-    match bare.split('/').next().unwrap_or_default() {
-        "" | "docker.io" | "index.docker.io" | "registry-1.docker.io" => HUB.to_owned(),
+    match server_host(server) {
+        "" | DEFAULT_REGISTRY | DEFAULT_REGISTRY_HOST => DEFAULT_SERVER.to_owned(),
         host => host.to_owned(),
     }
 }
@@ -287,9 +278,9 @@ mod tests {
 
     #[test]
     fn the_registry_of_an_image_is_its_first_part_if_that_is_a_host() {
-        assert_eq!(server_of("nginx"), HUB);
-        assert_eq!(server_of("team/app:1"), HUB);
+        assert_eq!(server_of("nginx"), DEFAULT_SERVER);
+        assert_eq!(server_of("team/app:1"), DEFAULT_SERVER);
         assert_eq!(server_of("r.example:5000/app"), "r.example:5000");
-        assert_eq!((key_of(""), key_of("https://r.example/v2/")), (HUB.into(), "r.example".into()));
+        assert_eq!((key_of(""), key_of("https://r.example/v2/")), (DEFAULT_SERVER.into(), "r.example".into()));
     }
 }

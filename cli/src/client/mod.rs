@@ -18,6 +18,7 @@ use hyper::body::Incoming;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+pub use skep_proto::percent::encode;
 
 pub use answer::{for_each_line, parse};
 pub use endpoint::Endpoint;
@@ -163,16 +164,4 @@ async fn checked(response: Response<Incoming>) -> anyhow::Result<Response<Incomi
         .and_then(|v| v.get("message").and_then(Value::as_str).map(str::to_owned))
         .unwrap_or_else(|| String::from_utf8_lossy(&bytes).trim().to_owned());
     bail!(ApiError { status, message })
-}
-
-/// Percent-encodes one part of a path, or a value of a query.
-pub fn encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
 }

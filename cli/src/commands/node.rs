@@ -10,7 +10,8 @@ use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::{Node, NodeSpec};
 use skep_docker_json::types::system::SystemInfo;
 use skep_docker_json::types::task::Task;
-use skep_proto::model::node::{ALLOW_LABEL, Allowance};
+use skep_proto::labels::ALLOW_LABEL;
+use skep_proto::model::node::Allowance;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
 

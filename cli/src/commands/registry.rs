@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use skep_docker_json::types::system::{AuthConfig, AuthStatus};
 
-use crate::client::credentials::{Credentials, HUB, key_of};
+use crate::client::credentials::{Credentials, key_of};
 use crate::client::{Client, parse};
 use crate::terminal;
 
@@ -63,11 +63,10 @@ pub async fn login(flags: LoginFlags, client: &Client) -> anyhow::Result<()> {
 
 pub fn logout(flags: &LogoutFlags) -> anyhow::Result<()> {
     let server = key_of(flags.server.as_deref().unwrap_or_default());
-    let shown = if server == HUB { "https://index.docker.io/v1/" } else { server.as_str() };
     if Credentials::read()?.forget(&server)? {
-        println!("Removing login credentials for {shown}");
+        println!("Removing login credentials for {server}");
     } else {
-        println!("Not logged in to {shown}");
+        println!("Not logged in to {server}");
     }
     Ok(())
 }

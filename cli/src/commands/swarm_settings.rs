@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use skep_docker_json::types::swarm::SwarmSpec;
+use skep_proto::units::parse_duration;
 
 use super::set;
 
@@ -52,27 +53,7 @@ impl SwarmSettings {
 
 /// Parses a duration in Go's notation: `1h30m`, `1.5s`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration: write 90s, 1h30m or 500ms");
-    let mut rest = text;
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).ok_or_else(wrong)?;
-        let (number, after) = rest.split_at(digits);
-        let unit = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
-        let seconds = match unit {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return Err(wrong()),
-        };
-        total += number.parse::<f64>().map_err(|_| wrong())? * seconds;
-        rest = after;
-    }
-    if text.is_empty() { Err(wrong()) } else { Duration::try_from_secs_f64(total).map_err(|_| wrong()) }
+    parse_duration(text).ok_or_else(|| format!("{text:?} is not a duration: write 90s, 1h30m or 500ms"))
 }
 
 #[cfg(test)]

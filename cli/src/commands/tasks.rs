@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use skep_docker_json::types::service::{PortConfig, Service};
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::task::Task;
+use skep_proto::reference::without_digest;
 
 use super::{capitalized, filter_pairs, filters};
 use crate::client::Client;
@@ -80,7 +81,7 @@ fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, indented
         table.row([
             short_id(&task.id, whole),
             if indented && name == above { format!(" \\_ {name}") } else { name.clone() },
-            if whole { image } else { image.split('@').next().unwrap_or_default() }.to_owned(),
+            if whole { image } else { without_digest(image) }.to_owned(),
             named(&task.node_id),
             capitalized(&task.desired_state),
             format!("{} {}", capitalized(&status.state), ago(&status.timestamp, now)),

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
+use skep_io::file::{self, Kind};
 
 use super::UpOptions;
 
@@ -118,10 +119,8 @@ impl LabState {
     /// Writes the file atomically.
     pub fn save(&self, dir: &Path) -> anyhow::Result<()> {
         let path = Self::path(dir);
-        let temporary = path.with_extension("json.new");
-        std::fs::write(&temporary, serde_json::to_vec_pretty(self)?)
-            .with_context(|| format!("writing {}", temporary.display()))?;
-        std::fs::rename(&temporary, &path).with_context(|| format!("replacing {}", path.display()))
+        file::replace(&path, &serde_json::to_vec_pretty(self)?, Kind::Cached)
+            .with_context(|| format!("writing {}", path.display()))
     }
 
     pub fn node(&self, name: &str) -> anyhow::Result<&NodeState> {

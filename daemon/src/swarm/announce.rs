@@ -95,7 +95,7 @@ pub async fn health(
         let checked = tokio::task::spawn_blocking(move || (host::resources(&root), host::is_disk_full(&root)));
         let (resources, disk_full) = checked.await.unwrap_or_default();
         let validity = live.current().validity;
-        let checks = kernel.iter().cloned().chain(resources).chain([judge_certificate(validity, live.clock().now())]);
+        let checks = kernel.iter().cloned().chain(resources).chain([judge_certificate(validity, live.now())]);
         let problems = checks.filter_map(NodeProblem::of).collect();
         let found = NodeHealth { problems, disk_full, certificate_expires: validity.not_after };
         let is_known = describe.borrow().health.as_ref().is_some_and(|known| {

@@ -21,9 +21,10 @@ use anyhow::Context;
 use arc_swap::ArcSwapOption;
 use rustix::net::sockopt;
 use skep_agent::session::SessionStatus;
-use skep_identity::{Clock, Connector, Disk, NodeSeal};
+use skep_identity::{Connector, Disk, NodeSeal};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::{Config as ManagerConfig, Manager, NewCluster, ca, membership};
+use skep_proto::model::Clock;
 use skep_proto::model::NodeRole;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
@@ -45,7 +46,7 @@ pub struct ManagerRole {
     connector: Connector,
     dialer: ManagerDialer,
     disk: Disk,
-    clock: Arc<dyn Clock>,
+    clock: Clock,
     saved: Mutex<SavedMembership>,
     manager: ArcSwapOption<Manager>,
     /// Ends [`Self::run`] and requests to other managers, which may take long.
@@ -57,7 +58,7 @@ impl ManagerRole {
         root: &Path,
         (connector, dialer): (Connector, ManagerDialer),
         disk: Disk,
-        clock: Arc<dyn Clock>,
+        clock: Clock,
         saved: SavedMembership,
     ) -> Self {
         let (saved, manager) = (Mutex::new(saved), ArcSwapOption::empty());
@@ -239,7 +240,7 @@ impl ManagerRole {
     /// Issues this manager a certificate with the root key in its own state, if its present one is not valid now. After
     /// all managers were off for long, they could not otherwise connect to elect the leader that renews certificates.
     fn replace_invalid_certificate(&self, manager: &Manager) -> anyhow::Result<()> {
-        let (live, now) = (self.connector.live(), self.clock.now());
+        let (live, now) = (self.connector.live(), (self.clock)());
         let Some(cluster) = manager.cluster().filter(|_| !live.current().validity.contains(now)) else { return Ok(()) };
         let new = ca::manager_credentials(&cluster, Some(live.identity().node), now, &mut rand::rng())?;
         self.disk.save(&new)?;

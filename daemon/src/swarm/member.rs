@@ -14,9 +14,10 @@ use skep_agent::executor::files::Files;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
 use skep_backend::control::{ControlError, LocalState, SwarmStatus};
-use skep_identity::{Clock, Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
+use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::{Manager, NewCluster};
+use skep_proto::model::Clock;
 use skep_proto::model::{NodeDescription, NodeId, NodeRole};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -64,7 +65,7 @@ impl Member {
         config: &Config,
         services: &Arc<NodeServices>,
         disk: Disk,
-        clock: Arc<dyn Clock>,
+        clock: Clock,
         start: Start,
     ) -> anyhow::Result<Self> {
         let Start { saved, credentials, new_cluster, joins, unlock } = start;

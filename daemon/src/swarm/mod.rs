@@ -29,14 +29,14 @@ use rustls::ServerConfig;
 use saved::SavedMembership;
 use skep_backend::control::{ControlError, ControlPlane, InitRequest, JoinRequest, LocalState, Swarm, SwarmStatus};
 use skep_identity::{
-    Clock, Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal, SystemClock,
-    TcpDialer,
+    Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal, TcpDialer,
 };
 use skep_manager::NewCluster;
 use skep_manager::lock::{self, Guard};
 use skep_manager::raft::keys::{KeyError, UnlockKey};
 use skep_manager::{ca, control};
 use skep_network::config::{ENCRYPTED_PORT, INFRA};
+use skep_proto::model::Clock;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{
     Annotations, Cluster, ClusterId, ClusterSpec, Meta, Node, NodeId, NodeRole, NodeSpec, NodeState,
@@ -58,7 +58,7 @@ const FORMAT: u8 = 1;
 pub struct NodeSwarm {
     config: Config,
     services: Arc<NodeServices>,
-    clock: Arc<dyn Clock>,
+    clock: Clock,
     member: ArcSwapOption<Member>,
     /// Notified when [`Self::member`] is replaced, so that [`Self::watch_addresses`] checks its addresses.
     entered: Notify,
@@ -77,7 +77,7 @@ impl NodeSwarm {
         Self {
             config,
             services,
-            clock: Arc::new(SystemClock),
+            clock: Arc::new(skep_identity::clock::now),
             member: ArcSwapOption::empty(),
             entered: Notify::new(),
             error: ArcSwapOption::empty(),
@@ -214,7 +214,7 @@ impl NodeSwarm {
         let found = self.addresses(&request.listen_addr, &request.advertise_addr, &request.data_path_addr)?;
         self.remove_state().map_err(|error| internal("removing the files of an earlier cluster", error))?;
         let id = ClusterId::random(&mut rand::rng());
-        let now = self.clock.now();
+        let now = (self.clock)();
         let made = ca::bootstrap(id, now, request.spec.cert_expiry, &mut rand::rngs::StdRng::from_os_rng())
             .map_err(|error| internal("creating the cluster's certificates", error))?;
         let node = made.credentials.identity.node;
@@ -287,7 +287,7 @@ impl NodeSwarm {
             advertise: saved.advertise,
             unlock,
         };
-        let dropped = skep_manager::force_new_cluster::force_new_cluster(&config, &new, self.clock.now()).await?;
+        let dropped = skep_manager::force_new_cluster::force_new_cluster(&config, &new, (self.clock)()).await?;
         saved.save(&self.config.root)?;
         // Atomic, so that a crash leaves either the old directory or the new one.
         rustix::fs::renameat_with(rustix::fs::CWD, &dir, rustix::fs::CWD, &new, RenameFlags::EXCHANGE)

@@ -1,11 +1,11 @@
 //! The file `state/swarm.json`: what a node stores about its cluster besides its certificate.
 
-use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
+use skep_io::file::{self, Kind};
 
 use super::addresses::Local;
 use crate::config::Config;
@@ -121,13 +121,8 @@ impl SavedMembership {
     /// Writes the file atomically, and syncs it to disk.
     pub fn save(&self, root: &Path) -> anyhow::Result<()> {
         let path = Self::path(root);
-        let partial = path.with_extension("json.partial");
-        let mut file = std::fs::File::create(&partial).with_context(|| format!("writing {}", partial.display()))?;
-        file.write_all(&serde_json::to_vec_pretty(self)?)?;
-        file.sync_all()?;
-        std::fs::rename(&partial, &path)?;
-        std::fs::File::open(path.parent().context("the file has a directory")?)?.sync_all()?;
-        Ok(())
+        file::replace(&path, &serde_json::to_vec_pretty(self)?, Kind::Durable)
+            .with_context(|| format!("writing {}", path.display()))
     }
 
     pub fn remove(root: &Path) -> anyhow::Result<()> {

@@ -1,12 +1,13 @@
 //! For tests: a store of nodes in memory, and a clock that the test sets.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_identity::Clock;
+use skep_proto::model::Clock;
 use skep_proto::model::{NodeId, NodeRole, Timestamp};
 
 use super::{CaStore, CaStoreError, ClusterCa, NewNode};
@@ -29,11 +30,14 @@ impl TestClock {
     pub(crate) fn go_back(&self, by: Duration) {
         self.0.fetch_sub(u64::try_from(by.as_millis()).unwrap(), Ordering::SeqCst);
     }
-}
 
-impl Clock for TestClock {
-    fn now(&self) -> Timestamp {
+    pub(crate) fn now(&self) -> Timestamp {
         Timestamp(self.0.load(Ordering::SeqCst))
+    }
+
+    pub(crate) fn reader(self: &Arc<Self>) -> Clock {
+        let this = Arc::clone(self);
+        Arc::new(move || this.now())
     }
 }
 

@@ -50,7 +50,7 @@ impl<S: CaStore> CaService<S> {
     }
 
     fn now(&self) -> Timestamp {
-        self.live.clock().now()
+        self.live.now()
     }
 
     fn take_open<T>(&self, request: &Request<T>) -> Result<(), Status> {

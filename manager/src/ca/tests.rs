@@ -58,7 +58,7 @@ impl World {
             .into(),
             nodes: std::sync::Mutex::new([(first.id, first)].into()),
         });
-        let manager = LiveIdentity::new(made.credentials, Revoked::default(), clock.clone());
+        let manager = LiveIdentity::new(made.credentials, Revoked::default(), clock.reader());
         let world = Self {
             net: net.clone(),
             clock,
@@ -91,7 +91,7 @@ impl World {
     }
 
     async fn join(&self, request: &JoinRequest) -> Result<Credentials, JoinError> {
-        join(self.address, request, self.net.dialer("10.0.0.2"), self.clock.clone()).await
+        join(self.address, request, self.net.dialer("10.0.0.2"), self.clock.reader()).await
     }
 
     async fn joined(&self, role: NodeRole) -> Connector {
@@ -100,7 +100,7 @@ impl World {
     }
 
     fn connector(&self, credentials: Credentials) -> Connector {
-        let live = LiveIdentity::new(credentials, Revoked::default(), self.clock.clone());
+        let live = LiveIdentity::new(credentials, Revoked::default(), self.clock.reader());
         Connector::new(live, self.net.dialer("10.0.0.2"))
     }
 
@@ -152,7 +152,7 @@ async fn a_manager_of_another_cluster_never_receives_the_token() {
     let net = MemoryNet::default();
     let (ours, other) = (World::new(1, &net, "10.0.0.1:2377"), World::new(2, &net, "10.0.0.9:2377"));
     let request = ours.request(NodeRole::Worker);
-    let error = join(other.address, &request, net.dialer("10.0.0.2"), ours.clock.clone()).await.unwrap_err();
+    let error = join(other.address, &request, net.dialer("10.0.0.2"), ours.clock.reader()).await.unwrap_err();
     assert!(matches!(error, JoinError::WrongCluster { expected, .. } if expected == request.token.root));
     assert!(error.to_string().starts_with("remote CA does not match fingerprint"), "{error}");
     assert_eq!(other.store.nodes.lock().unwrap().len(), 1);
@@ -171,7 +171,7 @@ async fn a_server_that_only_returns_the_roots_never_receives_the_token() {
     let stop = CancellationToken::new();
     tokio::spawn(server.run(net.listen(impostor.address), stop.clone()));
     let request = ours.request(NodeRole::Worker);
-    let error = join(impostor.address, &request, net.dialer("10.0.0.2"), ours.clock.clone()).await.unwrap_err();
+    let error = join(impostor.address, &request, net.dialer("10.0.0.2"), ours.clock.reader()).await.unwrap_err();
     assert!(matches!(error, JoinError::Unreachable(_)), "{error}");
     stop.cancel();
 }
@@ -218,7 +218,7 @@ async fn a_node_with_a_wrong_clock_gets_an_error_that_says_so() {
             off.advance(by)
         }
         let request = w.request(NodeRole::Worker);
-        let error = join(w.address, &request, w.net.dialer("10.0.0.2"), Arc::new(off)).await.unwrap_err();
+        let error = join(w.address, &request, w.net.dialer("10.0.0.2"), Arc::new(off).reader()).await.unwrap_err();
         let expected = if behind { "behind" } else { "ahead of" };
         assert!(
             matches!(error, JoinError::ClockSkew { direction, difference } if direction == expected && difference == by)
@@ -226,7 +226,7 @@ async fn a_node_with_a_wrong_clock_gets_an_error_that_says_so() {
     }
     let w = world();
     let near = TestClock::at(START.after(Duration::from_secs(299)));
-    join(w.address, &w.request(NodeRole::Worker), w.net.dialer("10.0.0.2"), Arc::new(near)).await.unwrap();
+    join(w.address, &w.request(NodeRole::Worker), w.net.dialer("10.0.0.2"), Arc::new(near).reader()).await.unwrap();
 }
 
 #[tokio::test]
@@ -437,7 +437,7 @@ async fn an_expired_certificate_is_refused_on_both_sides() {
     let csr = root::Request::read(&key.request().unwrap()).unwrap();
     let certificate = Signer::new(cluster.id, &cluster.root)
         .unwrap()
-        .issue(csr, w.manager.identity().node, NodeRole::Manager, w.manager.clock().now(), LIFE, [2; 16])
+        .issue(csr, w.manager.identity().node, NodeRole::Manager, w.manager.now(), LIFE, [2; 16])
         .unwrap();
     w.manager.replace(Credentials::new(key, &certificate, &cluster.root.certificates).unwrap()).unwrap();
     assert!(call(&connector, &w).await.is_err());
@@ -522,7 +522,7 @@ async fn calls_without_a_certificate_are_limited_per_address() {
     }
     assert_eq!(refused, Some(Code::ResourceExhausted));
     let request = w.request(NodeRole::Worker);
-    join(w.address, &request, w.net.dialer("10.0.0.200"), w.clock.clone()).await.unwrap();
+    join(w.address, &request, w.net.dialer("10.0.0.200"), w.clock.reader()).await.unwrap();
 }
 
 #[tokio::test]

@@ -3,8 +3,11 @@ use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ObjectFilter, ServiceStatus, ServiceUpdate};
 use skep_proto::convert::encode;
+use skep_proto::labels::{
+    DEPENDS_ON_LABEL, REBALANCE_LABEL, SCHEDULE_LABEL, VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL,
+};
 use skep_proto::model::document::DOCUMENT_LABEL;
-use skep_proto::model::schedule::{Concurrency, LABEL as SCHEDULE};
+use skep_proto::model::schedule::Concurrency;
 use skep_proto::model::service::{Endpoint, EndpointMode, PreviousSpec, UpdateState, UpdateStatus};
 use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, dependency, volume};
 
@@ -81,10 +84,10 @@ impl Control {
                 return Err(ControlError::InvalidArgument("rebalance can only be used with replicated mode".into()));
             }
             let labels = &mut service.spec.annotations.labels;
-            if labels.get(rebalance::LABEL).is_some_and(|how| how == rebalance::AUTO) {
+            if labels.get(REBALANCE_LABEL).is_some_and(|how| how == rebalance::AUTO) {
                 return Ok(None);
             }
-            labels.insert(rebalance::LABEL.into(), rebalance::ONCE.into());
+            labels.insert(REBALANCE_LABEL.into(), rebalance::ONCE.into());
             Ok(Some(Change::update(&service)))
         })
         .await
@@ -263,9 +266,9 @@ fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     let invalid = |text: String| Err(ControlError::InvalidArgument(text));
     check_size(spec)?;
     let choices = [
-        (rebalance::LABEL, rebalance::AUTO, rebalance::ONCE),
-        (volume::POLICY, volume::STAY, volume::MOVE),
-        (volume::WRITERS, volume::ONE, volume::MANY),
+        (REBALANCE_LABEL, rebalance::AUTO, rebalance::ONCE),
+        (VOLUME_POLICY_LABEL, volume::STAY, volume::MOVE),
+        (VOLUME_WRITERS_LABEL, volume::ONE, volume::MANY),
     ];
     for (label, one, other) in choices {
         if let Some(value) = spec.annotations.labels.get(label).filter(|value| *value != one && *value != other) {
@@ -314,13 +317,13 @@ fn check_labels(spec: &ServiceSpec) -> Result<(), ControlError> {
     let labels = &spec.annotations.labels;
     let dependencies = dependency::read(labels).map_err(ControlError::InvalidArgument)?;
     if dependencies.iter().any(|d| d.service == spec.annotations.name) {
-        let message = format!("the label {} names the service itself: it would never start", dependency::LABEL);
+        let message = format!("the label {} names the service itself: it would never start", DEPENDS_ON_LABEL);
         return Err(ControlError::InvalidArgument(message));
     }
     let scheduled = cron::read(labels).map_err(ControlError::InvalidArgument)?;
     if scheduled.is_some() && !spec.mode.is_job() {
         let message =
-            format!("a schedule is for jobs: the label {SCHEDULE} needs the mode replicated-job or global-job");
+            format!("a schedule is for jobs: the label {SCHEDULE_LABEL} needs the mode replicated-job or global-job");
         return Err(ControlError::InvalidArgument(message));
     }
     // An earlier run does not fill free slots, because what completed there may already be forgotten.

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use skep_proto::model::schedule::{CONCURRENCY_LABEL, DEADLINE_LABEL, LABEL, SUSPENDED_LABEL, ZONE_LABEL};
+use skep_proto::labels::{CONCURRENCY_LABEL, DEADLINE_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL, ZONE_LABEL};
 use skep_proto::model::service::PreviousSpec;
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{ServiceId, ServiceMode, Task, TaskState};
@@ -61,7 +61,7 @@ fn iterations(tasks: &[Task]) -> BTreeMap<u64, usize> {
 #[test]
 fn a_job_runs_when_it_is_due_and_not_when_it_is_created() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     assert_eq!((world.tasks(id).len(), last_run(&world, id)), (0, None));
     assert_eq!(world.plans().recheck_at, Some(START.after(30 * MINUTE)));
     world.pass(30 * MINUTE - Duration::from_millis(1));
@@ -78,7 +78,7 @@ fn a_job_runs_when_it_is_due_and_not_when_it_is_created() {
 #[test]
 fn the_time_zone_is_that_of_the_label() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "40 10 * * *"), (ZONE_LABEL, "Europe/Berlin")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "40 10 * * *"), (ZONE_LABEL, "Europe/Berlin")]);
     world.pass(HOUR);
     assert_eq!(last_run(&world, id), Some(10));
 }
@@ -86,7 +86,7 @@ fn the_time_zone_is_that_of_the_label() {
 #[test]
 fn a_run_that_is_due_while_the_last_one_is_in_progress_is_skipped() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.pass(30 * MINUTE);
     let first = world.running(id);
     world.pass(2 * HOUR);
@@ -102,7 +102,7 @@ fn a_run_that_is_due_while_the_last_one_is_in_progress_is_skipped() {
 #[test]
 fn a_run_that_has_failed_finally_does_not_delay_the_next_one() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.pass(30 * MINUTE);
     let task = world.running(id).remove(0);
     world.end(&task, TaskState::Failed, "exit");
@@ -115,7 +115,7 @@ fn a_run_whose_tasks_always_fail_ends_and_the_next_one_starts() {
     // The policy's number of attempts, and the number of tasks that a run then has.
     for (attempts, expected) in [(None, 7), (Some(2), 3)] {
         let mut world = world();
-        let id = job(&mut world, &[(LABEL, "@hourly")]);
+        let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
         world.update_service(id, |s| {
             s.spec.task.restart = Some(RestartPolicy { max_attempts: attempts, ..RestartPolicy::default() });
         });
@@ -142,7 +142,7 @@ fn a_run_whose_tasks_always_fail_ends_and_the_next_one_starts() {
 #[test]
 fn with_zero_attempts_a_run_is_retried_without_limit() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.update_service(id, |s| {
         s.spec.task.restart = Some(RestartPolicy { max_attempts: Some(0), ..RestartPolicy::default() });
     });
@@ -161,7 +161,7 @@ fn with_zero_attempts_a_run_is_retried_without_limit() {
 #[test]
 fn with_replace_the_last_run_stops_before_the_next_one_starts() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly"), (CONCURRENCY_LABEL, "replace")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly"), (CONCURRENCY_LABEL, "replace")]);
     world.pass(30 * MINUTE);
     let old = world.running(id).remove(0);
     world.agents_run = false;
@@ -177,7 +177,7 @@ fn with_replace_the_last_run_stops_before_the_next_one_starts() {
 #[test]
 fn with_allow_runs_overlap_and_each_continues_to_its_end() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly"), (CONCURRENCY_LABEL, "allow")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly"), (CONCURRENCY_LABEL, "allow")]);
     world.update_service(id, |s| {
         let policy = RestartPolicy { condition: RestartCondition::OnFailure, ..RestartPolicy::default() };
         s.spec.task.restart = Some(policy);
@@ -224,7 +224,7 @@ fn of_several_missed_runs_one_is_made_up_for_within_the_deadline() {
     ] {
         let mut world = world();
         let deadline = deadline.map(|seconds| (DEADLINE_LABEL, seconds));
-        let labels: Vec<_> = [(LABEL, "@hourly")].into_iter().chain(deadline).collect();
+        let labels: Vec<_> = [(SCHEDULE_LABEL, "@hourly")].into_iter().chain(deadline).collect();
         let id = job(&mut world, &labels);
         world.now = START.after(back * MINUTE);
         world.settle();
@@ -239,7 +239,7 @@ fn of_several_missed_runs_one_is_made_up_for_within_the_deadline() {
 #[test]
 fn while_suspended_nothing_runs_and_nothing_is_made_up_for_later() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly"), (SUSPENDED_LABEL, "true")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly"), (SUSPENDED_LABEL, "true")]);
     assert_eq!(world.plans().recheck_at, None);
     world.pass(2 * HOUR);
     assert_eq!(world.tasks(id).len(), 0);
@@ -252,7 +252,7 @@ fn while_suspended_nothing_runs_and_nothing_is_made_up_for_later() {
 #[test]
 fn a_new_spec_applies_to_the_next_run_and_the_present_run_keeps_its_own() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.update_service(id, |s| s.spec.task.containers[0].image = "second".into());
     world.settle();
     assert_eq!(world.tasks(id).len(), 0, "an update does not run the job");
@@ -280,7 +280,7 @@ fn a_new_spec_applies_to_the_next_run_and_the_present_run_keeps_its_own() {
 #[test]
 fn a_run_without_tasks_keeps_its_spec_too() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.now = START.after(30 * MINUTE);
     let handle = world.view().services().reference(id).unwrap().handle();
     let asked = plan(&world.view(), handle, world.now).groups;
@@ -299,10 +299,10 @@ fn a_run_without_tasks_keeps_its_spec_too() {
 #[test]
 fn a_changed_schedule_applies_from_the_time_of_the_change() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.now = START.after(45 * MINUTE);
     // Ten o'clock has passed and was not decided. The new schedule starts after it.
-    world.update_service(id, |s| drop(s.spec.annotations.labels.insert(LABEL.into(), "0 10,12 * * *".into())));
+    world.update_service(id, |s| drop(s.spec.annotations.labels.insert(SCHEDULE_LABEL.into(), "0 10,12 * * *".into())));
     world.settle();
     assert_eq!(last_run(&world, id), None);
     world.pass(2 * HOUR);
@@ -312,15 +312,15 @@ fn a_changed_schedule_applies_from_the_time_of_the_change() {
 #[test]
 fn a_forced_update_runs_the_job_at_once_and_without_schedule_it_runs_as_other_jobs() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.update_service(id, |s| s.spec.task.force_update += 1);
     world.settle();
     assert_eq!((world.running(id).len(), last_run(&world, id)), (1, None));
     complete(&mut world, id);
-    world.update_service(id, |s| drop(s.spec.annotations.labels.remove(LABEL)));
+    world.update_service(id, |s| drop(s.spec.annotations.labels.remove(SCHEDULE_LABEL)));
     world.settle();
     assert_eq!((world.service(id).unwrap().runs, world.running(id).len()), (None, 1));
-    label(&mut world, id, LABEL, "@hourly");
+    label(&mut world, id, SCHEDULE_LABEL, "@hourly");
     assert_eq!(world.running(id).len(), 1, "the present tasks count as its run");
     world.pass(30 * MINUTE);
     assert_eq!(last_run(&world, id), None, "which delays the next one");
@@ -329,7 +329,7 @@ fn a_forced_update_runs_the_job_at_once_and_without_schedule_it_runs_as_other_jo
 #[test]
 fn runs_are_kept_as_long_as_the_history_limit_allows() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "*/10 * * * *")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "*/10 * * * *")]);
     let limit = usize::try_from(world.view().cluster().unwrap().spec.task_history).unwrap();
     for run in 1..limit + 4 {
         world.pass(10 * MINUTE);
@@ -342,7 +342,7 @@ fn runs_are_kept_as_long_as_the_history_limit_allows() {
 fn a_global_job_runs_on_each_node() {
     let mut world = world();
     let id = world.add_service("job", ServiceMode::GlobalJob, |s| {
-        s.annotations.labels.insert(LABEL.into(), "@hourly".into());
+        s.annotations.labels.insert(SCHEDULE_LABEL.into(), "@hourly".into());
     });
     for due in [30, 90] {
         world.pass(Duration::from_secs(due * 60) - world.now.since(START));
@@ -353,7 +353,7 @@ fn a_global_job_runs_on_each_node() {
 #[test]
 fn two_leaders_cannot_both_start_a_run() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.now = START.after(30 * MINUTE);
     let handle = world.view().services().reference(id).unwrap().handle();
     let asked = plan(&world.view(), handle, world.now).groups;
@@ -366,7 +366,7 @@ fn two_leaders_cannot_both_start_a_run() {
 #[test]
 fn decisions_survive_a_snapshot() {
     let mut world = world();
-    let id = job(&mut world, &[(LABEL, "@hourly")]);
+    let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
     world.pass(30 * MINUTE);
     world.update_service(id, |s| s.spec.task.containers[0].image = "second".into());
     world.settle();
@@ -410,7 +410,7 @@ proptest! {
     fn no_time_runs_twice(events in prop::collection::vec(event(), 1..40), replace in any::<bool>()) {
         let mut world = world();
         let policy = if replace { "replace" } else { "forbid" };
-        let id = job(&mut world, &[(LABEL, "*/10 * * * *"), (CONCURRENCY_LABEL, policy)]);
+        let id = job(&mut world, &[(SCHEDULE_LABEL, "*/10 * * * *"), (CONCURRENCY_LABEL, policy)]);
         let (mut last, mut known) = (runs(&world, id), 0);
         for event in events {
             match event {
@@ -438,7 +438,7 @@ proptest! {
     #[test]
     fn each_time_runs_once(seconds in prop::collection::vec(1_u64..700, 1..40)) {
         let mut world = world();
-        let id = job(&mut world, &[(LABEL, "*/10 * * * *")]);
+        let id = job(&mut world, &[(SCHEDULE_LABEL, "*/10 * * * *")]);
         let mut count = 0;
         for seconds in seconds {
             let end = world.now.after(Duration::from_secs(seconds));

@@ -22,7 +22,7 @@ use super::status::{BATCH, COLLECT_TIME, StatusQueue};
 use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, Touched, TouchedTask,
 };
-use super::{Clock, Timing, chain};
+use super::{SteadyClock, Timing, chain};
 
 /// Message of a node that missed its heartbeats (Docker's text).
 const HEARTBEAT_FAILURE: &str = "heartbeat failure";
@@ -48,7 +48,7 @@ fn counts_as_alive(node: &Node) -> bool {
 pub struct LeaderState {
     pub(super) store: Arc<dyn ClusterStore>,
     pub(super) timing: Timing,
-    clock: Clock,
+    clock: SteadyClock,
     /// Cancelled when the leadership ends; it ends all sessions.
     pub(super) over: CancellationToken,
     pub(super) router: Mutex<ChangeRouter>,
@@ -113,7 +113,12 @@ pub(super) struct Registered {
 }
 
 impl LeaderState {
-    pub(super) fn new(store: Arc<dyn ClusterStore>, timing: Timing, clock: Clock, over: CancellationToken) -> Self {
+    pub(super) fn new(
+        store: Arc<dyn ClusterStore>,
+        timing: Timing,
+        clock: SteadyClock,
+        over: CancellationToken,
+    ) -> Self {
         let view = store.view();
         let heartbeat = view.cluster().map_or(timing.heartbeat, |cluster| cluster.spec.heartbeat_period);
         let awaited = view.nodes().iter().filter(|node| counts_as_alive(node)).map(|node| node.id).collect();

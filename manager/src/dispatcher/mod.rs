@@ -108,20 +108,20 @@ pub struct Dispatcher {
     timing: Timing,
     leader_state: watch::Sender<Option<Arc<LeaderState>>>,
     next_session: AtomicU64,
-    clock: Clock,
+    clock: SteadyClock,
     sessions: TaskTracker,
 }
 
 /// The time of day, computed from the time at start: it needs no system call and never goes back.
 #[derive(Clone)]
-struct Clock {
+struct SteadyClock {
     /// The system's clock, for comparing it with those of nodes.
     wall: reconcile::Clock,
     began: Timestamp,
     at: Instant,
 }
 
-impl Clock {
+impl SteadyClock {
     fn now(&self) -> Timestamp {
         self.began.after(self.at.elapsed())
     }
@@ -138,7 +138,7 @@ impl Dispatcher {
     ) -> Self {
         let now = wall();
         let next_session = AtomicU64::new(now.0);
-        let clock = Clock { wall, began: now, at: Instant::now() };
+        let clock = SteadyClock { wall, began: now, at: Instant::now() };
         let (leader_state, sessions) = (watch::Sender::new(None), TaskTracker::new());
         Self { store, leadership, timing, leader_state, next_session, clock, sessions }
     }

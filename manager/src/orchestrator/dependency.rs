@@ -1,7 +1,7 @@
 //! Dependencies between services: the tasks of a service are created and prepared at once, but start only when its
 //! conditions are met.
 //!
-//! The conditions are in a label ([`dependency::LABEL`]), so they apply however the service was created, and at every
+//! The conditions are in a label ([`skep_proto::labels::DEPENDS_ON_LABEL`]), so they apply however the service was created, and at every
 //! start of a task, including those after a failure or an outage of all nodes. A running task is never stopped because
 //! a condition is no longer met.
 

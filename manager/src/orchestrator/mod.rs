@@ -19,6 +19,7 @@ mod update;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{UpdateOrder, UpdateState};
 use skep_proto::model::{Availability, Node, NodeState, Service, ServiceMode, TaskState, Timestamp};
 use slot::Slot;
@@ -80,7 +81,7 @@ impl Planner for Orchestrator {
 fn services_on(state: &State, nodes: &BTreeSet<u32>) -> Vec<u32> {
     let follows_nodes = |service: &Service| {
         matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
-            || service.spec.annotations.labels.contains_key(rebalance::LABEL)
+            || service.spec.annotations.labels.contains_key(REBALANCE_LABEL)
     };
     let following = state.services().iter().filter(|(_, s)| follows_nodes(s)).map(|(reference, _)| reference.handle());
     let nodes = nodes.iter().filter_map(|handle| state.nodes().reference(state.nodes().at(*handle)?.id));

@@ -1,6 +1,6 @@
 //! Rebalances a service when a node that joined or came back has too few of its tasks.
 //!
-//! This happens only if the operator requests it, with the service's label [`LABEL`]. A move is a start-first
+//! This happens only if the operator requests it, with the service's label [`REBALANCE_LABEL`]. A move is a start-first
 //! replacement in the same slot: the new task runs before the old one is stopped, so that there are never fewer
 //! tasks than wanted. Tasks move one at a time, to the node that the scheduler would choose, and only if that makes the
 //! spread more even. So rebalancing comes to an end.
@@ -11,6 +11,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::{Service, Timestamp};
 
 use super::update::OccupiedSlot;
@@ -19,8 +20,6 @@ use crate::reconcile::{Env, Plan};
 use crate::scheduler;
 use crate::store::{Change, Group, Reference};
 
-/// The label that requests rebalancing.
-pub const LABEL: &str = "skep.rebalance";
 /// Value of the label: whenever it is needed.
 pub const AUTO: &str = "auto";
 /// Value of the label: once. The label is removed when nothing is left to move.
@@ -30,7 +29,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Plans the next move of a service whose tasks all run.
 pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], env: &mut Env<'_>, plan: &mut Plan) {
-    let requested = input.service.spec.annotations.labels.get(LABEL).map(String::as_str);
+    let requested = input.service.spec.annotations.labels.get(REBALANCE_LABEL).map(String::as_str);
     if !matches!(requested, Some(AUTO | ONCE)) || slots.iter().any(|s| !s.is_settled(input.service)) {
         return;
     }
@@ -85,6 +84,6 @@ fn next(input: &Input<'_>, slots: &[OccupiedSlot<'_>], now: Timestamp) -> Option
 
 fn without_label(service: &Service) -> Service {
     let mut changed = service.clone();
-    changed.spec.annotations.labels.remove(LABEL);
+    changed.spec.annotations.labels.remove(REBALANCE_LABEL);
     changed
 }

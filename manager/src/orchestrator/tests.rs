@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use proptest::prelude::*;
+use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{
     EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode, UpdateConfig, UpdateOrder,
     UpdateState,
@@ -545,7 +546,7 @@ fn a_changed_node_concerns_services_with_tasks_there_and_those_that_follow_nodes
         .add_service("elsewhere", ServiceMode::Replicated { replicas: 1 }, |s| s.task.placement.constraints = on("n2"));
     world.add_service("everywhere", ServiceMode::Global, |_| {});
     world.add_service("balanced", ServiceMode::Replicated { replicas: 1 }, |s| {
-        s.annotations.labels.insert(super::rebalance::LABEL.into(), super::rebalance::AUTO.into());
+        s.annotations.labels.insert(REBALANCE_LABEL.into(), super::rebalance::AUTO.into());
         s.task.placement.constraints = on("n2");
     });
     world.settle();

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use skep_proto::model::Clock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -37,9 +38,6 @@ pub trait EntryCodec: Send + Sync + 'static {
     /// be decoded.
     fn split(&self, reply: &Bytes, groups: usize) -> Option<Vec<Bytes>>;
 }
-
-/// The clock for the time of entries, in milliseconds since 1970.
-pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Changes that are applied or refused together.
 #[derive(Debug, Clone)]
@@ -224,7 +222,7 @@ impl Committer {
     async fn carry(self: Arc<Self>, batch: Vec<Waiting>) {
         let Some(oldest) = batch.first().map(|waiting| waiting.since) else { return };
         let groups: Vec<Bytes> = batch.iter().map(|waiting| waiting.group.bytes.clone()).collect();
-        let entry = self.codec.encode((self.clock)(), &groups);
+        let entry = self.codec.encode((self.clock)().0, &groups);
         let result = self.commit(entry, oldest + self.within).await;
         let outcomes = result.and_then(|(index, reply)| {
             let outcomes = self.codec.split(&reply, batch.len()).filter(|outcomes| outcomes.len() == batch.len());

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+pub use skep_proto::model::Clock;
 use skep_proto::model::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::{Env, Plan, Planner, SWEEP, isolate};
 use crate::store::{Changes, Group, Outcome, Propose, ProposeError, Store};
-
-pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// Pause before a key is planned again after its change was refused or not answered.
 const BACKOFF: Duration = Duration::from_millis(50);

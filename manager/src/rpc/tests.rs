@@ -18,7 +18,7 @@ use tower::Service;
 use super::authorize::decide;
 use super::fake::MemoryNet;
 use super::*;
-use crate::ca::fake::{START, TestClock};
+use crate::ca::fake::START;
 use crate::ca::root::{Request, Signer, create_root};
 
 const LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -52,7 +52,7 @@ fn world(limits: Limits, roles: impl Roles) -> World {
     let cluster = ClusterId::random(&mut rng);
     let root = create_root(cluster, START).unwrap();
     let signer = Signer::new(cluster, &root).unwrap();
-    let (net, clock) = (MemoryNet::default(), Arc::new(TestClock::at(START)));
+    let (net, clock) = (MemoryNet::default(), Arc::new(|| START));
     let node = |role| {
         let key = NodeKey::generate().unwrap();
         let request = Request::read(&key.request().unwrap()).unwrap();

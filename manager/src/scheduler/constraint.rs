@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use skep_proto::model::{Node, NodeRole};
+use skep_proto::platform::is_same_architecture;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Constraint {
@@ -90,7 +91,7 @@ impl Constraint {
                 NodeRole::Manager => same("manager"),
             },
             Key::Os => same(&node.description.platform.os),
-            Key::Arch => architecture(&self.value) == architecture(&node.description.platform.architecture),
+            Key::Arch => is_same_architecture(&self.value, &node.description.platform.architecture),
             Key::Label(name) => node.spec.annotations.labels.get(name).is_some_and(|v| same(v)),
             Key::EngineLabel(name) => node.description.engine_labels.get(name).is_some_and(|v| same(v)),
         };
@@ -101,15 +102,6 @@ impl Constraint {
 /// Whether the text is the address, or a subnet that contains it.
 fn is_address(text: &str, address: IpAddr) -> bool {
     text.parse::<IpAddr>().is_ok_and(|a| a == address) || text.parse::<IpNet>().is_ok_and(|net| net.contains(&address))
-}
-
-/// Normalises the name of an architecture: uname and Go use different ones.
-pub fn architecture(name: &str) -> String {
-    match name.to_ascii_lowercase().as_str() {
-        "x86_64" | "x86-64" => "amd64".into(),
-        "aarch64" => "arm64".into(),
-        other => other.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use skep_proto::model::container::MountKind;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::task::Placement;
 use skep_proto::model::{Node, TaskSpec};
+use skep_proto::platform::is_same_architecture;
 
-use super::constraint::{self, architecture};
+use super::constraint;
 
 /// The filters, in the order in which they are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,7 +87,7 @@ pub fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
 
 pub(super) fn runs_platform(node: &Node, placement: &Placement) -> bool {
     let own = &node.description.platform;
-    let same = |wanted: &str, own: &str| wanted.is_empty() || architecture(wanted) == architecture(own);
+    let same = |wanted: &str, own: &str| wanted.is_empty() || is_same_architecture(wanted, own);
     placement.platforms.is_empty()
         || placement.platforms.iter().any(|p| same(&p.architecture, &own.architecture) && same(&p.os, &own.os))
 }

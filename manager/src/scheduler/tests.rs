@@ -1,9 +1,9 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use skep_proto::labels::ALLOW_LABEL;
 use skep_proto::model::container::{ContainerSpec, Driver, Privileges};
 use skep_proto::model::isolation::DeviceMapping;
-use skep_proto::model::node::ALLOW_LABEL;
 use skep_proto::model::service::{EndpointSpec, PortConfig, Protocol, PublishMode};
 use skep_proto::model::task::Reservations;
 use skep_proto::model::{Availability, ServiceMode, ServiceSpec, TaskState};

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
 use skep_proto::model::{
@@ -92,7 +93,7 @@ fn update_runs(context: &Context<'_>, old: Option<&Service>, service: &mut Servi
     let of = |service: &Service| {
         let labels = &service.spec.annotations.labels;
         let all = schedule::LABELS.map(|label| labels.get(label).cloned());
-        (service.spec.mode.is_job() && labels.contains_key(schedule::LABEL)).then_some(all)
+        (service.spec.mode.is_job() && labels.contains_key(SCHEDULE_LABEL)).then_some(all)
     };
     let Some(labels) = of(service) else {
         service.runs = None;

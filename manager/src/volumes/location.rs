@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::model::volume::{MOVE, POLICY};
+use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::model::volume::MOVE;
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 
 use super::mounts::{self, TaskVolume};
@@ -66,7 +67,7 @@ fn waiting(volume: &TaskVolume, why: &str) -> String {
     let label = if volume.is_pinned {
         String::new()
     } else {
-        format!("; the label {POLICY}={MOVE} lets the service start elsewhere without its data")
+        format!("; the label {VOLUME_POLICY_LABEL}={MOVE} lets the service start elsewhere without its data")
     };
     format!("the volume {name} {why}; `skep volume use {name} NODE` chooses another copy{label}")
 }

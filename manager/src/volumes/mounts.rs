@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::volume::{MANY, MOVE, POLICY, WRITERS};
+use skep_proto::model::volume::{MANY, MOVE};
 use skep_proto::model::{Service, TaskSpec};
 use skep_proto::template::task::{TaskContext, expand_text};
 
@@ -69,7 +70,7 @@ pub fn of_task(state: &State, row: &TaskRow) -> Vec<TaskVolume> {
 }
 
 fn may_move(service: &Service) -> bool {
-    service.spec.annotations.labels.get(POLICY).is_some_and(|policy| policy == MOVE)
+    service.spec.annotations.labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| policy == MOVE)
 }
 
 /// Whether tasks of `spec` have a volume that may determine where they run.
@@ -79,7 +80,7 @@ pub fn is_bound(spec: &TaskSpec, service: &Service) -> bool {
 
 /// Whether `other` writes to a volume that a task of `spec` in `slot` must write to alone.
 pub fn conflicts(state: &State, service: &Service, spec: &TaskSpec, slot: u32, other: &TaskRow) -> bool {
-    if service.spec.annotations.labels.get(WRITERS).is_some_and(|writers| writers == MANY) {
+    if service.spec.annotations.labels.get(VOLUME_WRITERS_LABEL).is_some_and(|writers| writers == MANY) {
         return false;
     }
     let (own, others) = (of_slot(spec, service, slot), of_task(state, other));

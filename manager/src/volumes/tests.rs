@@ -1,10 +1,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Driver, Mount, MountKind, VolumeOptions};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
-use skep_proto::model::volume::{MANY, MOVE, POLICY, VolumeChoice, WRITERS};
+use skep_proto::model::volume::{MANY, MOVE, VolumeChoice};
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceId, ServiceMode, ServiceSpec, TaskState};
 
 use super::choice::{self, ChoiceError};
@@ -304,7 +305,9 @@ fn the_label_lets_a_waiting_task_move_and_its_new_copy_becomes_the_current_one()
     let home = world.named("n1");
     world.update_node(home, |node| node.spec.availability = Availability::Drain);
     world.settle();
-    world.update_service(id, |service| service.spec.annotations.labels = [(POLICY.into(), MOVE.into())].into());
+    world.update_service(id, |service| {
+        service.spec.annotations.labels = [(VOLUME_POLICY_LABEL.into(), MOVE.into())].into()
+    });
     world.settle();
     assert_eq!(world.homes(id), ["n2"]);
     world.report(id);
@@ -313,7 +316,7 @@ fn the_label_lets_a_waiting_task_move_and_its_new_copy_becomes_the_current_one()
 
 #[test]
 fn a_volume_has_one_writer_unless_the_service_allows_many() {
-    for (labels, most) in [(vec![], 1), (vec![(WRITERS.to_owned(), MANY.to_owned())], 2)] {
+    for (labels, most) in [(vec![], 1), (vec![(VOLUME_WRITERS_LABEL.to_owned(), MANY.to_owned())], 2)] {
         let mut world = world();
         let id = world.deploy("db", 1, |spec| {
             mount("data", None)(spec);

@@ -32,6 +32,7 @@ use skep_manager::raft::runtime::seed_this_thread;
 use skep_manager::raft::seal::{Sealer, SecretKey};
 use skep_manager::raft::types::{Peer, RaftId};
 use skep_manager::raft::{Group, LogSummary, Proposer, Raft};
+use skep_proto::model::Timestamp;
 use tonic::transport::Server;
 
 use crate::net;
@@ -252,7 +253,7 @@ async fn live(member: Rc<Member>, history: Rc<History>, seed: u64) -> turmoil::R
 
     // Clocks differ by up to a minute, and may go back when a member restarts.
     let skew = StdRng::seed_from_u64(seed ^ member.id ^ life << 8).random_range(0..60_000);
-    let clock = Arc::new(move || skew + turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64);
+    let clock = Arc::new(move || Timestamp(skew).after(turmoil::sim_elapsed().unwrap_or_default()));
     let limits = Limits { within: Duration::from_secs(2), ..Limits::default() };
     let proposer = Proposer::start(&raft, Arc::new(Codec), clock, limits);
     for client in 0..CLIENTS {

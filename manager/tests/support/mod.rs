@@ -111,7 +111,7 @@ impl Group {
         let machine = Box::new(Kv::new(view.clone(), trace.clone()));
         let raft = Raft::start(config, disk, sealer, machine, Arc::new(Plain), runtime.handle().clone()).await.unwrap();
 
-        let proposer = Proposer::start(&raft, Arc::new(Codec), Arc::new(|| 0), Limits::default());
+        let proposer = Proposer::start(&raft, Arc::new(Codec), Arc::new(Default::default), Limits::default());
         let stop = CancellationToken::new();
         let (service, stopped) = (raft.service(), stop.clone());
         let server = runtime.spawn(async move {

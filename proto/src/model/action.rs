@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Availability;
+use crate::command_line::quote;
 
 /// A change of a service or node, which are given by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,12 +39,12 @@ impl Action {
     pub fn command(&self) -> String {
         match self {
             Self::Scale { service, replicas } => scale(service, &replicas.to_string()),
-            Self::SetImage { service, image } => set_image(service, &shell_word(image)),
-            Self::Restart { service } => format!("docker service update --force {}", shell_word(service)),
-            Self::Rollback { service } => format!("docker service rollback {}", shell_word(service)),
-            Self::Remove { service } => format!("docker service rm {}", shell_word(service)),
+            Self::SetImage { service, image } => set_image(service, &quote(image)),
+            Self::Restart { service } => format!("docker service update --force {}", quote(service)),
+            Self::Rollback { service } => format!("docker service rollback {}", quote(service)),
+            Self::Remove { service } => format!("docker service rm {}", quote(service)),
             Self::SetAvailability { node, availability } => {
-                format!("docker node update --availability {} {}", availability.as_str(), shell_word(node))
+                format!("docker node update --availability {} {}", availability.as_str(), quote(node))
             }
         }
     }
@@ -61,21 +62,11 @@ impl Action {
 }
 
 fn scale(service: &str, replicas: &str) -> String {
-    format!("docker service scale {}={replicas}", shell_word(service))
+    format!("docker service scale {}={replicas}", quote(service))
 }
 
 fn set_image(service: &str, image: &str) -> String {
-    format!("docker service update --image {image} {}", shell_word(service))
-}
-
-/// Quotes a text so that a POSIX shell reads it as one word.
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
+    format!("docker service update --image {image} {}", quote(service))
 }
 
 mod availability {
@@ -102,7 +93,7 @@ mod tests {
         let image = |image: &str| Action::SetImage { service: "web".into(), image: image.into() }.command();
         assert_eq!(image("nginx:1.29@sha256:ab"), "docker service update --image nginx:1.29@sha256:ab web");
         assert_eq!(image("a'b; rm x"), r"docker service update --image 'a'\''b; rm x' web");
-        assert_eq!(shell_word(""), "''");
+        assert_eq!(quote(""), "''");
     }
 
     #[test]

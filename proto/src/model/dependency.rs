@@ -1,12 +1,12 @@
 //! Dependencies of a service: conditions on other services that delay the creation of its tasks.
 //!
-//! They are stored in the service's label [`LABEL`], so that every client can set and show them, as a list of
+//! They are stored in the service's label [`DEPENDS_ON_LABEL`], so that every client can set and show them, as a list of
 //! `SERVICE:CONDITION` separated by commas. SERVICE is a name in the cluster. A `?` after the condition means that a
 //! missing service is ignored.
 
 use super::Labels;
+use crate::labels::DEPENDS_ON_LABEL;
 
-pub const LABEL: &str = "skep.depends-on";
 /// Limit on the dependencies of a service.
 pub const MAX_DEPENDENCIES: usize = 256;
 
@@ -61,7 +61,9 @@ pub fn write(dependencies: &[Dependency]) -> String {
 /// # Errors
 /// The invalid item and the expected format.
 pub fn read(labels: &Labels) -> Result<Vec<Dependency>, String> {
-    let Some(value) = labels.get(LABEL).filter(|value| !value.trim().is_empty()) else { return Ok(Vec::new()) };
+    let Some(value) = labels.get(DEPENDS_ON_LABEL).filter(|value| !value.trim().is_empty()) else {
+        return Ok(Vec::new());
+    };
     let mut dependencies = Vec::new();
     for item in value.split(',').map(str::trim) {
         let (required, is_required) = item.strip_suffix('?').map_or((item, true), |rest| (rest, false));
@@ -69,14 +71,17 @@ pub fn read(labels: &Labels) -> Result<Vec<Dependency>, String> {
         let Some((service, condition)) = parts.filter(|(name, _)| !name.is_empty()) else {
             let words: Vec<&str> = Condition::ALL.iter().map(|c| c.as_str()).collect();
             return Err(format!(
-                "the label {LABEL} has items SERVICE:CONDITION with a condition of {}, not {item:?}",
+                "the label {DEPENDS_ON_LABEL} has items SERVICE:CONDITION with a condition of {}, not {item:?}",
                 words.join(", ")
             ));
         };
         dependencies.push(Dependency { service: service.to_owned(), condition, is_required });
     }
     if dependencies.len() > MAX_DEPENDENCIES {
-        return Err(format!("the label {LABEL} has {} items, but the limit is {MAX_DEPENDENCIES}", dependencies.len()));
+        return Err(format!(
+            "the label {DEPENDS_ON_LABEL} has {} items, but the limit is {MAX_DEPENDENCIES}",
+            dependencies.len()
+        ));
     }
     Ok(dependencies)
 }
@@ -93,10 +98,10 @@ mod tests {
         ];
         let value = write(&all);
         assert_eq!(value, "demo_db:service_healthy,demo_mail:service_started?");
-        assert_eq!(read(&Labels::from([(LABEL.to_owned(), value)])), Ok(all.to_vec()));
+        assert_eq!(read(&Labels::from([(DEPENDS_ON_LABEL.to_owned(), value)])), Ok(all.to_vec()));
         assert_eq!(read(&Labels::new()), Ok(Vec::new()));
         for wrong in ["x", "x:y", ":service_started", "a:service_started,,"] {
-            assert!(read(&Labels::from([(LABEL.to_owned(), wrong.to_owned())])).is_err(), "{wrong}");
+            assert!(read(&Labels::from([(DEPENDS_ON_LABEL.to_owned(), wrong.to_owned())])).is_err(), "{wrong}");
         }
     }
 }

@@ -2,12 +2,10 @@
 
 use super::secret::SecretData;
 use super::{DocumentId, Meta};
+pub use crate::labels::DOCUMENT_LABEL;
 
 /// Largest content of a document in bytes: etcd's limit, which Helm's releases keep to.
 pub const DOCUMENT_BYTES: usize = 1536 * 1024;
-
-/// Label of a service with the id of the document that it was made from. They are removed together.
-pub const DOCUMENT_LABEL: &str = "io.skep.document";
 
 /// A document in the store.
 #[derive(Debug, Clone, PartialEq, Eq)]

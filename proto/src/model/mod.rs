@@ -43,5 +43,5 @@ pub use node::{Availability, Node, NodeDescription, NodeRole, NodeSpec, NodeStat
 pub use secret::{Config, ConfigSpec, FileKind, Secret, SecretSpec};
 pub use service::{Service, ServiceMode, ServiceSpec};
 pub use task::{Task, TaskSpec, TaskState, TaskStatus};
-pub use time::Timestamp;
+pub use time::{Clock, Timestamp};
 pub use volume::ClusterVolume;

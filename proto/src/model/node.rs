@@ -9,9 +9,7 @@ use super::doctor::{Check, Outcome};
 use super::task::Platform;
 use super::volume::MAX_REPORTED;
 use super::{Annotations, Labels, Meta, NodeId, Timestamp};
-
-/// Label of a node that allows its tasks additional privileges: names of [`Allowance`], separated by commas.
-pub const ALLOW_LABEL: &str = "io.skep.allow";
+use crate::labels::ALLOW_LABEL;
 
 /// A privilege that a node must allow before its tasks can have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,31 +1,20 @@
 //! Schedules of jobs.
 //!
-//! A schedule is stored in labels of the job's service, so that every client can set and show it. [`LABEL`] has the
+//! A schedule is stored in labels of the job's service, so that every client can set and show it. [`SCHEDULE_LABEL`] has the
 //! times. The other labels specify what happens if the previous run is still running, or if a run was missed.
 
 use std::time::Duration;
 
 use super::Labels;
-
-/// The label with the times: five fields as in cron (minute, hour, day of month, month, day of week), or `@hourly`,
-/// `@daily`, `@weekly`, `@monthly`, `@yearly`.
-pub const LABEL: &str = "skep.schedule";
-/// The label with the time zone, an IANA name; UTC if it is missing.
-pub const ZONE_LABEL: &str = "skep.schedule.timezone";
-/// The label with the [`Concurrency`].
-pub const CONCURRENCY_LABEL: &str = "skep.schedule.concurrency";
-/// The label with the time in seconds within which a missed run still starts; 0 for never.
-pub const DEADLINE_LABEL: &str = "skep.schedule.deadline-seconds";
-/// The label that suspends the schedule if it is `true`.
-pub const SUSPENDED_LABEL: &str = "skep.schedule.suspended";
+use crate::labels::{CONCURRENCY_LABEL, DEADLINE_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL, ZONE_LABEL};
 
 /// All labels of a schedule. A change to any of them applies to later runs.
-pub const LABELS: [&str; 5] = [LABEL, ZONE_LABEL, CONCURRENCY_LABEL, DEADLINE_LABEL, SUSPENDED_LABEL];
+pub const LABELS: [&str; 5] = [SCHEDULE_LABEL, ZONE_LABEL, CONCURRENCY_LABEL, DEADLINE_LABEL, SUSPENDED_LABEL];
 
 /// The schedule of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
-    /// In the format of [`LABEL`].
+    /// In the format of [`SCHEDULE_LABEL`].
     pub times: String,
     /// IANA name; empty for UTC.
     pub time_zone: String,
@@ -169,7 +158,7 @@ fn bits(field: &str, what: &str, least: u32, most: u32, names: &[&str], first_na
 impl Schedule {
     /// Adds the schedule to `labels`.
     pub fn write(&self, labels: &mut Labels) {
-        labels.insert(LABEL.to_owned(), self.times.clone());
+        labels.insert(SCHEDULE_LABEL.to_owned(), self.times.clone());
         if !self.time_zone.is_empty() {
             labels.insert(ZONE_LABEL.to_owned(), self.time_zone.clone());
         }
@@ -194,7 +183,7 @@ impl Schedule {
     /// # Errors
     /// The invalid label and the expected format. [`Times::parse`] checks the times.
     pub fn read(labels: &Labels) -> Result<Option<Self>, String> {
-        let Some(times) = labels.get(LABEL) else { return Ok(None) };
+        let Some(times) = labels.get(SCHEDULE_LABEL) else { return Ok(None) };
         let concurrency = match labels.get(CONCURRENCY_LABEL).map(String::as_str) {
             None | Some("forbid") => Concurrency::Forbid,
             Some("replace") => Concurrency::Replace,

@@ -6,12 +6,10 @@ use bytes::Bytes;
 
 use super::container::Driver;
 use super::{Annotations, ConfigId, Meta, SecretId};
+pub use crate::labels::EMPTY_LABEL;
 
 /// Name of the only template engine: Go's `text/template`, as far as `crate::template` supports it.
 pub const TEMPLATE_DRIVER: &str = "golang";
-/// Label of a secret or config without content. Kubernetes allows empty values; Docker refuses them, as does the cluster
-/// without this label.
-pub const EMPTY_LABEL: &str = "io.skep.empty";
 
 /// Secret or config.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]

@@ -4,15 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Meta, NodeId, VolumeId};
 
-/// Label of a service: what a task does when the node with its volume cannot take it.
-pub const POLICY: &str = "skep.volume-policy";
 /// The task waits for that node. This is the default.
 pub const STAY: &str = "stay";
 /// The task moves to another node, without its data.
 pub const MOVE: &str = "move";
 
-/// Label of a service: whether a task may start on a volume that the task before it still writes to.
-pub const WRITERS: &str = "skep.volume-writers";
 /// The earlier task ends first, whatever the order of updates. This is the default.
 pub const ONE: &str = "one";
 /// The program is safe with several writers.

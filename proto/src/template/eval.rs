@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use serde_json::Value as Json;
+
 use super::parse::{Call, Function, Node, Operand, Pipeline};
 use super::{TemplateError, Value};
 
@@ -139,6 +141,10 @@ impl<'a> Expansion<'a> {
             return arguments.pop().ok_or_else(|| TemplateError::new(call.at, "a missing value"));
         };
         let arguments: Vec<&Value> = arguments.iter().map(AsRef::as_ref).collect();
+        // Nodes of older releases could not expand a service's template with it.
+        if function == Function::Json && matches!(self.root, Value::Record(_)) {
+            return Err(TemplateError::new(call.at, "function \"json\" is not defined"));
+        }
         self.pay(call.at, function, &arguments)?;
         let value = apply(function, &arguments, self.functions)
             .map_err(|what| TemplateError::new(call.at, format!("{}: {what}", function.name())))?;
@@ -156,7 +162,13 @@ impl<'a> Expansion<'a> {
                 let separator = arguments.first().map_or(0, |separator| separator.size());
                 self.budget.spend(at, separator.saturating_mul(arguments.len().saturating_sub(2)))?;
             }
-            Function::Print | Function::Printf | Function::Eq | Function::Ne | Function::And | Function::Or => {}
+            Function::Print
+            | Function::Printf
+            | Function::Eq
+            | Function::Ne
+            | Function::And
+            | Function::Or
+            | Function::Json => {}
             // These look up at most one value.
             Function::Index | Function::Not | Function::Len | Function::Env | Function::Secret | Function::Config => {
                 return Ok(());
@@ -186,9 +198,10 @@ impl<'a> Expansion<'a> {
                     self.budget.spend(at, label.len())?;
                     Cow::Owned(Value::text(label))
                 }
-                Cow::Borrowed(Value::Text(_) | Value::Number(_) | Value::Bool(_)) | Cow::Owned(_) => {
-                    return Err(missing());
-                }
+                other => match other.as_ref() {
+                    Value::Json(json) => Cow::Owned(json.get(name).ok_or_else(missing)?.into()),
+                    _ => return Err(missing()),
+                },
             };
         }
         Ok(value)
@@ -213,12 +226,24 @@ fn apply(function: Function, arguments: &[&Value], functions: &dyn Functions) ->
         Function::Index => match (first()?, arguments.len()) {
             // As in Go, a missing label is empty.
             (Value::Labels(labels), 2) => Value::Text(labels.get(text(1)?).cloned().unwrap_or_default()),
+            (Value::Json(json), _) => {
+                let member = arguments[1..].iter().try_fold(json, |json, key| match key {
+                    Value::Number(at) => json.get(usize::try_from(*at).ok()?),
+                    key => json.get(key.shown()?),
+                });
+                member.map_or_else(|| Value::text(""), Value::from)
+            }
             _ => return Err("needs labels and one key".into()),
         },
-        Function::Join => {
-            let parts = (1..arguments.len()).map(text).collect::<Result<Vec<_>, _>>()?;
-            Value::Text(parts.join(text(0)?))
-        }
+        Function::Json => Value::Text(one(1).and_then(|()| first())?.json().ok_or("needs a field")?),
+        // Docker's client takes a list and the separator; Swarm takes the separator and texts.
+        Function::Join => Value::Text(match arguments {
+            [Value::Json(Json::Array(items)), Value::Text(separator)] => {
+                let parts: Option<Vec<_>> = items.iter().map(|item| Value::from(item).shown()).collect();
+                parts.ok_or("an object cannot be printed")?.join(separator)
+            }
+            _ => (1..arguments.len()).map(text).collect::<Result<Vec<_>, _>>()?.join(text(0)?),
+        }),
         Function::Print => Value::Text(print(arguments)?),
         Function::Printf => Value::Text(printf(text(0)?, &arguments[1..])?),
         Function::Eq | Function::Ne => {
@@ -244,7 +269,11 @@ fn apply(function: Function, arguments: &[&Value], functions: &dyn Functions) ->
             let len = match first()? {
                 Value::Text(text) => text.len(),
                 Value::Labels(labels) => labels.len(),
-                Value::Number(_) | Value::Bool(_) | Value::Record(_) => return Err("needs text or labels".into()),
+                Value::Json(Json::Array(items)) => items.len(),
+                Value::Json(Json::Object(members)) => members.len(),
+                Value::Number(_) | Value::Bool(_) | Value::Record(_) | Value::Json(_) => {
+                    return Err("needs text or labels".into());
+                }
             };
             Value::Number(i64::try_from(len).unwrap_or(i64::MAX))
         }

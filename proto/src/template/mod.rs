@@ -1,4 +1,4 @@
-//! Templates in services, secrets and configs: the commonly used part of Go's `text/template`.
+//! Templates in services, secrets, configs, log tags and `--format`: the commonly used part of Go's `text/template`.
 //!
 //! ```text
 //! {{.Service.Name}}   {{index .Service.Labels "tier"}}   {{env "PORT" | printf "port=%s"}}

@@ -57,7 +57,7 @@ macro_rules! functions {
 }
 functions! {
     Index "index", Join "join", Print "print", Printf "printf", Eq "eq", Ne "ne", Not "not", And "and", Or "or", Len "len",
-    Env "env", Secret "secret", Config "config"
+    Env "env", Secret "secret", Config "config", Json "json"
 }
 
 impl Function {

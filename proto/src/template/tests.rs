@@ -87,6 +87,7 @@ fn errors_name_the_unsupported_part_and_its_offset() {
         ("{{.Service.Nam}}", "there is no field \"Nam\" in .Service.Nam at offset 2 of the template"),
         ("{{.Service.Labels.none}}", "there is no field \"none\" in .Service.Labels.none at offset 2 of the template"),
         ("{{ fly 1 }}", "function \"fly\" is not defined at offset 3 of the template"),
+        ("{{json .Node.ID}}", "function \"json\" is not defined at offset 2 of the template"),
         ("{{.Service", "an action that is not closed by }} at offset 0 of the template"),
         ("{{if .Service}}x", "an if without end at offset 0 of the template"),
         ("x{{end}}", "an unexpected end at offset 1 of the template"),

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value as Json;
+
 /// The value of a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
@@ -13,6 +15,19 @@ pub enum Value {
     Labels(BTreeMap<String, String>),
     /// An object with fixed fields.
     Record(BTreeMap<&'static str, Value>),
+    /// JSON that none of the others stands for: null, a fraction, a list or an object.
+    Json(Json),
+}
+
+impl From<&Json> for Value {
+    fn from(json: &Json) -> Self {
+        match (json, json.as_i64()) {
+            (Json::String(text), _) => Self::text(text),
+            (Json::Bool(is_true), _) => Self::Bool(*is_true),
+            (_, Some(number)) => Self::Number(number),
+            _ => Self::Json(json.clone()),
+        }
+    }
 }
 
 impl Value {
@@ -31,7 +46,10 @@ impl Value {
             Self::Number(number) => *number != 0,
             Self::Bool(is_true) => *is_true,
             Self::Labels(labels) => !labels.is_empty(),
-            Self::Record(_) => true,
+            Self::Json(Json::Null) => false,
+            Self::Json(Json::Array(items)) => !items.is_empty(),
+            Self::Json(Json::Object(members)) => !members.is_empty(),
+            Self::Record(_) | Self::Json(_) => true,
         }
     }
 
@@ -39,7 +57,7 @@ impl Value {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
-            Self::Number(_) | Self::Bool(_) => 8,
+            Self::Number(_) | Self::Bool(_) | Self::Json(_) => 8,
             Self::Labels(labels) => labels.iter().map(|(key, value)| key.len() + value.len() + 2).sum(),
             Self::Record(fields) => fields.values().map(Self::size).sum(),
         }
@@ -55,7 +73,19 @@ impl Value {
                 let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}:{value}")).collect();
                 format!("map[{}]", pairs.join(" "))
             }
-            Self::Record(_) => return None,
+            Self::Json(Json::Null) => "<nil>".to_owned(),
+            Self::Json(Json::Number(number)) => number.to_string(),
+            Self::Record(_) | Self::Json(_) => return None,
         })
+    }
+
+    /// The JSON form; `None` for what did not come from JSON.
+    pub(super) fn json(&self) -> Option<String> {
+        match self {
+            Self::Text(text) => Some(Json::from(text.as_str()).to_string()),
+            Self::Number(_) | Self::Bool(_) => self.shown(),
+            Self::Json(json) => Some(json.to_string()),
+            Self::Labels(_) | Self::Record(_) => None,
+        }
     }
 }

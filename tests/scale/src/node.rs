@@ -20,7 +20,7 @@ use skep_agent::session::grpc::Grpc;
 use skep_agent::session::streams::Http;
 use skep_agent::state;
 use skep_agent::{Agent, AgentDeps};
-use skep_identity::{Clock, Connector, JoinRequest, JoinToken, LiveIdentity, NodeKey, Revoked, SystemClock};
+use skep_identity::{Connector, JoinRequest, JoinToken, LiveIdentity, NodeKey, Revoked};
 use skep_proto::model::doctor::Report;
 use skep_proto::model::load::{LoadPoint, LoadReport};
 use skep_proto::model::node::WireGuard;
@@ -66,7 +66,7 @@ impl SimulatedNode {
         let [high, low] = number.to_be_bytes();
         let address = Ipv4Addr::new(127, 1, high, low);
         let dialer = Arc::new(access.sockets.from(address));
-        let clock = Arc::new(SystemClock);
+        let clock = Arc::new(skep_identity::clock::now);
         let request =
             JoinRequest { token: access.token, availability: Availability::Active, key: NodeKey::generate()? };
         let mut tries = 0;
@@ -156,7 +156,7 @@ impl Network for NoNetwork {
 /// Answers what managers ask all nodes: their load for the dashboard, and their checks, of which there are none.
 async fn answer(request: Request<Incoming>) -> Result<Response<String>, Infallible> {
     let load = LoadReport { node: vec![LoadPoint { cpu: 500, memory: 8 << 30 }], containers: Vec::new() };
-    let now = SystemClock.now().0;
+    let now = skep_identity::clock::now().0;
     let body = match request.uri().path().rsplit_once("/skep/").map(|(_, path)| path) {
         Some("load/node") => serde_json::to_string(&load),
         Some("doctor/node") => serde_json::to_string(&Report { began: now, ended: now, ..Report::default() }),

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use skep_proto::model::container::Healthcheck;
+use skep_proto::units::parse_lenient_duration;
+
 use super::flags::Flags;
 use super::lines::{self, Heredoc, Line};
 use super::words::{json_words, list, nearest, raw_words, with_heredocs_joined};
@@ -52,6 +55,17 @@ pub enum Command {
     Shell(String),
 }
 
+impl Command {
+    /// The program and its arguments. The shell form runs in `shell`, or in the default one if that is empty.
+    pub fn words(&self, shell: &[String]) -> Vec<String> {
+        match self {
+            Self::Exec(words) => words.clone(),
+            Self::Shell(text) if shell.is_empty() => vec!["/bin/sh".to_owned(), "-c".to_owned(), text.clone()],
+            Self::Shell(text) => shell.iter().chain([text]).cloned().collect(),
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
     pub command: Command,
@@ -86,18 +100,6 @@ pub struct Copy {
     pub heredocs: Vec<Heredoc>,
 }
 
-/// Zeros stand for Docker's defaults.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Healthcheck {
-    /// `NONE`, or `CMD` or `CMD-SHELL` with the command.
-    pub test: Vec<String>,
-    pub interval: Duration,
-    pub timeout: Duration,
-    pub start_period: Duration,
-    pub start_interval: Duration,
-    pub retries: u32,
-}
-
 const NAMES: [&str; 18] = [
     "ADD",
     "ARG",
@@ -119,7 +121,7 @@ const NAMES: [&str; 18] = [
     "WORKDIR",
 ];
 
-/// Parses the text of an `ONBUILD` of a base image.
+/// Parses a single instruction: an `ONBUILD` of a base image, or a `--change`.
 ///
 /// # Errors
 /// [`Error`].
@@ -303,8 +305,8 @@ fn healthcheck(rest: &str, flags: &mut Flags) -> Result<Healthcheck, Error> {
         if text.is_empty() {
             return Ok(Duration::ZERO);
         }
-        let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|span| Duration::try_from(span).ok());
-        let parsed = parsed.ok_or_else(|| Error::new((0, 0), format!("invalid duration {text:?} for --{name}")))?;
+        let parsed = parse_lenient_duration(&text)
+            .ok_or_else(|| Error::new((0, 0), format!("invalid duration {text:?} for --{name}")))?;
         if !parsed.is_zero() && parsed < Duration::from_millis(1) {
             return Err(Error::new((0, 0), format!("Interval \"{name}\" cannot be less than 1ms")));
         }

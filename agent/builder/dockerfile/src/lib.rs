@@ -16,7 +16,7 @@ pub use checks::{BaseImage, Surroundings};
 pub use exercise::exercise;
 pub use expand::{Expander, Variables};
 pub use git::{GitAddress, GitScheme};
-pub use instruction::{Command, Copy, Healthcheck, Instruction, Kind, Run, parse_instruction};
+pub use instruction::{Command, Copy, Instruction, Kind, Run, parse_instruction};
 pub use lines::{Heredoc, Line};
 pub use mount::{Mount, MountType, Sharing};
 pub use ports::ExposedPorts;

@@ -1,5 +1,7 @@
 //! `RUN --mount` (Dockerfile reference, "RUN --mount").
 
+use skep_proto::units::parse_size;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum MountType {
     #[default]
@@ -85,7 +87,7 @@ impl Mount {
                 "uid" => mount.uid = number(10)?,
                 "gid" => mount.gid = number(10)?,
                 "mode" => mount.mode = Some(number(8)? & 0o7777),
-                "size" => mount.size = size(value.unwrap_or_default()).ok_or_else(wrong)?,
+                "size" => mount.size = parse_size(value.unwrap_or_default()).ok_or_else(wrong)?,
                 _ => return Err(format!("unexpected key '{key}' in '{field}'")),
             }
         }
@@ -136,21 +138,6 @@ fn kind(word: &str) -> Result<MountType, String> {
         "ssh" => MountType::Ssh,
         _ => return Err(format!("unsupported mount type {word:?}: use bind, cache, tmpfs, secret or ssh")),
     })
-}
-
-/// A size with the units of Docker (`64m`, `1g`).
-fn size(text: &str) -> Option<u64> {
-    let text = text.to_ascii_lowercase();
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let shift = match &text[digits.len()..] {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        "t" | "tb" | "tib" => 40,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
 #[cfg(test)]

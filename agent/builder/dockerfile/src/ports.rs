@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use skep_proto::model::service::Protocol;
+
 /// `80`, `53/udp`, `8000-8010/tcp` or `127.0.0.1:8080:80`, of which the container's part counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExposedPorts {
     pub numbers: RangeInclusive<u16>,
-    /// `tcp`, `udp` or `sctp`.
-    pub protocol: &'static str,
+    pub protocol: Protocol,
 }
 
 impl std::str::FromStr for ExposedPorts {
@@ -18,9 +19,12 @@ impl std::str::FromStr for ExposedPorts {
         let mut parts = text.rsplitn(3, ':');
         let [own, host, address] = [(); 3].map(|()| parts.next().unwrap_or_default());
         let (numbers, protocol) = own.split_once('/').unwrap_or((own, ""));
-        let known = ["tcp", "udp", "sctp"].into_iter().find(|known| known.eq_ignore_ascii_case(protocol));
-        let protocol =
-            known.or(protocol.is_empty().then_some("tcp")).ok_or_else(|| format!("invalid proto: {protocol}"))?;
+        let protocol = match protocol.to_ascii_lowercase().as_str() {
+            "tcp" | "" => Protocol::Tcp,
+            "udp" => Protocol::Udp,
+            "sctp" => Protocol::Sctp,
+            _ => return Err(format!("invalid proto: {protocol}")),
+        };
         if !address.is_empty() && address.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
             return Err(format!("invalid IP address: {address}"));
         }
@@ -43,9 +47,9 @@ mod tests {
     #[test]
     fn the_containers_part_counts() {
         let read = |text: &str| text.parse::<ExposedPorts>().map(|ports| (ports.numbers, ports.protocol));
-        assert_eq!(read("80:8080"), Ok((8080..=8080, "tcp")));
-        assert_eq!(read("[::1]:53:53-54/UDP"), Ok((53..=54, "udp")));
-        assert_eq!((read("0"), read("81/")), (Ok((0..=0, "tcp")), Ok((81..=81, "tcp"))));
+        assert_eq!(read("80:8080"), Ok((8080..=8080, Protocol::Tcp)));
+        assert_eq!(read("[::1]:53:53-54/UDP"), Ok((53..=54, Protocol::Udp)));
+        assert_eq!((read("0"), read("81/")), (Ok((0..=0, Protocol::Tcp)), Ok((81..=81, Protocol::Tcp))));
         assert_eq!(read("9-8"), Err("invalid containerPort: 9-8".into()));
         assert_eq!(read("x:80"), Err("invalid hostPort: x".into()));
         assert_eq!(read("80/icmp"), Err("invalid proto: icmp".into()));

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
+use skep_io::file;
 use skep_proto::model::Timestamp;
 
 use super::Fingerprint;
@@ -306,11 +307,7 @@ impl Cache {
     /// A record that cannot be written is lost at the next start.
     fn save(&self, entry: &CacheEntry) {
         let path = self.path(&entry.id);
-        let write = |path: &Path| {
-            let temporary = path.with_extension("new");
-            fs::write(&temporary, serde_json::to_vec(entry)?)?;
-            fs::rename(&temporary, path)
-        };
+        let write = |path: &Path| file::replace(path, &serde_json::to_vec(entry)?, file::Kind::Cached);
         if let Err(error) = write(&path) {
             tracing::warn!(path = %path.display(), %error, "cannot write a record of the build cache");
         }

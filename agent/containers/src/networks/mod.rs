@@ -10,7 +10,7 @@ pub(super) mod plan;
 mod sharing_options;
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -18,6 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_backend::EngineError;
+use skep_io::file;
 use skep_proto::model::engine::LocalNetwork;
 use skep_proto::model::network::Subnet;
 use skep_proto::model::{Labels, Timestamp};
@@ -184,11 +185,7 @@ fn save(path: &Path, record: &Record) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder)?;
     }
-    let temporary = path.with_extension("new");
-    let mut file = std::fs::File::create(&temporary)?;
-    file.write_all(&serde_json::to_vec(record)?)?;
-    file.sync_all()?;
-    std::fs::rename(temporary, path)
+    file::replace(path, &serde_json::to_vec(record)?, file::Kind::Durable)
 }
 
 /// What the network layer is asked for.

@@ -41,6 +41,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
 
+use skep_io::thread::blocking;
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::{Container, ContainerConfig, ImageConfig, NetworkMode, ResolvedMount};
 use skep_proto::model::{ContainerId, Health, Timestamp};
@@ -411,11 +412,8 @@ fn node_memory() -> u64 {
     info.totalram * u64::from(info.mem_unit)
 }
 
-/// Runs blocking work on a thread of its own.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ContainerError> + Send + 'static,
-) -> Result<T, ContainerError> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|e| Err(ContainerError::internal("running blocking work", io::Error::other(e))))
+impl From<tokio::task::JoinError> for ContainerError {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::internal("running blocking work", io::Error::other(error))
+    }
 }

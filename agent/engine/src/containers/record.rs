@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use skep_io::file::{self, Kind};
 use skep_proto::model::engine::{
     ContainerConfig, ContainerState, ContainerStatus, NetworkMode, ResolvedMount, ResolvedProcess,
 };
@@ -131,9 +132,7 @@ impl Record {
     /// # Errors
     /// As write(2) and rename(2).
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        let temporary = dir.join("container.json.new");
-        fs::File::create(&temporary)?.write_all(&serde_json::to_vec(self)?)?;
-        fs::rename(temporary, dir.join(FILE))
+        file::replace(&dir.join(FILE), &serde_json::to_vec(self)?, Kind::Cached)
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use skep_proto::digest::Digest;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::model::image_transfer::ImageFormat;
 
 use super::commit::LayerWriter;
-use super::digest::Digest;
 use super::document::{Document, ImageDocument, OCI_LAYER, RawConfig};
 use super::error::ImageError;
 use super::install::PendingImage;

@@ -5,16 +5,16 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use skep_proto::digest::{Digest, Hasher};
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::model::service::Protocol;
+use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
 
 use super::catalog::{ImageRecord, StoredImage};
-use super::digest::{Digest, Hasher};
 use super::document::{Descriptor, NewHistory, NewImage, NewRootfs, OCI_LAYER, RawConfig};
 use super::error::{ImageError, blocking};
 use super::install::PendingImage;
 use super::platform::Platform;
-use super::reference::{DEFAULT_REGISTRY, Reference};
 use super::{Images, lease::Lease};
 
 const NAMESPACE: &str = "skep/";
@@ -53,7 +53,7 @@ impl Images {
             blocking(move || {
                 let mut hasher = Hasher::default();
                 write_layer(&program, &mut hasher).map_err(|e| ImageError::io("read", &program, e))?;
-                Ok(hasher.finish())
+                Ok::<_, ImageError>(hasher.finish())
             })
             .await
         };

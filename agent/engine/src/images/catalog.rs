@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize};
+use skep_proto::digest::Digest;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::Image;
+use skep_proto::reference::Reference;
 
-use super::digest::Digest;
 use super::document::ImageDocument;
 use super::error::{ImageError, StorageError};
-use super::reference::Reference;
 
 /// Image id to the JSON of `ImageRecord`.
 const IMAGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("images");

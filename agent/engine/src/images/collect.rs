@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use skep_proto::digest::Digest;
 use skep_proto::model::Timestamp;
 
 use super::Images;
 use super::builtin::is_builtin;
 use super::catalog::State;
-use super::digest::Digest;
 use super::error::{ImageError, blocking};
 use super::layers::Detached;
 use super::peers::is_local;

@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_proto::digest::Digest;
 use skep_proto::model::engine::ImageConfig;
+use skep_proto::reference::Reference;
 
 use super::Images;
 use super::archive::archive_error;
 use super::catalog::StoredImage;
-use super::digest::Digest;
 use super::document::{Descriptor, Document, OCI_LAYER, RawConfig};
 use super::error::{ImageError, blocking};
 use super::install::PendingImage;
 use super::lease::Lease;
-use super::reference::Reference;
 use super::unpack::ArchiveError;
 
 const CONTEXT: &str = "cannot write the layer";

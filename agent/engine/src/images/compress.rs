@@ -9,12 +9,12 @@ use std::io::{self, BufReader};
 use std::sync::Arc;
 
 use flate2::GzBuilder;
+use skep_proto::digest::Digest;
 use skep_proto::model::image_transfer::Compression;
 
 use super::Images;
 use super::archive::archive_error;
 use super::catalog::{ImageRecord, StoredImage};
-use super::digest::Digest;
 use super::document::{Descriptor, Document, OCI_GZIP_LAYER, OCI_LAYER, OCI_ZSTD_LAYER};
 use super::error::{ImageError, blocking};
 use super::lease::Lease;

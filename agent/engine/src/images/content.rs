@@ -13,7 +13,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use super::digest::{Digest, Hasher};
+use skep_proto::digest::{Digest, Hasher};
+
 use super::document::{OCI_GZIP_LAYER, OCI_LAYER, OCI_ZSTD_LAYER};
 use super::error::ImageError;
 use super::lease::Lease;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
+use skep_proto::digest::Digest;
 use skep_proto::model::Labels;
 use skep_proto::model::container::Healthcheck;
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::model::service::Protocol;
 
-use super::digest::Digest;
 use super::error::ImageError;
 use super::platform::Platform;
 
@@ -298,7 +298,7 @@ pub struct NewHistory<'a> {
 }
 
 /// Parses `80`, `80/tcp` or `53/udp`.
-pub fn parse_port(text: &str) -> Result<(Protocol, u16), ImageError> {
+fn parse_port(text: &str) -> Result<(Protocol, u16), ImageError> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = match protocol.to_ascii_lowercase().as_str() {
         "tcp" | "" => Protocol::Tcp,

@@ -4,14 +4,16 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-use super::digest::Digest;
+pub(crate) use skep_io::thread::blocking;
+use skep_proto::digest::Digest;
+
 use super::unpack::ArchiveError;
 
 /// Errors of image operations. Texts are Docker's where clients match them.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     #[error("{0}")]
-    InvalidReference(#[from] super::reference::ReferenceError),
+    InvalidReference(#[from] skep_proto::reference::ReferenceError),
     /// An invalid argument: a `--change` line, a platform, credentials.
     #[error("{0}")]
     Invalid(String),
@@ -103,18 +105,8 @@ impl ImageError {
     }
 }
 
-/// Runs blocking work on the blocking pool.
-pub(crate) async fn blocking<T, F>(work: F) -> Result<T, ImageError>
-where
-    T: Send + 'static,
-    F: FnOnce() -> Result<T, ImageError> + Send + 'static,
-{
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => Err(ImageError::Storage {
-            context: "work on an image was interrupted".into(),
-            source: StorageError::Stopped,
-        }),
+impl From<tokio::task::JoinError> for ImageError {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::Storage { context: format!("work on an image was interrupted: {error}"), source: StorageError::Stopped }
     }
 }

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::sync::Arc;
 
 use skep_proto::model::engine::ImageConfig;
+use skep_proto::reference::Reference;
 
 use super::Images;
 use super::archive::{Upload, archive_error, with_reader};
@@ -14,7 +15,6 @@ use super::instructions::apply_changes;
 use super::lease::Lease;
 use super::load::copy;
 use super::platform::Platform;
-use super::reference::Reference;
 use super::unpack::{Decompressed, LimitedReader};
 
 /// Options of an import.

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use skep_proto::digest::Digest;
+use skep_proto::reference::Reference;
+
 use super::catalog::{ImageRecord, StoredImage};
-use super::digest::Digest;
 use super::document::{Descriptor, ImageDocument, Manifest, OCI_CONFIG, OCI_MANIFEST};
 use super::error::{ImageError, blocking};
 use super::lease::Lease;
-use super::reference::Reference;
 use super::{Images, layers::LayerMeta};
 
 /// Ancestors that an image remembers, the nearest first.

@@ -14,9 +14,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use skep_proto::digest::Digest;
 
 use super::content::sync_dir;
-use super::digest::Digest;
 use super::error::ImageError;
 use super::unpack::{ArchiveError, Limits, unpack_layer, unpack_plain};
 

@@ -7,9 +7,8 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use skep_proto::digest::Digest;
 use tokio::sync::OwnedMutexGuard;
-
-use super::digest::Digest;
 
 /// Number of leases on each digest. Images (by configuration), blobs and layers (by diffID) share the table.
 #[derive(Debug, Default)]

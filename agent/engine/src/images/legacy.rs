@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use serde_json::{Map, Value, json};
+use skep_proto::digest::Digest;
 
 use super::Images;
-use super::digest::Digest;
 use super::document::{Descriptor, OCI_LAYER};
 use super::error::ImageError;
 use super::install::PendingImage;

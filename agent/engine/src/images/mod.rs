@@ -13,7 +13,6 @@ mod collect;
 mod commit;
 mod compress;
 mod content;
-mod digest;
 mod document;
 mod download;
 mod error;
@@ -28,7 +27,6 @@ mod load;
 mod new_layer;
 mod peers;
 mod platform;
-mod reference;
 mod registry;
 mod remove;
 mod resolve;
@@ -38,7 +36,7 @@ pub mod unpack;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_proto::model::Timestamp;
+pub use skep_proto::model::Clock;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::Image;
 use skep_proto::model::image_transfer::FoundRepository;
@@ -47,7 +45,6 @@ use tokio::sync::Semaphore;
 pub use assemble::{Draft, Hold, ImageLayer};
 pub use collect::{CollectPolicy, Collected};
 pub use commit::{LayerWriter, NewCommit};
-pub use digest::{Digest, DigestError};
 pub use download::{RemoteArchive, download, download_public, public_addresses, public_target};
 pub use error::{ImageError, StorageError};
 pub use import::Import;
@@ -55,11 +52,12 @@ pub use instructions::apply_changes;
 pub use peers::parts::PartSet;
 pub use peers::{ImagePeers, Origin, PeerImage, PeerNode, SharedImage};
 pub use platform::Platform;
-pub use reference::{Reference, ReferenceError};
 pub use registry::{Distribution, LayerSource, Mirror, PullStream, PushStream};
 pub use remove::ImageUse;
 pub use resolve::{ImageRef, PullPolicy};
 pub use save::Download;
+pub use skep_proto::digest::{Digest, DigestError};
+pub use skep_proto::reference::{Reference, ReferenceError};
 pub use unpack::{ArchiveError, Limits, exercise_tar};
 
 use catalog::Catalog;
@@ -68,8 +66,6 @@ use error::blocking;
 use layers::LayerStore;
 use lease::{KeyLocks, Pins};
 use registry::Registries;
-
-pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 #[derive(Debug, Clone)]
 pub struct ImagesConfig {
@@ -149,7 +145,7 @@ impl Images {
             let content = ContentStore::open(&root.join("content"))?;
             let layers = LayerStore::open(&root.join("layers"), limits)?;
             let catalog = Catalog::open(&root.join("content/images.redb"))?;
-            Ok((content, layers, catalog))
+            Ok::<_, ImageError>((content, layers, catalog))
         })
         .await?;
         let images = Self(Arc::new(Inner {

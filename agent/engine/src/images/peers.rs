@@ -19,17 +19,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use skep_proto::digest::Digest;
 use skep_proto::model::image_transfer::OfferedImage;
+use skep_proto::reference::Reference;
 use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
 
 use super::content::MAX_DOCUMENT;
-use super::digest::Digest;
 use super::document::{Descriptor, Document, ImageDocument, Manifest};
 use super::error::{ImageError, blocking};
 use super::install::PendingImage;
 use super::lease::Lease;
-use super::reference::Reference;
 use super::registry::{check_sizes, names_of, write_chunks};
 use super::save::Download;
 use super::{Images, builtin};
@@ -105,7 +105,7 @@ impl Images {
         let file = blocking(move || {
             let mut file = inner.content.open_blob(&digest)?;
             file.seek(SeekFrom::Start(offset)).map_err(|e| ImageError::io("seek", &inner.content.path(&digest), e))?;
-            Ok(file)
+            Ok::<_, ImageError>(file)
         })
         .await?;
         let parts = ReaderStream::with_capacity(tokio::fs::File::from_std(file), READ_SIZE);

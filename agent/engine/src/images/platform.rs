@@ -5,8 +5,9 @@ use std::str::FromStr;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_proto::digest::Digest;
+use skep_proto::platform::go_architecture;
 
-use super::digest::Digest;
 use super::error::ImageError;
 
 /// Operating system, architecture and variant, with Go's names (OCI image-spec, image index, "platform").
@@ -133,14 +134,11 @@ impl fmt::Display for Platform {
 
 /// Normalizes names of architectures, with the implied variant if none is given (containerd, `platforms/database.go`).
 fn normal(architecture: &str, variant: &str) -> (String, String) {
-    let (architecture, variant) = match (architecture, variant) {
-        ("x86_64" | "x86-64" | "amd64", "v1") => ("amd64", ""),
-        ("x86_64" | "x86-64" | "amd64", variant) => ("amd64", variant),
-        ("aarch64" | "arm64", "" | "8" | "v8") => ("arm64", "v8"),
-        ("aarch64" | "arm64", variant) => ("arm64", variant),
+    let (architecture, variant) = match (go_architecture(architecture), variant) {
+        ("amd64", "v1") => ("amd64", ""),
+        ("arm64", "" | "8" | "v8") => ("arm64", "v8"),
         ("arm" | "armhf", "" | "7") => ("arm", "v7"),
         ("armel", _) => ("arm", "v6"),
-        ("i386" | "x86", variant) => ("386", variant),
         other => other,
     };
     (architecture.to_owned(), variant.to_owned())

@@ -1,11 +1,12 @@
 //! `docker rmi`: decides which names and images are removed, with Docker's rules (Engine API, "Remove an image").
 
+use skep_proto::digest::Digest;
+use skep_proto::reference::Reference;
+
 use super::Images;
 use super::builtin::{is_builtin, local_name};
 use super::catalog::{ImageRecord, State, StoredImage};
-use super::digest::Digest;
 use super::error::{ImageError, blocking};
-use super::reference::Reference;
 use std::sync::Arc;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

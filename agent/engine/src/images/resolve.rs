@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::ImageConfig;
+use skep_proto::reference::Reference;
 
 use super::builtin::{is_builtin, local_name};
 use super::catalog::{StoredImage, with_use_at};
 use super::error::{ImageError, blocking};
 use super::lease::Lease;
-use super::reference::Reference;
 use super::{Digest, Images};
 
 /// When to ask a registry.

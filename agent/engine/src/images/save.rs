@@ -15,20 +15,20 @@ use std::sync::Arc;
 use futures_util::stream::BoxStream;
 use serde::Serialize;
 use serde_json::json;
+use skep_proto::digest::Digest;
 use skep_proto::model::image_transfer::{AnnotationLevel, ImageFormat};
+use skep_proto::reference::Reference;
 
 use super::Images;
 use super::archive::written_by;
 use super::assemble::{Draft, Hold};
 use super::catalog::{State, StoredImage};
 use super::content::ContentStore;
-use super::digest::Digest;
 use super::document::{Document, OCI_INDEX, OCI_MANIFEST};
 use super::error::{ImageError, blocking};
 use super::format::{annotations_at, index_of, needs_index};
 use super::load::layout_path;
 use super::platform::Platform;
-use super::reference::Reference;
 
 /// The content of an archive.
 pub type Download = BoxStream<'static, io::Result<bytes::Bytes>>;
@@ -78,7 +78,7 @@ impl Images {
                 image.content().for_each(|digest| lease.hold(digest));
             }
             let plan = plan(&images.0.content, &selected, &ImageFormat::default())?;
-            Ok((selected.iter().map(|s| s.image.record.id.to_string()).collect(), plan, lease))
+            Ok::<_, ImageError>((selected.iter().map(|s| s.image.record.id.to_string()).collect(), plan, lease))
         })
         .await?;
         let content = self.0.content.clone();
@@ -121,7 +121,7 @@ impl Images {
                 plan.documents.push(layout_index(&layout_entries(&entry, &annotations, &tags)));
                 plan.blobs.insert(digest, 0);
             }
-            Ok((plan, lease))
+            Ok::<_, ImageError>((plan, lease))
         })
         .await?;
         let content = self.0.content.clone();

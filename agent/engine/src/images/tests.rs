@@ -3,6 +3,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use skep_proto::model::Timestamp;
 use skep_proto::model::engine::ImageConfig;
 
 use super::fixture::{Archive, Sample, World, tar_of, upload, world};

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use skep_proto::model::container::Driver;
+use skep_proto::units::{parse_duration, parse_size};
 
 use super::receiver::Receiver;
 use super::{fluentd, gelf, syslog};
@@ -170,7 +171,7 @@ impl<'a> Options<'a> {
 
     /// A span like `1s`, `500ms` or `1m30s`.
     pub fn span(&mut self, name: &str) -> Result<Option<Duration>, String> {
-        self.text(name).map(|text| parse_span(text).ok_or_else(|| self.invalid(name, text))).transpose()
+        self.text(name).map(|text| parse_duration(text).ok_or_else(|| self.invalid(name, text))).transpose()
     }
 
     pub fn invalid(&self, name: &str, value: &str) -> String {
@@ -183,45 +184,6 @@ impl<'a> Options<'a> {
             None => Ok(()),
         }
     }
-}
-
-/// `10m`, `1.5g`, `10 MiB`, `1048576`: bytes in powers of 1024 (go-units, `RAMInBytes`).
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range is checked")]
-fn parse_size(text: &str) -> Option<u64> {
-    let lower = text.to_ascii_lowercase();
-    let (number, unit) = lower.split_at(lower.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(lower.len()));
-    let power = match unit.strip_prefix(' ').unwrap_or(unit).as_bytes() {
-        b"" | b"b" => 0,
-        [letter] | [letter, b'b'] | [letter, b'i', b'b'] => b"kmgtp".iter().zip(1..).find(|(l, _)| *l == letter)?.1,
-        _ => return None,
-    };
-    let bytes = number.parse::<f64>().ok()? * 1024_f64.powi(power);
-    (bytes < 2_f64.powi(63)).then_some(bytes as u64)
-}
-
-/// Go's `time.ParseDuration`, without signs.
-fn parse_span(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let (mut rest, mut seconds) = (text, 0.0);
-    while !rest.is_empty() {
-        let number = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (value, tail) = rest.split_at(number);
-        let unit = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let factor = match &tail[..unit] {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        seconds += value.parse::<f64>().ok()? * factor;
-        rest = &tail[unit..];
-    }
-    Duration::try_from_secs_f64(seconds).ok().filter(|_| !text.is_empty())
 }
 
 #[cfg(test)]
@@ -279,25 +241,6 @@ mod tests {
         );
         let other = driver("json-file", &[]);
         assert_eq!(with_default(Some(other.clone()), Some(&default)), Some(other));
-    }
-
-    #[test]
-    fn spans_are_read_as_in_go() {
-        assert_eq!(parse_span("1m1.5s"), Some(Duration::from_millis(61_500)));
-        assert_eq!(parse_span("250ms"), Some(Duration::from_millis(250)));
-        for wrong in ["", "5", "s", "1x", "-1s"] {
-            assert_eq!(parse_span(wrong), None, "{wrong}");
-        }
-    }
-
-    #[test]
-    fn sizes_are_read_as_in_docker() {
-        for (text, bytes) in [("1.5m", 3 << 19), ("10MiB", 10 << 20), ("2 kB", 2048), ("7", 7), ("1t", 1 << 40)] {
-            assert_eq!(parse_size(text), Some(bytes), "{text}");
-        }
-        for wrong in ["", "m", "-1k", "1mm", "1.2.3", "9999999p"] {
-            assert_eq!(parse_size(wrong), None, "{wrong}");
-        }
     }
 
     #[test]

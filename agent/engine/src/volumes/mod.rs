@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use serde::{Deserialize, Serialize};
+use skep_io::thread::blocking;
 use skep_proto::model::engine::Volume;
 use skep_proto::model::{Labels, Timestamp};
 
@@ -425,15 +426,8 @@ fn storage(verb: &str, path: &Path, source: io::Error) -> VolumeError {
     VolumeError::Storage { context: format!("{verb} {}", path.display()), source }
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
-) -> Result<T, VolumeError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(error) => Err(VolumeError::Storage {
-            context: "work on a volume was interrupted".into(),
-            source: io::Error::other(error),
-        }),
+impl From<tokio::task::JoinError> for VolumeError {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::Storage { context: "work on a volume was interrupted".into(), source: error.into() }
     }
 }

@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::IpNet;
+use skep_io::thread::blocking;
 use skep_proto::model::view::NetworkView;
 use skep_proto::model::{NetworkId, NodeId};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch as channel};
@@ -125,10 +126,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
-) -> Result<T, NetworkError> {
-    tokio::task::spawn_blocking(work).await.unwrap_or(Err(NetworkError::Stopped))
+impl From<tokio::task::JoinError> for NetworkError {
+    fn from(_: tokio::task::JoinError) -> Self {
+        Self::Stopped
+    }
 }
 
 impl NodeNetwork {
@@ -282,7 +283,7 @@ impl NodeNetwork {
             if bridge.options.link.is_some() {
                 inner.open_firewalls();
             }
-            Ok(bridge)
+            Ok::<_, NetworkError>(bridge)
         };
         let bridge = blocking(made).await?;
         self.inner.publish_zones().await;

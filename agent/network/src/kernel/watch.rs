@@ -96,7 +96,7 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
                 // Failures are logged there.
                 let _ = blocking(move || {
                     inner.open_firewalls();
-                    Ok(())
+                    Ok::<_, NetworkError>(())
                 })
                 .await;
                 false

@@ -24,7 +24,6 @@ use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId};
 use tokio::sync::Semaphore;
 
 use self::pod::watchers::Watchers;
-pub use self::scratch::SCRATCH;
 use skep_proto::chain;
 
 use crate::executor::files::Files;

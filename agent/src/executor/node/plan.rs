@@ -1,5 +1,7 @@
 //! From a task to its sandbox and its containers. Pure.
 
+use skep_proto::labels::CONTAINER_LABEL;
+use skep_proto::labels::SCRATCH_LABEL;
 use skep_proto::model::cgroup::CgroupSettings;
 use skep_proto::model::container::{Driver, Mount, MountKind, Privileges, VolumeOptions};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, PortBinding, TaskOwner};
@@ -11,13 +13,10 @@ use skep_proto::model::{ContainerSpec, NetworkId, NodeDescription, NodeId};
 use skep_proto::template::task::TaskContext;
 
 use super::pod::role;
-use super::scratch::SCRATCH;
 use crate::executor::{ExecutorError, TaskUnit};
 use skep_runner::network::{BridgeJoin, OverlayJoin, Sandbox, SandboxRequest};
 use skep_runner::{Connection, Owner};
 
-/// Label of a container among several of a task: its name there.
-const CONTAINER_LABEL: &str = "skep.container";
 /// Where processes find memory that they share by name.
 const SHM: &str = "/dev/shm";
 
@@ -227,7 +226,7 @@ fn share_with_others(unit: &TaskUnit, spec: &mut ContainerSpec) {
     }
     for mount in &mut spec.mounts {
         let Some(volume) = mount.volume.as_mut().filter(|volume| volume.scratch) else { continue };
-        volume.labels.insert(SCRATCH.to_owned(), unit.task.id.to_string());
+        volume.labels.insert(SCRATCH_LABEL.to_owned(), unit.task.id.to_string());
         mount.source = format!("{}-{}", unit.task.id, mount.source);
     }
 }

@@ -6,11 +6,12 @@ use skep_backend::access::Role;
 use skep_backend::quantity::{bytes, count, cpus};
 use skep_docker_json::visible;
 use skep_manifest::plan;
-use skep_observe::overview::{ServiceOverview, image_name};
+use skep_observe::overview::ServiceOverview;
 use skep_proto::model::action::Action;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::finding::Subject;
 use skep_proto::model::{ContainerSpec, ServiceSpec};
+use skep_proto::reference::without_digest;
 
 use super::{Context, action, amounts, when};
 use crate::live::piece;
@@ -53,7 +54,7 @@ fn container_facts(cx: &Context<'_>, container: &ContainerSpec) -> Markup {
         |words: &[String]| if cx.may(Role::Admin) || words.is_empty() { words.join(" ") } else { HIDDEN.to_owned() };
     let facts = [
         ("Container", container.name.clone()),
-        ("Image", image_name(&container.image).to_owned()),
+        ("Image", without_digest(&container.image).to_owned()),
         ("Entry point", joined(&container.command)),
         ("Command", joined(&container.args)),
         ("Mounts", container.mounts.iter().map(mount).collect::<Vec<_>>().join(", ")),

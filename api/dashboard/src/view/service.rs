@@ -5,7 +5,8 @@ use skep_backend::access::Role;
 use skep_backend::quantity::bytes;
 use skep_observe::findings::end_of;
 use skep_observe::overview::{Condition, ServiceOverview, Slot};
-use skep_proto::model::action::{Action, shell_word};
+use skep_proto::command_line::quote;
+use skep_proto::model::action::Action;
 use skep_proto::model::finding::Subject;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{ContainerId, ServiceMode, Task};
@@ -88,7 +89,7 @@ fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
                         tbody { @for (from, tasks) in places.iter().take(SLOTS) { (row(cx, service, *from, tasks)) } }
                     }
                 }
-                @if places.len() > SLOTS { p { (SLOTS) " of " (places.len()) " are shown: " (command(&format!("docker service ps {}", shell_word(service.name())))) } }
+                @if places.len() > SLOTS { p { (SLOTS) " of " (places.len()) " are shown: " (command(&format!("docker service ps {}", quote(service.name())))) } }
             }
         },
     )
@@ -155,7 +156,7 @@ fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Markup {
 
 fn logs(service: &ServiceOverview) -> Markup {
     let name = service.name();
-    let follow = format!("docker service logs -f --tail 100 {}", shell_word(name));
+    let follow = format!("docker service logs -f --tail 100 {}", quote(name));
     html! {
         section #logs data-logs={ "/logs/" (name) } {
             div.head {

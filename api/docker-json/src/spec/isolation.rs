@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::isolation::{DeviceMapping, Isolation, MASKED_PATHS, READONLY_PATHS};
+use skep_proto::units::parse_size;
 
 use super::device_requests;
 use super::host_keys::IsolationKeys;
-use super::mount::bytes;
 use crate::RequestError;
 use crate::types::host_config::DeviceRequest;
 
@@ -61,7 +61,7 @@ fn layer_size(options: &BTreeMap<String, String>) -> Result<u64, RequestError> {
         let wrong = || RequestError::bad_request(format!("invalid size: '{value}': write --storage-opt size=10G"));
         let text = value.to_ascii_lowercase();
         let text = text.strip_suffix("ib").or_else(|| text.strip_suffix('b')).unwrap_or(&text);
-        size = bytes(text).filter(|size| *size > 0).ok_or_else(wrong)?;
+        size = parse_size(text).filter(|size| *size > 0).ok_or_else(wrong)?;
     }
     Ok(size)
 }

@@ -1,6 +1,7 @@
 //! Conversion of mounts: the structured form of services and `--mount`, and the short form of `-v`.
 
 use skep_proto::model::container::{BindOptions, Driver, Mount, MountKind, TmpfsOptions, VolumeOptions};
+use skep_proto::units::parse_size;
 
 use crate::RequestError;
 use crate::types::service as json;
@@ -229,7 +230,9 @@ const TMPFS_FLAGS: [&str; 18] = [
 /// Whether a tmpfs may have this option (moby, `pkg/mount`, without options that have no effect on a tmpfs).
 fn is_tmpfs_option(option: &str) -> bool {
     match option.split_once('=') {
-        Some(("uid" | "gid" | "nr_blocks" | "nr_inodes", number)) => bytes(number).is_some(),
+        Some(("uid" | "gid" | "nr_blocks" | "nr_inodes", number)) => {
+            number.trim_end_matches(['k', 'm', 'g', 'K', 'M', 'G']).parse::<u64>().is_ok()
+        }
         Some(("mpol", policy)) => !policy.is_empty(),
         Some(_) => false,
         None => TMPFS_FLAGS.contains(&option) || PROPAGATIONS.contains(&option),
@@ -250,7 +253,7 @@ pub fn read_tmpfs(target: &str, options: &str) -> Result<Mount, RequestError> {
     for option in options.split(',').filter(|o| !o.is_empty()) {
         let invalid = || RequestError::bad_request(format!("invalid tmpfs option \"{option}\""));
         match option.split_once('=') {
-            Some(("size", size)) => tmpfs.size = bytes(size).ok_or_else(invalid)?,
+            Some(("size", size)) => tmpfs.size = parse_size(size).ok_or_else(invalid)?,
             Some(("mode", mode)) => tmpfs.mode = u32::from_str_radix(mode, 8).map_err(|_| invalid())?,
             // Of two opposite options the last one counts. These three are defaults.
             None if ["noexec", "nosuid", "nodev"].contains(&option) => tmpfs.options.retain(|old| *old != option[2..]),
@@ -270,17 +273,6 @@ pub fn read_tmpfs(target: &str, options: &str) -> Result<Mount, RequestError> {
         volume: None,
         tmpfs: Some(tmpfs),
     })
-}
-
-/// Parses `64m`, `1g` or `1024`.
-pub(super) fn bytes(text: &str) -> Option<u64> {
-    let unit = match text.chars().last()?.to_ascii_lowercase() {
-        'k' => 1 << 10,
-        'm' => 1 << 20,
-        'g' => 1 << 30,
-        _ => return text.parse().ok(),
-    };
-    text[..text.len() - 1].parse::<u64>().ok()?.checked_mul(unit)
 }
 
 #[cfg(test)]

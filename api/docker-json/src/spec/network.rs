@@ -23,7 +23,7 @@ use crate::types::network as json;
 use crate::types::service as json_service;
 
 /// The driver option with the VXLAN network identifier.
-const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// Name and id of the default ingress network.
 pub const INGRESS: &str = "ingress";

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use skep_proto::model::container::{ContainerSpec, Mount, MountKind};
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PublishMode, ServiceMode, ServiceSpec};
 use skep_proto::model::task::{Limits, Reservations, TaskSpec};
+use skep_proto::reference;
 
 use crate::RequestError;
 
@@ -136,38 +137,10 @@ pub fn image_reference(image: &str) -> Result<(), RequestError> {
     if image.is_empty() {
         return Err(RequestError::invalid_argument("ContainerSpec: image reference must be provided"));
     }
-    let wrong = || RequestError::invalid_argument(format!("ContainerSpec: \"{image}\" is not a valid repository/tag"));
-    let (name, digest) = image.split_once('@').map_or((image, None), |(n, d)| (n, Some(d)));
-    if digest.is_some_and(|d| {
-        d.split_once(':').is_none_or(|(algorithm, hex)| {
-            algorithm.is_empty() || hex.len() < 32 || !hex.bytes().all(|b| b.is_ascii_hexdigit())
-        })
-    }) {
-        return Err(wrong());
-    }
-    let slash = name.rfind('/').map_or(0, |i| i + 1);
-    let (path, tag) = match name[slash..].find(':') {
-        Some(colon) => (&name[..slash + colon], Some(&name[slash + colon + 1..])),
-        None => (name, None),
-    };
-    let word = |c: char| c.is_ascii_alphanumeric() || ['.', '_', '-'].contains(&c);
-    if tag.is_some_and(|t| t.is_empty() || t.len() > 128 || !t.chars().all(word) || t.starts_with(['.', '-'])) {
-        return Err(wrong());
-    }
-    let components: Vec<&str> = path.split('/').collect();
-    for (i, component) in components.iter().enumerate() {
-        let host = i == 0 && components.len() > 1 && (component.contains(['.', ':']) || *component == "localhost");
-        let lower = |c: char| word(c) && !c.is_ascii_uppercase();
-        let ok = if host {
-            component.chars().all(|c| word(c) || [':', '[', ']'].contains(&c))
-        } else {
-            component.chars().all(lower)
-                && component.starts_with(|c: char| c.is_ascii_alphanumeric())
-                && component.ends_with(|c: char| c.is_ascii_alphanumeric())
-        };
-        if component.is_empty() || !ok {
-            return Err(wrong());
-        }
+    if !reference::is_plausible(image) {
+        return Err(RequestError::invalid_argument(format!(
+            "ContainerSpec: \"{image}\" is not a valid repository/tag"
+        )));
     }
     Ok(())
 }

@@ -21,11 +21,10 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
+pub use skep_proto::labels::REVISION_LABEL;
 
 /// In place of a value.
 pub const HIDDEN: &str = "(hidden)";
-/// Label of the configs in which `skep apply` stores a stack with all its variables; the number of the revision.
-pub const REVISION_LABEL: &str = "skep.stack.revision";
 /// The annotation with a copy of a manifest, which may have become a label.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 

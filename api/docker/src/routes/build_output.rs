@@ -14,6 +14,7 @@ use serde::Serialize;
 use skep_backend::BoxDuplex;
 use skep_backend::build::{BuildClient, BuildError, BuildErrorKind, InstructionProgress, StoredImage};
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::reference::familiar;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -83,11 +84,6 @@ impl Line {
     /// The lines at the end of a build.
     pub(super) fn success(image: &StoredImage) -> Vec<Self> {
         let built = Self { aux: Some(Aux::Image { id: image.id.clone() }), ..Self::default() };
-        // Without the defaults, as users write them.
-        let familiar = |name: &str| {
-            let name = name.strip_prefix("docker.io/").unwrap_or(name);
-            name.strip_prefix("library/").filter(|name| !name.contains('/')).unwrap_or(name).to_owned()
-        };
         let names = image.names.iter().map(|name| Self::text(format!("Successfully tagged {}\n", familiar(name))));
         [built, Self::text(format!("Successfully built {}\n", short(&image.id)))].into_iter().chain(names).collect()
     }

@@ -11,6 +11,7 @@ use skep_docker_json::spec::{container_network, ports, sharing};
 use skep_docker_json::types::container as json;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::engine::{Container, ContainerLink, NetworkEndpoint, NetworkMode};
+use skep_proto::platform::go_architecture;
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Json, Query};
@@ -191,16 +192,10 @@ async fn check_platform(app: &App, platform: &str, image: &str) -> Result<(), Ap
 /// Splits `linux/x86_64`, `amd64` or `linux` into operating system and architecture, in Go's names (containerd
 /// `platforms`).
 fn normalized(platform: &str) -> (Option<&str>, Option<&str>) {
-    let architecture = |word| match word {
-        "x86_64" | "x86-64" => "amd64",
-        "aarch64" => "arm64",
-        "i386" | "i686" => "386",
-        other => other,
-    };
     match platform.split('/').collect::<Vec<_>>()[..] {
         [os @ ("linux" | "windows" | "darwin" | "freebsd")] => (Some(os), None),
-        [word] => (None, Some(architecture(word))),
-        [os, word, ..] => (Some(os), Some(architecture(word))),
+        [word] => (None, Some(go_architecture(word))),
+        [os, word, ..] => (Some(os), Some(go_architecture(word))),
         [] => (None, None),
     }
 }

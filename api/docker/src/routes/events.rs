@@ -15,6 +15,7 @@ use serde::Deserialize;
 use skep_backend::events::{Behind, Event, EventFeed, EventKind};
 use skep_docker_json::time::parse_time;
 use skep_docker_json::types::system::{Actor, EventMessage};
+use skep_proto::reference::Parts;
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Query};
@@ -130,15 +131,16 @@ fn passes(event: &Event, filters: &Filters) -> bool {
         && named("plugin", false)
 }
 
+/// The name without its tag. An id stays whole, since its colon starts none.
+fn repository(reference: &str) -> &str {
+    if reference.starts_with("sha256:") { reference } else { Parts::of(reference).name }
+}
+
 /// Whether the event is about an image, or a container of it, with this reference, with or without tag.
 fn is_image(event: &Event, wanted: &str) -> bool {
-    let without_tag = |name: &str| match name.rsplit_once(':') {
-        Some((path, tag)) if !tag.contains('/') => path.to_owned(),
-        _ => name.to_owned(),
-    };
     let key = if event.kind == EventKind::Image { "name" } else { "image" };
     let name = event.attributes.get(key).map_or("", String::as_str);
-    let is = |name: &str| !name.is_empty() && (name == wanted || without_tag(name) == without_tag(wanted));
+    let is = |name: &str| !name.is_empty() && (name == wanted || repository(name) == repository(wanted));
     let is_of_image = matches!(event.kind, EventKind::Image | EventKind::Container);
     is_of_image && (is(name) || (event.kind == EventKind::Image && is(&event.id)))
 }

@@ -21,6 +21,7 @@ use skep_docker_json::types::container::Config;
 use skep_docker_json::types::image as json;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
+use skep_proto::reference::Parts;
 
 use super::image_layers::Layers;
 use super::image_transfer::{self, body_stream, parse_platform, registry_caller};
@@ -296,7 +297,7 @@ async fn create(
 }
 
 fn is_tagged(name: &str) -> bool {
-    name.rsplit('/').next().unwrap_or(name).contains([':', '@'])
+    Parts::of(name).name != name
 }
 
 /// Joins a name and a tag or digest to a reference.

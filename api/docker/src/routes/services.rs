@@ -9,11 +9,12 @@ use serde::Deserialize;
 use skep_backend::ControlPlane;
 use skep_backend::control::{ControlError, ObjectFilter, ServiceUpdate};
 use skep_backend::image_pins::Resolve;
-use skep_docker_json::credentials::{self, Credentials};
+use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::{service, validate};
 use skep_docker_json::types::service as json;
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::service::ServiceSpec;
+use skep_proto::reference::split_registry;
 
 use crate::error::ApiError;
 use crate::extract::{Filters, Flag, Json, Query, object_version, registry_auth};
@@ -192,9 +193,9 @@ fn resolution(given: &str, headers: &HeaderMap) -> Result<Resolve, ApiError> {
 fn set_registry_auth(containers: &mut [ContainerSpec], headers: &HeaderMap) {
     let by_image = headers.get("x-registry-config").and_then(|value| Credentials::from_header(value.to_str().ok()?));
     let given = registry_auth(headers);
-    let first = containers.first().map(|first| credentials::split(&first.image).0.to_owned());
+    let first = containers.first().map(|first| split_registry(&first.image).0.to_owned());
     for container in containers {
-        let is_of_first = Some(credentials::split(&container.image).0) == first.as_deref();
+        let is_of_first = Some(split_registry(&container.image).0) == first.as_deref();
         container.registry_auth = match &by_image {
             Some(by_image) => by_image.for_image(&container.image),
             None => given.clone().filter(|_| is_of_first),

@@ -14,6 +14,8 @@ use skep_docker_json::spec::cluster;
 use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::swarm as json_swarm;
 use skep_docker_json::types::system as json;
+use skep_proto::platform::host_architecture;
+use skep_proto::reference::{DEFAULT_REGISTRY, DEFAULT_SERVER};
 
 use crate::api_version::{ENGINE_VERSION, MAX_VERSION, MIN_VERSION};
 use crate::error::ApiError;
@@ -52,22 +54,13 @@ async fn ping(State(app): State<App>, method: Method) -> Response {
     response
 }
 
-/// Go's name for the architecture of this program.
-const ARCH: &str = if cfg!(target_arch = "x86_64") {
-    "amd64"
-} else if cfg!(target_arch = "aarch64") {
-    "arm64"
-} else {
-    std::env::consts::ARCH
-};
-
 /// `GET /version` (Engine API, System, "Get version").
 async fn version(State(app): State<App>) -> Result<axum::Json<json::SystemVersion>, ApiError> {
     let info = app.engine().info().await?;
     let host = &app.host;
     let details = [
         ("ApiVersion", MAX_VERSION.to_string()),
-        ("Arch", ARCH.to_owned()),
+        ("Arch", host_architecture().to_owned()),
         ("BuildTime", host.build_time.clone()),
         ("Experimental", "false".to_owned()),
         ("GitCommit", host.git_commit.clone()),
@@ -94,7 +87,7 @@ async fn version(State(app): State<App>) -> Result<axum::Json<json::SystemVersio
         git_commit: host.git_commit.clone(),
         go_version: String::new(),
         os: "linux".to_owned(),
-        arch: ARCH.to_owned(),
+        arch: host_architecture().to_owned(),
         kernel_version: info.kernel,
         build_time: host.build_time.clone(),
     }))
@@ -167,7 +160,7 @@ fn show_info(info: EngineInfo, swarm: &SwarmStatus, version: ApiVersion) -> json
         os_version: info.os_version,
         os_type: "linux".to_owned(),
         architecture: info.architecture,
-        index_server_address: "https://index.docker.io/v1/".to_owned(),
+        index_server_address: DEFAULT_SERVER.to_owned(),
         registry_config: registry_config(&info.insecure_registries, info.registry_mirrors),
         ncpu: info.cpus,
         mem_total: info.memory,
@@ -205,12 +198,12 @@ fn registry_config(insecure: &[String], mirrors: Vec<String>) -> json::RegistryC
     cidrs.push("127.0.0.0/8".into());
     let index = |name: &str, secure| json::IndexConfig {
         name: name.to_owned(),
-        mirrors: if name == "docker.io" { mirrors.clone() } else { Vec::new() },
+        mirrors: if name == DEFAULT_REGISTRY { mirrors.clone() } else { Vec::new() },
         secure,
-        official: name == "docker.io",
+        official: name == DEFAULT_REGISTRY,
     };
     let mut index_configs: BTreeMap<_, _> = hosts.iter().map(|h| (h.clone(), index(h, false))).collect();
-    index_configs.insert("docker.io".into(), index("docker.io", true));
+    index_configs.insert(DEFAULT_REGISTRY.into(), index(DEFAULT_REGISTRY, true));
     json::RegistryConfig {
         nondistributable_cidrs: Vec::new(),
         nondistributable_hostnames: Vec::new(),
@@ -269,8 +262,7 @@ async fn auth(
     if !body.identitytoken.is_empty() {
         return Err(ApiError::not_supported("login with an identity token"));
     }
-    let server =
-        if body.serveraddress.is_empty() { "https://index.docker.io/v1/" } else { body.serveraddress.as_str() };
+    let server = if body.serveraddress.is_empty() { DEFAULT_SERVER } else { body.serveraddress.as_str() };
     let status =
         app.engine().login(server, &body.username, &body.password, super::image_transfer::user_agent(&headers)).await?;
     Ok(axum::Json(json::AuthStatus { identity_token: String::new(), status }))

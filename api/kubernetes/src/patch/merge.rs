@@ -1,4 +1,4 @@
-//! Merge patches: the plain one (RFC 7396), and the strategic one, which knows the keys of lists.
+//! The strategic merge patch, which knows the keys of lists.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -7,22 +7,6 @@ use serde_json::{Value, json};
 use super::budget::{Budget, VALUE_BYTES};
 use super::keys::{identity, is_atomic, keys};
 use crate::refusal::Refusal;
-
-/// Applies a JSON merge patch (RFC 7396, section 2).
-pub fn merge(target: &mut Value, patch: &Value) {
-    let Value::Object(patch) = patch else { return *target = patch.clone() };
-    if !target.is_object() {
-        *target = json!({});
-    }
-    let Value::Object(target) = target else { return };
-    for (key, new) in patch {
-        if new.is_null() {
-            target.remove(key);
-        } else {
-            merge(target.entry(key).or_insert(Value::Null), new);
-        }
-    }
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rules {

@@ -13,4 +13,5 @@ mod tests;
 pub use apply::{Conflict, apply, track};
 pub use budget::{MAX_DEPTH, measure};
 pub use json::json;
-pub use merge::{Rules, merge, strategic};
+pub use json_patch::merge;
+pub use merge::{Rules, strategic};

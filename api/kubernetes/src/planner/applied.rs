@@ -2,10 +2,8 @@
 
 use sha2::{Digest, Sha256};
 use skep_docker_json::requests;
+use skep_proto::labels::APPLIED_LABEL;
 use skep_proto::model::{Service, ServiceSpec};
-
-/// The label with [`Applied`].
-pub const LABEL: &str = "io.skep.applied";
 
 /// The generation of the workload's document, and a digest of the resulting spec.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -21,7 +19,7 @@ impl Applied {
     }
 
     pub fn read(spec: &ServiceSpec) -> Self {
-        let text = spec.annotations.labels.get(LABEL).map(String::as_str).unwrap_or_default();
+        let text = spec.annotations.labels.get(APPLIED_LABEL).map(String::as_str).unwrap_or_default();
         let (generation, digest) = text.split_once('.').unwrap_or_default();
         Self { generation: generation.parse().unwrap_or_default(), digest: digest.to_owned() }
     }
@@ -37,6 +35,6 @@ impl Applied {
     }
 
     pub fn write(&self, spec: &mut ServiceSpec) {
-        spec.annotations.labels.insert(LABEL.to_owned(), format!("{}.{}", self.generation, self.digest));
+        spec.annotations.labels.insert(APPLIED_LABEL.to_owned(), format!("{}.{}", self.generation, self.digest));
     }
 }

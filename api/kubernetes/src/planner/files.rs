@@ -4,15 +4,13 @@
 use std::collections::BTreeMap;
 
 use skep_manifest::stack::{Content, DeclaredFile};
+pub use skep_proto::labels::CONTENT_LABEL;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::{EMPTY_LABEL, SecretData};
 use skep_proto::model::{Annotations, ConfigId, ConfigSpec, FileKind, SecretId, SecretSpec, ServiceSpec};
 
 use super::Step;
 use super::inputs::Inputs;
-
-/// Label with the document and generation that the content is from. Contents of secrets are never read back.
-pub const CONTENT_LABEL: &str = "io.skep.content";
 
 /// Name and id in the cluster, by kind and declared name.
 #[derive(Default)]

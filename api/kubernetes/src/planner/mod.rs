@@ -33,10 +33,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
 
-pub use applied::{Applied, LABEL as APPLIED_LABEL};
+pub use applied::Applied;
 pub use inputs::{Inputs, PROBLEMS};
 pub use plan::{Step, plan};
 pub use revisions::missing as missing_revision;
+pub use skep_proto::labels::APPLIED_LABEL;
 
 use crate::view::World;
 use crate::view::origin::Origin;

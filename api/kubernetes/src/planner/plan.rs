@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use skep_manifest::stack::STACK_LABEL;
+pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::UpdateState;
@@ -20,8 +21,6 @@ use crate::view::image::is_pinned_from;
 use crate::view::origin::pod_prefix;
 use crate::view::revision;
 
-/// Label of networks that the planner made.
-pub const NETWORK_LABEL: &str = "io.skep.planned";
 /// The pod name that `skep apply` uses, which is not a DNS label.
 const TASK_NAME: &str = "{{.Task.Name}}";
 

@@ -1,6 +1,7 @@
 //! Images as manifests name them. Services are pinned to digests, of which the manifests know nothing.
 
 use skep_manifest::plan::full_image;
+use skep_proto::reference::{Parts, without_digest};
 
 /// Whether skep only added the digest to the image that a manifest names.
 pub fn is_pinned_from(image: &str, manifest: &str) -> bool {
@@ -10,11 +11,10 @@ pub fn is_pinned_from(image: &str, manifest: &str) -> bool {
 
 /// Name and id of a container's image, as its status has them: `web:1` and `web@sha256:…`.
 pub fn name_and_id(image: &str) -> (&str, String) {
-    let Some((name, digest)) = image.split_once('@') else { return (image, String::new()) };
-    let path = name.rfind('/').map_or(0, |slash| slash + 1);
-    match name[path..].find(':') {
-        Some(colon) => (name, format!("{}@{digest}", &name[..path + colon])),
-        None => (image, image.to_owned()),
+    match Parts::of(image) {
+        Parts { digest: None, .. } => (image, String::new()),
+        Parts { tag: None, .. } => (image, image.to_owned()),
+        Parts { name, digest: Some(digest), .. } => (without_digest(image), format!("{name}@{digest}")),
     }
 }
 

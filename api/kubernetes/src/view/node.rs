@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use skep_proto::model::{Availability, Node, NodeRole, NodeState};
+use skep_proto::platform::go_architecture;
 
 use super::World;
 use super::meta::{dns_label, time, uid};
@@ -41,15 +42,10 @@ pub fn lease(node: &Node) -> Value {
 /// Labels that every node has; others are `node.labels` of docker.
 fn labels(node: &Node) -> Map<String, Value> {
     let platform = &node.description.platform;
-    let architecture = match platform.architecture.as_str() {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
     let mut labels: Map<String, Value> = [
         ("kubernetes.io/hostname", name(node)),
         ("kubernetes.io/os", platform.os.clone()),
-        ("kubernetes.io/arch", architecture.to_owned()),
+        ("kubernetes.io/arch", go_architecture(&platform.architecture).to_owned()),
     ]
     .into_iter()
     .map(|(key, value)| (key.to_owned(), json!(value)))

@@ -5,8 +5,9 @@
 
 use skep_manifest::kube::OBJECT_LABEL;
 use skep_manifest::stack::STACK_LABEL;
+use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::document::DOCUMENT_LABEL;
-use skep_proto::model::{DocumentId, Labels, Service, ServiceMode, Task, schedule};
+use skep_proto::model::{DocumentId, Labels, Service, ServiceMode, Task};
 use skep_proto::template::task::SHORT_ID;
 
 use super::meta::dns_label;
@@ -28,7 +29,7 @@ pub struct Origin {
 impl Origin {
     pub fn of(service: &Service) -> Self {
         let annotations = &service.spec.annotations;
-        let is_scheduled = annotations.labels.contains_key(schedule::LABEL);
+        let is_scheduled = annotations.labels.contains_key(SCHEDULE_LABEL);
         let by_mode = match service.spec.mode {
             ServiceMode::Replicated { .. } => "Deployment",
             ServiceMode::Global => "DaemonSet",

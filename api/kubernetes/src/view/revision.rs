@@ -2,6 +2,7 @@
 //! lists them (`rollout history`) and writes one back (`rollout undo`).
 
 use serde_json::{Value, json};
+pub use skep_proto::labels::TEMPLATE_LABEL;
 use skep_proto::model::{Document, Task};
 
 use super::World;
@@ -13,9 +14,6 @@ use crate::kinds::{Kind, known};
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Label of ReplicaSets that kubectl leaves out when it compares templates.
 pub const TEMPLATE_HASH: &str = "pod-template-hash";
-
-/// Label of services with the hash of the template that their tasks are created from.
-pub const TEMPLATE_LABEL: &str = "io.skep.template";
 
 /// The kind of a workload's revisions; `None` for kinds without a history.
 pub fn kind_of(workload: &Kind) -> Option<&'static Kind> {

@@ -1,14 +1,12 @@
 //! The pod that a task's specification describes, for services that were not made from a Kubernetes manifest.
 
 use serde_json::{Map, Value, json};
+pub use skep_proto::labels::SERVICE_LABEL;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::pod::Role;
 use skep_proto::model::{ContainerSpec, Labels, TaskSpec};
 
 use super::meta::dns_label;
-
-/// Label of pods of docker's services, with the service's name: their selectors.
-pub const SERVICE_LABEL: &str = "skep.service";
 
 /// `metadata` and `spec` of a pod.
 pub fn of_task(name: &str, service: &str, task: &TaskSpec) -> Value {

@@ -1,7 +1,8 @@
 //! Workloads: stored ones, including later changes made through Docker, and Docker services shown as workloads.
 
 use serde_json::{Value, json};
-use skep_proto::model::{ContainerSpec, Document, Service, ServiceMode, schedule};
+use skep_proto::labels::{SCHEDULE_LABEL, SUSPENDED_LABEL};
+use skep_proto::model::{ContainerSpec, Document, Service, ServiceMode};
 
 use super::image::is_pinned_from;
 use super::meta::{self, time, uid};
@@ -115,7 +116,7 @@ impl World {
             "DaemonSet" | "StatefulSet" => spec["updateStrategy"] = json!({"type": "RollingUpdate"}),
             "CronJob" => {
                 let label = |key| annotations.labels.get(key).map(String::as_str).unwrap_or_default();
-                spec = json!({"schedule": label(schedule::LABEL), "suspend": label(schedule::SUSPENDED_LABEL) == "true",
+                spec = json!({"schedule": label(SCHEDULE_LABEL), "suspend": label(SUSPENDED_LABEL) == "true",
                     "jobTemplate": {"spec": spec}});
             }
             _ => {}

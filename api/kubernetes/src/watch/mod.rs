@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 use skep_backend::ControlPlane;
 use skep_backend::access::Role;
 use skep_backend::state::ClusterState;
-use skep_proto::model::Timestamp;
+use skep_proto::model::Clock;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout_at};
 
@@ -53,9 +53,6 @@ const BOOKMARK: Duration = Duration::from_secs(30);
 const MAX_WATCH: Duration = Duration::from_secs(3600);
 /// How long to wait for a version that the client has already received from another manager.
 const CATCH_UP: Duration = Duration::from_secs(3);
-
-/// The wall clock. The state's own time is only the time of its last change.
-type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 #[derive(Clone)]
 pub struct Shared {

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::{Changed, ObjectId};
+use skep_proto::model::Timestamp;
 
 use super::*;
 use crate::fake::Fake;

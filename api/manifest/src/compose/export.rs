@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
+use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::dependency::{self, Condition};
+use skep_proto::reference::without_digest;
 
 use crate::export::{Export, VNI_OPTION};
 use crate::plan::{canonical, full_image};
@@ -149,13 +151,13 @@ impl Writer<'_> {
             .and_then(|v| v.as_str().map(str::to_owned))
             .unwrap_or_default();
         // The image as the file had it. If a client resolved its digest, the next apply finds the digest again.
-        let tagged = image.split('@').next().unwrap_or_default();
+        let tagged = without_digest(&image);
         out["image"] = json!(written.filter(|w| full_image(w) == image || full_image(w) == tagged).unwrap_or(image));
         let prefix = format!("{}_", self.from.stack);
         let all = labels.iter().map(|(k, v)| (k.clone(), v.as_str().unwrap_or_default().to_owned())).collect();
         let dependencies = dependency::read(&all).unwrap_or_default();
         if !dependencies.is_empty() && dependencies.iter().all(|d| self.from.services.contains_key(&d.service)) {
-            labels.remove(dependency::LABEL);
+            labels.remove(DEPENDS_ON_LABEL);
             for d in &dependencies {
                 let key = d.service.strip_prefix(&prefix).unwrap_or(&d.service);
                 let condition: Condition = d.condition;

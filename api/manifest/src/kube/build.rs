@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use skep_proto::labels::OBJECT_LABEL;
 use skep_proto::model::FileKind;
 use skep_proto::model::container::{ConfigReference, ContainerSpec, FileTarget, SecretReference};
 use skep_proto::model::pod::PortRedirect;
@@ -21,8 +22,6 @@ use super::workload::{Kind, Workload};
 use crate::problem::{Problems, SourceLocation};
 use crate::stack::{Content, DeclaredFile, IMAGE_LABEL, Parts, STACK_LABEL, StackService};
 
-/// Label of services with their original object, as `KIND NAMESPACE/NAME`.
-pub const OBJECT_LABEL: &str = "skep.kubernetes";
 /// Maximum length of a service's name (RFC 1123).
 const MAX_NAME_LENGTH: usize = 63;
 /// Maximum length of the name of a secret or config. Leaves room for the number that is added when its content changes.

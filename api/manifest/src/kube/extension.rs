@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use json_patch::merge;
 use serde_json::{Map, Value};
 use skep_docker_json::requests;
 use skep_proto::model::{Annotations, NetworkSpec, ServiceSpec};
@@ -28,7 +29,7 @@ pub const NETWORKS: &str = "skep.networks";
 pub const SPEC: &str = "skep.spec";
 pub const FILES: &str = "skep.files";
 /// A label that exists only for selectors, and is not copied to containers.
-pub const SELECTED: &str = "skep.service";
+pub const SELECTED: &str = skep_proto::labels::SERVICE_LABEL;
 
 /// Whether the label or annotation is one of skep's, which is not copied to services and containers.
 pub fn is_ours(key: &str) -> bool {
@@ -115,25 +116,6 @@ impl Meta {
                 *spec = changed;
             }
             Err(reason) => problems.add(self.location, format!("the annotation {SPEC} makes no spec: {reason}")),
-        }
-    }
-}
-
-/// Applies a JSON merge patch (RFC 7396, section 2).
-fn merge(value: &mut Value, patch: &Value) {
-    let Value::Object(members) = patch else {
-        *value = patch.clone();
-        return;
-    };
-    if !value.is_object() {
-        *value = Value::Object(Map::new());
-    }
-    let Value::Object(map) = value else { return };
-    for (key, member) in members {
-        if member.is_null() {
-            map.remove(key);
-        } else {
-            merge(map.entry(key.clone()).or_insert(Value::Null), member);
         }
     }
 }

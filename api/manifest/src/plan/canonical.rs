@@ -6,6 +6,8 @@
 
 use serde_json::{Map, Value, json};
 use skep_docker_json::requests::each_reference;
+use skep_proto::labels::REBALANCE_LABEL;
+use skep_proto::reference;
 
 /// Lists whose items have a key, and the field with that key. Items of `Env` are `NAME=VALUE`.
 const KEYED: [(&str, &str); 6] = [
@@ -22,8 +24,6 @@ const SETS: [&str; 5] = ["Aliases", "CapabilityAdd", "CapabilityDrop", "Groups",
 const MEANINGFUL: [&str; 6] = ["Replicas", "MaxConcurrent", "TotalCompletions", "Parallelism", "Global", "GlobalJob"];
 /// skep's extension for pods is in the model's format, in which only nulls can be omitted.
 const POD: &str = "Pod";
-/// A label that the cluster removes after use, if its value is `once`.
-const REBALANCE: &str = "skep.rebalance";
 
 /// Converts a service's spec to canonical form.
 pub fn canonical(spec: &Value) -> Value {
@@ -58,7 +58,7 @@ pub fn canonical(spec: &Value) -> Value {
         }
     }
     if let Some(labels) = spec["Labels"].as_object_mut() {
-        labels.retain(|key, value| key != REBALANCE || value != "once");
+        labels.retain(|key, value| key != REBALANCE_LABEL || value != "once");
     }
     keyed("", &spec).unwrap_or_else(|| json!({}))
 }
@@ -86,12 +86,7 @@ fn drop_default(value: &mut Value, key: &str, defaults: &[(&str, Value)]) {
 /// Adds the tag to an image reference and removes Docker's default registry and path (distribution's
 /// `reference.ParseNormalizedNamed`).
 pub fn full_image(image: &str) -> String {
-    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    let name = name.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(name);
-    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    let tag = if has_tag || digest.is_some() { "" } else { ":latest" };
-    digest.map_or_else(|| format!("{name}{tag}"), |digest| format!("{name}{tag}@{digest}"))
+    reference::with_default_tag(reference::familiar(image))
 }
 
 /// Removes default values (null, false, empty and zero are equal in a spec), and converts lists with keys to mappings.

@@ -1,6 +1,7 @@
 //! Describes a new service: image, tasks, ports, mounts, and the nodes on which it can run.
 
 use serde_json::{Map, Value, json};
+use skep_proto::labels::VOLUME_WRITERS_LABEL;
 
 use super::canonical;
 use super::diff::{self, Field};
@@ -8,8 +9,6 @@ use crate::placement::satisfies;
 
 /// Maximum number of names in a line.
 const MAX_NAMES: usize = 8;
-/// Label of a service whose tasks may write to a local volume at the same time.
-const WRITERS_LABEL: &str = "skep.volume-writers";
 
 /// Names of the nodes on which a service's tasks can run.
 pub fn nodes(spec: &Value, nodes: &[Value]) -> Vec<String> {
@@ -130,10 +129,10 @@ pub fn one_writer(name: &str, spec: &Value) -> Option<String> {
     };
     let volume =
         spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array()?.iter().find(is_written)?["Source"].as_str()?;
-    (spec["UpdateConfig"]["Order"] == "start-first" && spec["Labels"][WRITERS_LABEL] != "many").then(|| {
+    (spec["UpdateConfig"]["Order"] == "start-first" && spec["Labels"][VOLUME_WRITERS_LABEL] != "many").then(|| {
         format!(
             "service {name} asks for start-first and writes to the volume {volume}: an update stops the old task first, \
-             so that the volume has one writer; the label {WRITERS_LABEL}=many allows several"
+             so that the volume has one writer; the label {VOLUME_WRITERS_LABEL}=many allows several"
         )
     })
 }

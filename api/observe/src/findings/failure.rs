@@ -1,8 +1,7 @@
 //! Why a task ended, or does not start.
 
 use skep_proto::model::{Task, TaskState};
-
-use crate::overview::image_name;
+use skep_proto::reference::without_digest;
 
 /// A task that its node cannot start and tries again: it has an error before it runs.
 pub fn is_stuck(task: &Task) -> bool {
@@ -22,7 +21,7 @@ pub fn missing_image(task: &Task) -> Option<&str> {
     let has_run = task.status.state == TaskState::Failed || task.status.exit_code.is_some();
     let error = error_of(task).to_lowercase();
     let is_about_image = ["image", "registry", "manifest", "/v2/", "pull"].iter().any(|word| error.contains(word));
-    (!has_run && is_about_image).then(|| task.spec.containers.first().map_or("", |c| image_name(&c.image)))
+    (!has_run && is_about_image).then(|| task.spec.containers.first().map_or("", |c| without_digest(&c.image)))
 }
 
 /// The error without the agent's prefix, and without the steps of Docker's text for a program that cannot be started.

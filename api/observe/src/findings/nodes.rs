@@ -1,7 +1,7 @@
 //! Findings about nodes and managers.
 
+use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
-use skep_proto::model::action::shell_word;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Finding, Subject};
 
@@ -87,7 +87,7 @@ fn down(overview: &Overview, node: &NodeOverview) -> Finding {
             Advice::command("If the host is running, check its clock and read the log of its daemon", log),
             Advice::command(
                 "If the host is gone for good, remove the node",
-                format!("docker node rm --force {}", shell_word(name)),
+                format!("docker node rm --force {}", quote(name)),
             ),
         ],
         since: node.node.meta.updated_at,

@@ -1,7 +1,8 @@
 //! Why the scheduler finds no node for a task, and what would help.
 
+use skep_proto::command_line::quote;
 use skep_proto::model::Availability;
-use skep_proto::model::action::{Action, shell_word};
+use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
 
 use crate::overview::{NodeOverview, Overview, ServiceOverview};
@@ -56,19 +57,15 @@ fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) ->
         others.dedup();
         let others = if others.is_empty() { String::new() } else { format!(" Nodes have {}.", others.join(", ")) };
         let node = overview.nodes.iter().rfind(|node| node.is_available()).map_or("NODE", NodeOverview::name);
-        let label = shell_word(&format!("{key}={value}"));
+        let label = quote(&format!("{key}={value}"));
         Some(Reason {
             short: format!("no node has the label {key}={value}"),
             cause: format!("{cause}{others}"),
             advice: vec![
-                Advice::command("Label a node", format!("docker node update --label-add {label} {}", shell_word(node))),
+                Advice::command("Label a node", format!("docker node update --label-add {label} {}", quote(node))),
                 Advice::command(
                     "Or remove the constraint",
-                    format!(
-                        "docker service update --constraint-rm {} {}",
-                        shell_word(constraint),
-                        shell_word(service.name())
-                    ),
+                    format!("docker service update --constraint-rm {} {}", quote(constraint), quote(service.name())),
                 ),
             ],
         })
@@ -96,7 +93,7 @@ fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> R
         needs.push(size(wanted.memory));
     }
     needs.extend(wanted.generic.iter().map(|(kind, n)| count(usize::try_from(*n).unwrap_or(usize::MAX), kind)));
-    let name = shell_word(service.name());
+    let name = quote(service.name());
     let reserve = if wanted.memory > 0 { "--reserve-memory 256M" } else { "--reserve-cpu 0.5" };
     Reason {
         short: format!("no node has {} left", needs.join(" and ")),

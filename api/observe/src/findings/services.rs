@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_proto::model::action::{Action, shell_word};
+use skep_proto::command_line::quote;
+use skep_proto::model::action::Action;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Finding, Subject};
 use skep_proto::model::service::{FailureAction, UpdateState};
@@ -83,7 +84,7 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
     let recent: Vec<&Task> =
         failures(overview, service).filter(|task| last.status.at.since(task.status.at) < COUNTED).collect();
     let first = recent.iter().map(|task| task.status.at).min().unwrap_or(last.status.at);
-    let (name, word) = (service.name(), shell_word(service.name()));
+    let (name, word) = (service.name(), quote(service.name()));
     let mut advice = Vec::new();
     if has_other_task_spec(service) {
         advice.push(rollback(name));
@@ -157,7 +158,7 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
     let (problem, advice) = if outcome == Outcome::Failed {
         (format!("The {what} {name} is paused{failure}"), rollback(name))
     } else {
-        let inspect = format!("docker service ps --no-trunc {}", shell_word(name));
+        let inspect = format!("docker service ps --no-trunc {}", quote(name));
         (format!("{name} was rolled back{failure}"), Advice::command("See the errors of the new tasks", inspect))
     };
     let cause = "A task with the new configuration failed, so the others keep the old one.".to_owned();

@@ -1,7 +1,8 @@
 //! Why a task waits for its volume, and what an operator can do, the safe action first.
 
+use skep_proto::command_line::quote;
 use skep_proto::model::Availability;
-use skep_proto::model::action::{Action, shell_word};
+use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
 
 use super::placement::Reason;
@@ -32,7 +33,7 @@ pub fn explain(overview: &Overview, service: &ServiceOverview, error: &str) -> O
         Some(_) => ", which cannot take it",
         None => "",
     };
-    let word = shell_word(volume);
+    let word = quote(volume);
     advice.extend([
         Advice::command("See which nodes have a copy", "skep volume ls --cluster"),
         Advice::command("Use the copy on another node, which may be older", format!("skep volume use {word} NODE")),

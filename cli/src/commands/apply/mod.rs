@@ -22,6 +22,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use skep_manifest::Stack;
 use skep_manifest::plan::{How, Plan, Prune, Refusal, Step, Wanted, plan, remembered};
 use skep_manifest::stack::DeclaredFile;
+use skep_proto::labels::FILE_LABEL;
 
 use crate::client::Client;
 pub use execute::{MAX_PARALLEL, remove_when_unused};
@@ -33,9 +34,6 @@ use observe::{ClusterState, observe};
 pub use pins::ResolveImage;
 use revisions::{Revision, StackHistory};
 use wait::Show;
-
-/// Label with the key of a secret or config in the manifest, since its name in the cluster may have a number appended.
-const FILE_LABEL: &str = "io.skep.stack.file";
 
 /// Change the cluster to match files: one or more merged Compose files, or Kubernetes manifests
 #[derive(Debug, Args)]

@@ -18,16 +18,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skep_manifest::plan::{Wanted, canonical};
 use skep_manifest::stack::{STACK_LABEL, origin_key};
+use skep_proto::labels::FAILED_LABEL;
+use skep_proto::labels::PART_LABEL;
 
 use crate::client::Client;
 use crate::commands::{filters, text};
 
 /// Label with the number of a revision. Viewers do not get the content of configs with it.
 pub const LABEL: &str = skep_docker_json::visible::REVISION_LABEL;
-/// Label of the first part of a revision whose services did not converge.
-const FAILED_LABEL: &str = "skep.stack.failed";
-/// Label with the part and the number of parts: `1/3`.
-const PART_LABEL: &str = "skep.stack.part";
 /// Older revisions are deleted.
 pub const MAX_REVISIONS: usize = 10;
 /// Bytes per part: below the limit of a config's content.

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use http::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value, json};
+use skep_proto::labels::{DEPENDS_ON_LABEL, SCHEDULE_LABEL};
 use skep_proto::model::finding::Subject;
 use skep_proto::model::top::Top;
-use skep_proto::model::{dependency, schedule};
 use skep_proto::text::printable;
 use tokio::time::Instant;
 
@@ -72,7 +72,7 @@ impl ServiceProgress {
     fn of(service: &Value, tasks: &[&Value]) -> Self {
         let mode = &service["Spec"]["Mode"];
         let is_job = mode["ReplicatedJob"].is_object() || mode["GlobalJob"].is_object();
-        let is_scheduled = is_job && service["Spec"]["Labels"][schedule::LABEL].is_string();
+        let is_scheduled = is_job && service["Spec"]["Labels"][SCHEDULE_LABEL].is_string();
         let is_done = |t: &&&Value| t["Status"]["State"] == "complete" && t["DesiredState"] != "remove";
         let is_up = |t: &&&Value| t["DesiredState"] == "running" && t["Status"]["State"] == "running";
         let live: Vec<&&Value> = tasks
@@ -90,7 +90,7 @@ impl ServiceProgress {
         let failed = outcome::failed(tasks);
         let error = live.iter().rev().find_map(error_of).filter(|_| failed.is_none());
         let error = error.or_else(|| failed.map(outcome::end_of));
-        let waits = text(&service["Spec"]["Labels"][dependency::LABEL]);
+        let waits = text(&service["Spec"]["Labels"][DEPENDS_ON_LABEL]);
         let is_waiting = !waits.is_empty() && live.iter().any(|t| t["DesiredState"] == "ready");
         let waits = is_waiting.then(|| format!("waits for {}", waits.replace(',', ", ")));
         Self {

@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use http::Method;
 use skep_docker_json::types::container::ContainerCreated;
+use skep_proto::reference::with_default_tag;
 
 use super::attach::{self, ExitWaiter};
 use super::flags::ContainerFlags;
@@ -139,7 +140,7 @@ async fn create(flags: &ContainerFlags, detached: bool, client: &Client) -> anyh
         Err(error)
             if flags.pull == "missing" && is_not_found(&error) && error.to_string().contains("No such image") =>
         {
-            eprintln!("Unable to find image '{}' locally", pull::with_tag(flags.image()));
+            eprintln!("Unable to find image '{}' locally", with_default_tag(flags.image()));
             pull::pull(client, flags.image(), flags.platform.as_deref(), shown).await?;
             client.post(&path, &request).await?
         }

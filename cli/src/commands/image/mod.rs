@@ -21,6 +21,7 @@ use hyper::body::Frame;
 use jiff::Timestamp;
 use serde_json::json;
 use skep_docker_json::types::image::{ImageDeleted, ImageSummary, ImagesPruned};
+use skep_proto::reference::with_default_tag;
 use tokio::fs::File;
 use tokio_util::io::ReaderStream;
 
@@ -289,7 +290,7 @@ async fn rm(flags: RmFlags, client: &Client) -> anyhow::Result<()> {
 }
 
 async fn tag(flags: TagFlags, client: &Client) -> anyhow::Result<()> {
-    let full = pull::with_tag(&flags.target);
+    let full = with_default_tag(&flags.target);
     let (repository, tag) = full.rsplit_once(':').context("a reference has a tag")?;
     let path = format!("/images/{}/tag?repo={}&tag={}", flags.source, encode(repository), encode(tag));
     client.call(Method::POST, &path, None).await.map(drop)

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use skep_proto::model::storage::{ClusterImages, PlacedImage};
+use skep_proto::reference::Parts;
 
 use crate::client::Client;
 use crate::output::format::Format;
@@ -21,9 +22,8 @@ pub async fn list(client: &Client, show: Show<'_>) -> anyhow::Result<()> {
     let ClusterImages { images, missing } = client.get("/skep/images").await?;
     let mut table = Table::new(&["REPOSITORY", "TAG", "IMAGE ID", "SIZE", "NODES"]);
     for PlacedImage { id, name, size: bytes, nodes } in images {
-        // A port in the registry's address is no tag.
-        let (repository, tag) =
-            name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((name.as_str(), ""));
+        let Parts { name: repository, tag, .. } = Parts::of(&name);
+        let tag = tag.unwrap_or_default();
         if show.repository.is_some_and(|wanted| wanted != repository && wanted != name) {
             continue;
         }

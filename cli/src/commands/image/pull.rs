@@ -9,6 +9,7 @@ use http::{Method, Response};
 use hyper::body::Incoming;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skep_docker_json::types::image::Progress as Line;
+use skep_proto::reference::{qualified, with_default_tag};
 
 use crate::client::{Client, credentials, encode, for_each_line, parse, whole};
 
@@ -36,13 +37,13 @@ pub enum Show {
 }
 
 pub async fn run(flags: PullFlags, client: &Client) -> anyhow::Result<()> {
-    let full = with_tag(&flags.image);
+    let full = with_default_tag(&flags.image);
     if full != flags.image && !flags.quiet {
         println!("Using default tag: latest");
     }
     let show = if flags.quiet { Show::Nothing } else { Show::StandardOutput };
     pull(client, &flags.image, flags.platform.as_deref(), show).await?;
-    println!("{}", canonical(&full));
+    println!("{}", qualified(&full));
     Ok(())
 }
 
@@ -52,26 +53,11 @@ pub async fn pull(client: &Client, image: &str, platform: Option<&str>, show: Sh
     let headers: Vec<(&str, &str)> = auth.iter().map(|a| ("X-Registry-Auth", a.as_str())).collect();
     let path = format!(
         "/images/create?fromImage={}&platform={}",
-        encode(&with_tag(image)),
+        encode(&with_default_tag(image)),
         encode(platform.unwrap_or_default())
     );
     let answer = client.open(Method::POST, &path, &headers, whole(Bytes::new())).await?;
     follow(answer, show).await
-}
-
-/// Adds the default tag `latest` to a reference without a tag or digest. The port of a registry is not a tag.
-pub fn with_tag(image: &str) -> String {
-    let has_tag = image.contains('@') || image.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    if has_tag { image.to_owned() } else { format!("{image}:latest") }
-}
-
-/// The complete reference, with its registry.
-pub fn canonical(image: &str) -> String {
-    match image.split_once('/') {
-        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => image.to_owned(),
-        Some(_) => format!("docker.io/{image}"),
-        None => format!("docker.io/library/{image}"),
-    }
 }
 
 /// Shows progress from the lines of a response: a bar for each layer on a terminal, else only changes of state.
@@ -156,18 +142,4 @@ fn plain() -> ProgressStyle {
 fn counting() -> ProgressStyle {
     ProgressStyle::with_template("{msg} [{bar:50}] {decimal_bytes}/{decimal_total_bytes}")
         .expect("the template is ours")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_default_tag_is_latest_and_the_default_registry_is_docker_hub() {
-        assert_eq!(with_tag("r:5000/a"), "r:5000/a:latest");
-        assert_eq!(with_tag("a@sha256:00"), "a@sha256:00");
-        assert_eq!(canonical("nginx:1"), "docker.io/library/nginx:1");
-        assert_eq!(canonical("team/app:1"), "docker.io/team/app:1");
-        assert_eq!(canonical("r:5000/app:1"), "r:5000/app:1");
-    }
 }

@@ -6,9 +6,10 @@ use clap::Args;
 use http::Method;
 use skep_docker_json::types::extensions::Deliver;
 use skep_proto::model::image_transfer::DeliveredImage;
+use skep_proto::reference::{qualified, with_default_tag};
 
 use super::platform_query;
-use super::pull::{Show, canonical, follow, with_tag};
+use super::pull::{Show, follow};
 use crate::client::{Client, credentials, encode, for_each_line, whole};
 
 /// Push an image to its registry, or to nodes of the cluster
@@ -34,7 +35,7 @@ pub async fn run(flags: PushFlags, client: &Client) -> anyhow::Result<()> {
     if !flags.nodes.is_empty() {
         return deliver(&flags, client).await;
     }
-    let full = with_tag(&flags.image);
+    let full = with_default_tag(&flags.image);
     let has_tag = full == flags.image;
     ensure!(!(flags.all_tags && has_tag), "tag can't be used with --all-tags/-a");
     if !flags.all_tags && !has_tag && !flags.quiet {
@@ -52,7 +53,7 @@ pub async fn run(flags: PushFlags, client: &Client) -> anyhow::Result<()> {
     let answer = client.open(Method::POST, &path, &[("X-Registry-Auth", &auth)], whole(Bytes::new())).await?;
     follow(answer, if flags.quiet { Show::Nothing } else { Show::StandardOutput }).await?;
     if flags.quiet {
-        println!("{}", canonical(if flags.all_tags { name } else { &full }));
+        println!("{}", qualified(if flags.all_tags { name } else { &full }));
     }
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! Containers, created from their inspection.
 
 use serde_json::{Map, Value, json};
+use skep_proto::labels::TASK_ID_LABEL;
 
 use super::networks::BUILT_IN;
 use super::{Item, Work, create, names};
 use crate::client::{Client, encode};
 use crate::commands::text;
 
-const TASK: &str = "com.docker.swarm.task.id";
 /// Settings by which a container shares a namespace of another one, as `container:ID`.
 const SHARED: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
 
@@ -30,7 +30,7 @@ pub async fn plan(client: &Client, containers: &[Value], waiting: &[String]) -> 
     for container in containers.iter().filter(|container| !here.contains(&text(&container["Name"]))) {
         let name = text(&container["Name"]).trim_start_matches('/').to_owned();
         let mut volumes = volumes(container);
-        let (about, work) = if container["Config"]["Labels"].get(TASK).is_some() {
+        let (about, work) = if container["Config"]["Labels"].get(TASK_ID_LABEL).is_some() {
             ("it belongs to a service: deploy that again".to_owned(), Work::Left)
         } else if let Some(volume) = volumes.iter().find(|volume| waiting.contains(volume)) {
             (format!("it needs the volume {volume}"), Work::Left)

@@ -7,7 +7,8 @@ use skep_docker_json::types::service::{
     ContainerSpec, Driver, EndpointSpec, Placement, Preference, Replicated, ReplicatedJob, ServiceMode, ServiceSpec,
     Spread, TaskSpec,
 };
-use skep_proto::model::volume::{MOVE, POLICY, STAY};
+use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::model::volume::{MOVE, STAY};
 
 use super::health::HealthFlags;
 use super::lists::{ListChanges, Lists, attachments, change};
@@ -331,7 +332,7 @@ impl Common {
     fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
         self.apply_counts(&mut spec.mode)?;
         set_in(&mut spec.endpoint_spec, |endpoint| &mut endpoint.mode, self.endpoint_mode.as_deref());
-        spec.labels.extend(self.volume_policy.clone().map(|policy| (POLICY.to_owned(), policy)));
+        spec.labels.extend(self.volume_policy.clone().map(|policy| (VOLUME_POLICY_LABEL.to_owned(), policy)));
         self.rollouts.apply(spec)?;
         let task = &mut spec.task_template;
         self.apply_resources(task)?;

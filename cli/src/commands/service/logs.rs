@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::task::Task;
+use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
 
 use crate::client::output::{Demultiplexer, own};
 use crate::client::{Client, encode, is_not_found, whole};
@@ -18,7 +19,7 @@ use crate::commands::container::LogFlags;
 use crate::output::human::short_id;
 
 /// The keys in a line's details that name its origin (swarmkit).
-const ORIGIN: [&str; 3] = ["com.docker.swarm.service.id", "com.docker.swarm.task.id", "com.docker.swarm.node.id"];
+const ORIGIN: [&str; 3] = [SERVICE_ID_LABEL, TASK_ID_LABEL, NODE_ID_LABEL];
 
 /// Print the logs of a service or a task
 #[derive(Debug, Args)]

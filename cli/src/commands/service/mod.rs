@@ -23,6 +23,8 @@ use serde_json::Value;
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
+use skep_proto::labels::REBALANCE_LABEL;
+use skep_proto::reference::without_digest;
 
 use super::tasks::port_text;
 use super::{TaskFlags, each, filter_pairs, filters, remove_each};
@@ -171,7 +173,7 @@ async fn rebalance(client: &Client, mut services: Vec<String>, all: bool, detach
         return Ok(());
     }
     for service in &services {
-        while get(client, service).await?.spec.labels.get("skep.rebalance").is_some_and(|value| value == "once") {
+        while get(client, service).await?.spec.labels.get(REBALANCE_LABEL).is_some_and(|value| value == "once") {
             tokio::time::sleep(POLL).await;
         }
     }
@@ -281,7 +283,7 @@ pub fn print_services(services: &[Service], format: Option<&str>, quiet: bool) -
             service.spec.name.clone(),
             mode_of(service).to_owned(),
             replicas_of(service),
-            service.spec.task_template.image().split('@').next().unwrap_or_default().to_owned(),
+            without_digest(service.spec.task_template.image()).to_owned(),
             ingress.map(port_text).collect::<Vec<_>>().join(", "),
         ]);
     }

@@ -7,7 +7,7 @@ use anyhow::bail;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
-use skep_proto::model::schedule;
+use skep_proto::labels::SCHEDULE_LABEL;
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -139,7 +139,7 @@ async fn fetch_progress(client: &Client, service: &str) -> anyhow::Result<Servic
     let tasks: Vec<Value> = client.get(&format!("/tasks?filters={query}")).await?;
     let mode = &found["Spec"]["Mode"];
     let is_job = mode["ReplicatedJob"].is_object() || mode["GlobalJob"].is_object();
-    let is_scheduled = is_job && found["Spec"]["Labels"][schedule::LABEL].is_string();
+    let is_scheduled = is_job && found["Spec"]["Labels"][SCHEDULE_LABEL].is_string();
     let goal = if is_job { "complete" } else { "running" };
     let all: Vec<&Value> = tasks.iter().collect();
     let live: Vec<&Value> = tasks.iter().filter(|t| t["DesiredState"] == goal).collect();

@@ -3,10 +3,12 @@
 use anyhow::{Context, bail};
 use skep_docker_json::types::host_config::DeviceRequest;
 use skep_docker_json::types::service::Ulimit;
+use skep_proto::command_line;
+use skep_proto::units::{parse_lenient_duration, parse_size};
 
-/// Splits a line at whitespace.
+/// Splits a line like a shell. In a line with an unclosed quote, quotes are ordinary characters.
 pub fn words(line: &str) -> Vec<String> {
-    line.split_whitespace().map(str::to_owned).collect()
+    command_line::split(line).unwrap_or_else(|| line.split_whitespace().map(str::to_owned).collect())
 }
 
 /// Converts CPUs to nano-CPUs.
@@ -22,17 +24,8 @@ pub fn nano_cpus(cpus: f64) -> i64 {
 /// When the text is invalid; the error names the flag.
 pub fn bytes(flag: &str, text: Option<&String>) -> anyhow::Result<Option<i64>> {
     let Some(text) = text else { return Ok(None) };
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let shift = match text[end..].to_ascii_lowercase().trim_end_matches("ib").trim_end_matches('b') {
-        "" => 0,
-        "k" => 10,
-        "m" => 20,
-        "g" => 30,
-        "t" => 40,
-        _ => bail!("{flag} {text}: write a size like 512M or 2G"),
-    };
-    let number: i64 = text[..end].parse().with_context(|| format!("{flag} {text}: write a size like 512M or 2G"))?;
-    Ok(Some(number.checked_mul(1 << shift).with_context(|| format!("{flag} {text} is too large"))?))
+    let bytes = parse_size(text).and_then(|bytes| i64::try_from(bytes).ok());
+    bytes.map(Some).with_context(|| format!("{flag} {text}: write a size like 512M or 2G"))
 }
 
 /// Parses a duration, in nanoseconds.
@@ -41,9 +34,8 @@ pub fn bytes(flag: &str, text: Option<&String>) -> anyhow::Result<Option<i64>> {
 /// When the text is invalid; the error names the flag.
 pub fn nanoseconds(flag: &str, text: Option<&String>) -> anyhow::Result<Option<i64>> {
     let Some(text) = text else { return Ok(None) };
-    let wrong = || format!("{flag} {text}: write a duration like 10s or 1m30s");
-    let span: jiff::SignedDuration = text.parse().with_context(wrong)?;
-    Ok(Some(i64::try_from(span.as_nanos()).with_context(wrong)?))
+    let nanos = parse_lenient_duration(text).and_then(|span| i64::try_from(span.as_nanos()).ok());
+    nanos.map(Some).with_context(|| format!("{flag} {text}: write a duration like 10s or 1m30s"))
 }
 
 /// Parses `NAME=SOFT[:HARD]`.

@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use rand::seq::{IteratorRandom, SliceRandom};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
 use skep_proto::model::{NodeId, NodeState};
+use skep_proto::percent::encode;
 use tokio::time::{Instant, timeout};
 
 use super::body_parts;
@@ -231,19 +232,6 @@ pub async fn get(streams: &dyn EngineStreams, node: NodeId, path: &str) -> Optio
     tokio::spawn(connection);
     let request = Request::get(path).header(HOST, "engine").body(String::new()).ok()?;
     sender.send_request(request).await.ok()
-}
-
-/// As a value in a URL's query.
-fn encode(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~:/@".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::super::grpc::{RelayService, SessionService, StreamService};
 use super::*;
-use crate::ca::fake::{START, TestClock};
+use crate::ca::fake::START;
 use crate::ca::root::{Request, Signer, create_root};
 use crate::control::Vitals as _;
 use crate::rpc::fake::MemoryNet;
@@ -89,7 +89,7 @@ fn connector(net: &MemoryNet, signer: &Signer, roots: &str, role: NodeRole, from
     let life = Duration::from_secs(24 * 3600);
     let certificate = signer.issue(request, key.node(), role, START, life, [1; 16]).unwrap();
     let credentials = Credentials::new(key, &certificate, roots).unwrap();
-    let live = LiveIdentity::new(credentials, Revoked::default(), Arc::new(TestClock::at(START)));
+    let live = LiveIdentity::new(credentials, Revoked::default(), Arc::new(|| START));
     Connector::new(live, net.dialer(&from))
 }
 

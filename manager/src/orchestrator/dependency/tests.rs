@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use skep_proto::model::dependency::LABEL;
+use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{ServiceId, ServiceMode, TaskState};
@@ -9,7 +9,7 @@ use crate::world::World;
 
 fn waiting_for(world: &mut World, name: &str, on: &str) -> ServiceId {
     world.add_service(name, ServiceMode::Replicated { replicas: 1 }, |s| {
-        s.annotations.labels.insert(LABEL.into(), on.into());
+        s.annotations.labels.insert(DEPENDS_ON_LABEL.into(), on.into());
         s.task.restart = Some(RestartPolicy { delay: Some(Duration::ZERO), ..RestartPolicy::default() });
     })
 }

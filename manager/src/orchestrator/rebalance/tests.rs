@@ -1,10 +1,11 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::{Availability, NodeState, ServiceId, ServiceMode, ServiceSpec, TaskState};
 
-use super::{AUTO, LABEL, ONCE};
+use super::{AUTO, ONCE};
 use crate::world::World;
 
 fn web(world: &mut World, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
@@ -14,7 +15,7 @@ fn web(world: &mut World, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) 
 }
 
 fn request(spec: &mut ServiceSpec, how: &str) {
-    spec.annotations.labels.insert(LABEL.into(), how.into());
+    spec.annotations.labels.insert(REBALANCE_LABEL.into(), how.into());
 }
 
 /// Advances the time and checks at each step that at least `at_least` tasks run.
@@ -50,7 +51,7 @@ fn a_single_request_ends_when_the_service_is_balanced() {
     world.update_service(id, |s| request(&mut s.spec, ONCE));
     pass_checking(&mut world, id, 10, 4);
     assert_eq!(spread(&world, id), [2, 2]);
-    assert!(!world.service(id).unwrap().spec.annotations.labels.contains_key(LABEL));
+    assert!(!world.service(id).unwrap().spec.annotations.labels.contains_key(REBALANCE_LABEL));
     world.add_node("n3", |_| {});
     pass_checking(&mut world, id, 10, 4);
     assert_eq!(spread(&world, id), [2, 2]);

@@ -11,11 +11,11 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
+use skep_proto::digest::{Digest, Hasher};
 
 use super::parts::{self, PartSet};
 use super::sharing::Arriving;
 use crate::images::content::ContentStore;
-use crate::images::digest::{Digest, Hasher};
 use crate::images::error::ImageError;
 
 /// Bytes of a read while the digest is computed.

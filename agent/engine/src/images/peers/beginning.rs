@@ -4,11 +4,12 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use skep_proto::digest::Digest;
+
 use super::arriving::read_part;
 use super::parts::{self, PartSet};
 use super::sharing::Arriving;
 use crate::images::content::ContentStore;
-use crate::images::digest::Digest;
 use crate::images::error::ImageError;
 
 #[derive(Debug)]

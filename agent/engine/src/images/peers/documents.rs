@@ -6,13 +6,14 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use skep_proto::digest::Digest;
+use skep_proto::reference::Reference;
+
 use super::PeerImage;
 use crate::images::Images;
 use crate::images::catalog::{State, StoredImage};
-use crate::images::digest::Digest;
 use crate::images::error::{ImageError, blocking};
 use crate::images::platform::Platform;
-use crate::images::reference::Reference;
 
 /// An image for another node.
 #[derive(Default)]

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use skep_proto::digest::Digest;
+use skep_proto::reference::Reference;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -12,10 +14,8 @@ use super::arriving::read_part;
 use super::documents::{Pull, Pulls};
 use super::parts::{self, PartSet};
 use crate::images::Images;
-use crate::images::digest::Digest;
 use crate::images::document::Document;
 use crate::images::error::{ImageError, blocking};
-use crate::images::reference::Reference;
 
 /// How long a ticket is valid: longer than large images take on a slow line.
 const VALID: Duration = Duration::from_secs(6 * 3600);

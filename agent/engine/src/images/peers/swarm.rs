@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use skep_proto::digest::Digest;
 use tokio::time::Instant;
 
 use super::PeerNode;
@@ -17,7 +18,6 @@ use super::choose::{Candidate, choose};
 use super::parts::{self, PartSet};
 use super::sharing::Arriving;
 use crate::images::Images;
-use crate::images::digest::Digest;
 use crate::images::document::Descriptor;
 use crate::images::error::{ImageError, blocking};
 

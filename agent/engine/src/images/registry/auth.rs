@@ -7,9 +7,11 @@ use reqwest::header::WWW_AUTHENTICATE;
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::percent::encode;
+use skep_proto::reference::DEFAULT_REGISTRY;
+use skep_proto::reference::server_host;
 
 use super::super::error::ImageError;
-use super::super::reference::DEFAULT_REGISTRY;
 use super::access::Purpose;
 use super::http::{Http, MAX_ANSWER, read_answer};
 use super::{Registries, errors};
@@ -240,23 +242,12 @@ async fn token_of(http: &Http, request: reqwest::RequestBuilder, realm: &str) ->
 
 /// Encodes as `application/x-www-form-urlencoded`.
 pub(super) fn serde_urlencode(pairs: &[(&str, &str)]) -> String {
-    let escape = |text: &str| {
-        text.bytes().fold(String::new(), |mut out, b| {
-            match b {
-                b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => out.push(char::from(b)),
-                _ => out.push_str(&format!("%{b:02X}")),
-            }
-            out
-        })
-    };
-    pairs.iter().map(|(key, value)| format!("{}={}", escape(key), escape(value))).collect::<Vec<_>>().join("&")
+    pairs.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value))).collect::<Vec<_>>().join("&")
 }
 
 /// The registry for a client's server address, like `https://index.docker.io/v1/` or `127.0.0.1:5000`.
 fn registry_of(server: &str) -> &str {
-    let server = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
-    let host = server.split('/').next().unwrap_or_default();
-    if matches!(host, "" | "index.docker.io") { DEFAULT_REGISTRY } else { host }
+    Some(server_host(server)).filter(|host| !host.is_empty()).unwrap_or(DEFAULT_REGISTRY)
 }
 
 #[cfg(test)]

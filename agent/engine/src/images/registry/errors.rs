@@ -2,9 +2,9 @@
 
 use reqwest::StatusCode;
 use serde::Deserialize;
+use skep_proto::reference::Reference;
 
 use super::super::error::ImageError;
-use super::super::reference::Reference;
 use super::Session;
 
 /// Characters of a token server's answer that are shown.

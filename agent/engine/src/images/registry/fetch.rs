@@ -8,13 +8,13 @@ use bytes::Bytes;
 use rand::Rng;
 use reqwest::header::{ACCEPT, LINK, RANGE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use skep_proto::digest::Digest;
+use skep_proto::reference::Reference;
 use tokio::sync::mpsc;
 
 use super::super::content::{MAX_DOCUMENT, Partial};
-use super::super::digest::Digest;
 use super::super::document::Descriptor;
 use super::super::error::{ImageError, blocking};
-use super::super::reference::Reference;
 use super::http::{MAX_ANSWER, next_chunk, read_answer, shown};
 use super::{ACCEPTED, Session};
 

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::PullProgress;
+use skep_proto::reference::Reference;
 use tokio::sync::mpsc;
 
 use super::super::Images;
 use super::super::assemble::{Hold, ImageLayer};
 use super::super::commit::oci_type;
-use super::super::digest::Digest;
 use super::super::document::{Descriptor, Document, ImageDocument, Manifest};
 use super::super::error::{ImageError, blocking};
 use super::super::peers::is_local;
 use super::super::platform::Platform;
-use super::super::reference::Reference;
 use super::super::save::Download;
 use super::Session;
 use super::auth::Caller;
@@ -81,7 +81,7 @@ impl Images {
         let partial = blocking(move || {
             let mut partial = inner.content.resume(digest)?;
             partial.restart()?;
-            Ok(partial)
+            Ok::<_, ImageError>(partial)
         });
         let (parts, queue) = mpsc::channel(QUEUE);
         let reading = async move {

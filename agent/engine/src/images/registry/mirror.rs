@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::super::reference::{DEFAULT_REGISTRY, Reference};
+use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
+
 use super::Registries;
 
 /// A registry that has images of Docker Hub, such as a pull-through cache.

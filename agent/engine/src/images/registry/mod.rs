@@ -22,6 +22,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use reqwest::Url;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
 
 pub use errors::root_cause;
 pub use fetch::write_chunks;
@@ -32,7 +33,6 @@ pub use push::PushStream;
 
 use super::document::{DOCKER_LIST, DOCKER_MANIFEST, Document, ImageDocument, OCI_INDEX, OCI_MANIFEST};
 use super::error::ImageError;
-use super::reference::{DEFAULT_REGISTRY, Reference};
 use access::{Access, Purpose};
 use auth::Caller;
 use http::Http;

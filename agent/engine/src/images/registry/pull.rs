@@ -6,18 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
+use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::PullProgress;
+use skep_proto::reference::Reference;
 
 use super::super::builtin::{is_builtin, local_name};
-use super::super::digest::Digest;
 use super::super::document::{Descriptor, Document, ImageDocument, Manifest};
 use super::super::error::{ImageError, blocking};
 use super::super::install::PendingImage;
 use super::super::lease::Lease;
 use super::super::peers::{BlobBeginning, PulledDocuments};
 use super::super::platform::{Platform, choose};
-use super::super::reference::Reference;
 use super::super::{Images, unpack::Limits};
 use super::Session;
 use super::auth::Caller;
@@ -319,7 +319,7 @@ impl Images {
             let (partial, beginning) = blocking(move || {
                 let partial = inner.content.resume(digest)?;
                 let beginning = BlobBeginning::open(&inner.content, digest, size, partial.len())?;
-                Ok((partial, Arc::new(beginning)))
+                Ok::<_, ImageError>((partial, Arc::new(beginning)))
             })
             .await?;
             self.0.sharing.show(digest, &beginning);

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
+use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::image_transfer::{Compression, ImageFormat, PushProgress, PushTarget, PushedTag};
+use skep_proto::reference::Reference;
 
 use super::super::Images;
 use super::super::assemble::{Draft, Hold};
 use super::super::builtin::is_builtin;
 use super::super::catalog::{ImageRecord, State, StoredImage};
-use super::super::digest::Digest;
 use super::super::document::{Document, OCI_MANIFEST};
 use super::super::error::{ImageError, blocking};
 use super::super::format::{index_of, needs_index};
 use super::super::lease::Lease;
 use super::super::platform::Platform;
-use super::super::reference::Reference;
 use super::super::save::{check_platform, missing};
 use super::access::Access;
 use super::auth::Caller;

@@ -1,12 +1,12 @@
 use futures_util::StreamExt;
 use serde_json::Value;
+use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::PullProgress;
 use skep_proto::model::image_transfer::{
     Annotation, AnnotationLevel, Compression, ImageFormat, PushProgress, PushTarget, PushedTag,
 };
 
-use super::super::digest::Digest;
 use super::super::fixture::{Sample, World, tar_of, upload, world};
 use super::super::{Draft, Hold, ImageError, Images, ImagesConfig};
 use super::Mirror;

@@ -5,9 +5,9 @@ use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::image_transfer::FoundRepository;
+use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
 
 use super::super::error::ImageError;
-use super::super::reference::{DEFAULT_REGISTRY, Reference};
 use super::Registries;
 use super::auth::{Caller, Credentials};
 use super::http::{Http, MAX_ANSWER, read_answer};
@@ -117,7 +117,8 @@ async fn search_index(
     parse_index(&read_answer(answer, MAX_ANSWER).await?)
 }
 
-/// Splits a term into registry and text (moby `registry/search.go`, `splitReposSearchTerm`).
+/// Splits a term into registry and text (moby `registry/search.go`, `splitReposSearchTerm`). Unlike in a
+/// reference, a capital letter makes no host.
 fn split(term: &str) -> (&str, &str) {
     match term.split_once('/') {
         Some(("docker.io" | "index.docker.io", text)) => (DEFAULT_REGISTRY, text),

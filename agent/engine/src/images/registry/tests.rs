@@ -1,10 +1,10 @@
 use base64::Engine;
 use futures_util::StreamExt;
 use serde_json::json;
+use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::PullProgress;
 
-use super::super::digest::Digest;
 use super::super::document::OCI_INDEX;
 use super::super::fixture::{Sample, World, world};
 use super::super::{CollectPolicy, ImageError, PullPolicy};

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, LOCATION, RANGE};
 use reqwest::{Body, Response, StatusCode, Url};
+use skep_proto::digest::Digest;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
-use super::super::digest::Digest;
 use super::super::error::ImageError;
 use super::READ_TIMEOUT;
 use super::access::Access;

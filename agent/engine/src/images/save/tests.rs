@@ -3,8 +3,8 @@ use std::io::Read;
 
 use futures_util::StreamExt;
 use serde_json::{Value, json};
+use skep_proto::digest::Digest;
 
-use super::super::digest::Digest;
 use super::super::fixture::{Archive, Sample, World, upload, world};
 use super::super::{CollectPolicy, ImageError};
 

@@ -20,7 +20,7 @@ pub use exercise::exercise_tar;
 pub use extract::{Extract, extract};
 pub use tarstream::{Entry, Kind, TarStream};
 
-use super::digest::{Digest, DigestReader};
+use skep_proto::digest::{Digest, DigestReader};
 use tree::Tree;
 
 /// Prefix of a whiteout's name (OCI image-spec, layer, "Whiteouts").

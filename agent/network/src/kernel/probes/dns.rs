@@ -88,7 +88,7 @@ impl Inner {
                 let names = names(services, &local, &order, index.zones(), first + turn);
                 ProbeTarget { id, netns, ports, names }
             };
-            Ok(chosen.into_iter().enumerate().map(target).collect::<Vec<_>>())
+            Ok::<_, NetworkError>(chosen.into_iter().enumerate().map(target).collect::<Vec<_>>())
         });
         let targets = targets.await?;
         let containers = targets.len();

@@ -202,7 +202,7 @@ impl Inner {
                 CleanupRequest { gone, ..CleanupRequest::default() },
                 TaskAddresses::default(),
             );
-            Ok(())
+            Ok::<_, NetworkError>(())
         })
         .await?;
         drop(permit);

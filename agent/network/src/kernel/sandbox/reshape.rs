@@ -49,7 +49,7 @@ impl Inner {
             let reshaped;
             (live, reshaped) = blocking(move || {
                 let result = inner.reshape_live(&mut live, record, wanted);
-                Ok((live, result))
+                Ok::<_, NetworkError>((live, result))
             })
             .await?;
             match self.state().records.get(&id).cloned() {

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use skep_proto::model::container::{BindOptions, Mount, MountKind, TmpfsOptions};
+use skep_proto::units::parse_size;
 
 use crate::Problems;
 use crate::compose::Names;
-use crate::decode::{boolean, bytes, bytes_of, entries, text, unknown_key};
+use crate::decode::{boolean, bytes, entries, text, unknown_key};
 use crate::yaml::{Node, Value};
 
 const KEYS: [&str; 8] = ["type", "source", "target", "read_only", "bind", "volume", "tmpfs", "consistency"];
@@ -27,7 +28,7 @@ pub fn tmpfs(node: &Node, problems: &mut Problems) -> Mount {
     for option in options.split(',').filter(|o| !o.is_empty()) {
         let wanted = mount.tmpfs.get_or_insert_default();
         let understood = match option.split_once('=') {
-            Some(("size", size)) => bytes_of(size).and_then(|b| u64::try_from(b).ok()).map(|b| wanted.size = b),
+            Some(("size", size)) => parse_size(size).map(|b| wanted.size = b),
             Some(("mode", mode)) => u32::from_str_radix(mode, 8).ok().map(|m| wanted.mode = m),
             Some(("uid" | "gid", id)) => id.parse::<u32>().ok().map(|_| wanted.options.push(option.to_owned())),
             _ if option == "ro" => {

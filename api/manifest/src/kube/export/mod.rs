@@ -20,6 +20,7 @@ use serde_json::{Map, Value, json};
 use skep_docker_json::requests;
 use skep_proto::model::FileKind;
 use skep_proto::model::{Labels, ServiceSpec};
+use skep_proto::reference::without_digest;
 
 use super::extension;
 use super::meta::DEFAULT;
@@ -120,7 +121,7 @@ fn as_written(seen: &Value) -> Value {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
     let written = text(&spec["Labels"][IMAGE_LABEL]);
-    let tagged = image.split('@').next().unwrap_or_default();
+    let tagged = without_digest(&image);
     if full_image(&written) == full_image(tagged) && image.contains('@') {
         spec["TaskTemplate"]["Placement"]["Platforms"] = Value::Null;
         spec["TaskTemplate"]["ContainerSpec"]["Image"] = json!(written);

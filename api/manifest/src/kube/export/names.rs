@@ -1,6 +1,7 @@
 //! Names and labels that Kubernetes accepts.
 
-use skep_proto::model::{ServiceSpec, schedule};
+use skep_proto::labels::SCHEDULE_LABEL;
+use skep_proto::model::ServiceSpec;
 
 use crate::kube::build::{OBJECT_LABEL, cluster_name};
 use crate::kube::meta::DEFAULT;
@@ -31,7 +32,7 @@ impl Origin {
         });
         let is_docker = written.is_none();
         let (kind, namespace, name) = written.unwrap_or_else(|| {
-            let kind = super::kind_of(spec, labels.contains_key(schedule::LABEL));
+            let kind = super::kind_of(spec, labels.contains_key(SCHEDULE_LABEL));
             (kind, DEFAULT.to_owned(), object_name(own))
         });
         let mut origin = Self { kind, namespace, name, stack_name: None, is_docker };

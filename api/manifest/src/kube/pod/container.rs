@@ -7,6 +7,7 @@ use skep_proto::model::ContainerSpec;
 use skep_proto::model::container::Healthcheck;
 use skep_proto::model::pod::{PodContainer, Pull, Role};
 use skep_proto::model::service::{PortConfig, PublishMode};
+use skep_proto::reference::Parts;
 
 use super::env::{self, Environment};
 use super::resources;
@@ -193,8 +194,7 @@ fn pull(node: &Node, problems: &mut Problems) -> Option<Pull> {
 
 /// The default policy: `Always` for `latest` or without a tag, otherwise `IfNotPresent`.
 pub fn default_pull(image: &str) -> Option<Pull> {
-    let last = image.rsplit('/').next().unwrap_or_default();
-    let is_latest = !image.contains('@') && last.split_once(':').is_none_or(|(_, tag)| tag == "latest");
+    let is_latest = matches!(Parts::of(image), Parts { tag: None | Some("latest"), digest: None, .. });
     Some(if is_latest { Pull::Always } else { Pull::IfNotPresent })
 }
 

@@ -1,7 +1,8 @@
 //! The fake registry's side of pushes (OCI distribution-spec, "Push").
 
+use skep_proto::digest::Digest;
+
 use super::{Answer, Content, Request, reply};
-use crate::images::digest::Digest;
 
 /// Answers a request that changes the registry; `None` for any other.
 pub fn answer(content: &mut Content, request: &Request) -> Option<Answer> {

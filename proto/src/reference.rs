@@ -1,15 +1,26 @@
 //! Image references with Docker's rules (github.com/distribution/reference, grammar in its `reference.go`).
 //!
 //! `nginx` stands for `docker.io/library/nginx:latest`. Users see the familiar form, without defaults; the store and
-//! registries use the full form.
+//! registries use the full form. [`Reference`] is checked; [`Parts`] and the functions take any text, such as the image
+//! of a stored spec.
 
 use std::fmt;
 use std::str::FromStr;
 
-use super::digest::{Digest, DigestError};
+use crate::digest::{Digest, DigestError};
+
+mod text;
+
+pub use text::{
+    Parts, familiar, is_plausible, qualified, server_host, split_registry, with_default_tag, without_digest,
+};
 
 /// The registry of names without one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
+/// The host that serves the default registry.
+pub const DEFAULT_REGISTRY_HOST: &str = "registry-1.docker.io";
+/// The default registry's key in a client's `config.json`.
+pub const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
 /// The default registry's namespace of names without one.
 const OFFICIAL_NAMESPACE: &str = "library";
 /// The tag of references with neither tag nor digest.
@@ -70,13 +81,7 @@ impl Reference {
 
     /// Registry and repository without defaults: `nginx`, `user/app`, `127.0.0.1:5000/app`.
     pub fn familiar_name(&self) -> String {
-        if self.registry != DEFAULT_REGISTRY {
-            return self.name();
-        }
-        match self.repository.split_once('/') {
-            Some((OFFICIAL_NAMESPACE, rest)) if !rest.contains('/') => rest.to_owned(),
-            _ => self.repository.clone(),
-        }
+        familiar(&self.name()).to_owned()
     }
 
     /// The familiar form: `nginx:latest`, `nginx@sha256:…`, `nginx:1@sha256:…`.
@@ -85,17 +90,17 @@ impl Reference {
     }
 
     /// The same repository with `tag` and no digest.
-    pub(crate) fn with_tag(&self, tag: &str) -> Self {
+    pub fn with_tag(&self, tag: &str) -> Self {
         Self { tag: Some(tag.to_owned()), digest: None, ..self.clone() }
     }
 
     /// The same repository with `digest` and no tag.
-    pub(crate) fn with_digest(&self, digest: Digest) -> Self {
+    pub fn with_digest(&self, digest: Digest) -> Self {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }
 
     /// The tag; `latest` if the reference has neither tag nor digest.
-    pub(crate) fn tag_or_latest(&self) -> Option<&str> {
+    pub fn tag_or_latest(&self) -> Option<&str> {
         match (&self.tag, self.digest) {
             (Some(tag), _) => Some(tag),
             (None, None) => Some(DEFAULT_TAG),
@@ -123,16 +128,8 @@ impl Reference {
         if Digest::from_hex(text).is_ok() {
             return Err(ReferenceError::LooksLikeId(text.to_owned()));
         }
-        let (rest, digest) = match text.split_once('@') {
-            Some((rest, digest)) => (rest, Some(parse_digest(digest)?)),
-            None => (text, None),
-        };
-        // A colon after the last slash starts the tag; an earlier one starts the registry's port.
-        let name_end = rest.rfind('/').map_or(0, |slash| slash + 1);
-        let (name, tag) = match rest[name_end..].find(':') {
-            Some(colon) => (&rest[..name_end + colon], Some(&rest[name_end + colon + 1..])),
-            None => (rest, None),
-        };
+        let Parts { name, tag, digest } = Parts::of(text);
+        let digest = digest.map(parse_digest).transpose()?;
         if tag.is_some_and(|tag| !is_tag(tag)) {
             return Err(ReferenceError::Format);
         }
@@ -146,8 +143,6 @@ impl Reference {
                 false => ReferenceError::Format,
             });
         }
-        // `index.docker.io` is the default registry's name in the configuration of old clients.
-        let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
         let repository = match registry == DEFAULT_REGISTRY && !repository.contains('/') {
             true => format!("{OFFICIAL_NAMESPACE}/{repository}"),
             false => repository.to_owned(),
@@ -187,18 +182,6 @@ fn parse_digest(text: &str) -> Result<Digest, ReferenceError> {
             Err(DigestError::Algorithm(name).into())
         }
         Err(_) => Err(ReferenceError::Format),
-    }
-}
-
-/// The first component is a registry if it cannot be a namespace: it has a dot, colon or capital, or is `localhost`.
-fn split_registry(name: &str) -> (&str, &str) {
-    match name.split_once('/') {
-        Some((first, rest))
-            if first.contains(['.', ':']) || first == "localhost" || first.to_ascii_lowercase() != first =>
-        {
-            (first, rest)
-        }
-        _ => (DEFAULT_REGISTRY, name),
     }
 }
 

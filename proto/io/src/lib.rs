@@ -1,0 +1,5 @@
+//! The I/O that crates of all layers do in the same way.
+
+pub mod file;
+pub mod http;
+pub mod thread;

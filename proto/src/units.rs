@@ -1,0 +1,140 @@
+//! Sizes and durations as Docker's users write them.
+
+use std::time::Duration;
+
+/// Parses `1048576`, `64m`, `1.5g` or `10 MiB` into bytes. All units are powers of 1024 (go-units, `RAMInBytes`).
+pub fn parse_size(text: &str) -> Option<u64> {
+    let (number, unit) = split_number(text.strip_prefix('+').unwrap_or(text));
+    let unit = unit.trim().to_ascii_lowercase();
+    let prefix = unit.trim_end_matches("ib").trim_end_matches('b');
+    let power = ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == prefix)?;
+    u64::try_from(scale(number, 1 << (10 * power))?).ok()
+}
+
+/// Parses `500ms`, `1.5h` or `1m30s` (Go, `time.ParseDuration`). Negative durations are refused.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    const SECOND: u64 = 1_000_000_000;
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    if rest == "0" {
+        return Some(Duration::ZERO);
+    }
+    let mut nanos = 0_u128;
+    loop {
+        let (number, tail) = split_number(rest);
+        let (unit, tail) = tail.split_at(tail.find(is_of_number).unwrap_or(tail.len()));
+        let factor = match unit {
+            "ns" => 1,
+            // The micro sign and the Greek letter.
+            "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
+            "ms" => 1_000_000,
+            "s" => SECOND,
+            "m" => 60 * SECOND,
+            "h" => 3600 * SECOND,
+            _ => return None,
+        };
+        nanos = nanos.checked_add(scale(number, factor)?)?;
+        if tail.is_empty() {
+            let (seconds, fraction) = (nanos / u128::from(SECOND), nanos % u128::from(SECOND));
+            return Some(Duration::new(seconds.try_into().ok()?, fraction.try_into().ok()?));
+        }
+        rest = tail;
+    }
+}
+
+/// As [`parse_duration`], and also `5min`, `1h 30m` and `PT5S`, which skep accepts in flags and in `HEALTHCHECK`.
+pub fn parse_lenient_duration(text: &str) -> Option<Duration> {
+    parse_duration(text).or_else(|| text.parse::<jiff::SignedDuration>().ok()?.try_into().ok())
+}
+
+fn is_of_number(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
+}
+
+fn split_number(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c| !is_of_number(c)).unwrap_or(text.len()))
+}
+
+/// Multiplies a decimal number by `factor` and rounds down. As in Go, only the fraction is computed in floating point.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the product is between 0 and `factor`")]
+fn scale(number: &str, factor: u64) -> Option<u128> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
+        return None;
+    }
+    let digits = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<u64>().ok() };
+    let fraction = &fraction[..fraction.len().min(19)];
+    let divisor = 10_u64.pow(fraction.len().try_into().ok()?);
+    let part = digits(fraction)? as f64 * (factor as f64 / divisor as f64);
+    Some(u128::from(digits(whole)?) * u128::from(factor) + part as u128)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// The values are those of go-units' `TestRAMInBytes`.
+    #[test]
+    fn sizes_are_read_as_in_docker() {
+        let rows = [
+            (&["32", "32b", "32B", "32.3"][..], 32),
+            (&["32k", "32K", "32kb", "32Kb", "32Kib", "32KIB"], 32 << 10),
+            (&["32Mb"], 32 << 20),
+            (&["32Gb"], 32 << 30),
+            (&["32Tb"], 32 << 40),
+            (&["32Pb", "32PB", "32P"], 32 << 50),
+            (&["32.3 mb"], 33_869_004),
+            (&["0.3MB"], 314_572),
+        ];
+        for (texts, bytes) in rows {
+            texts.iter().for_each(|text| assert_eq!(parse_size(text), Some(bytes), "{text}"));
+        }
+        for wrong in ["", "hello", "-32", " 32 ", "32m b", "32bm", "m", "1.2.3", "9999999p"] {
+            assert_eq!(parse_size(wrong), None, "{wrong}");
+        }
+    }
+
+    /// The values are those of Go's `TestParseDuration`.
+    #[test]
+    fn durations_are_read_as_in_go() {
+        let rows = [
+            ("0", 0),
+            ("5.s", 5_000_000_000),
+            (".5s", 500_000_000),
+            ("1.004s", 1_004_000_000),
+            ("100.00100s", 100_001_000_000),
+            ("12\u{b5}s", 12_000),
+            ("12\u{3bc}s", 12_000),
+            ("10.5s4m", 250_500_000_000),
+            ("1h2m3s4ms5us6ns", 3_723_004_005_006),
+            ("39h9m14.425s", 140_954_425_000_000),
+            ("0.3333333333333333333h", 1_200_000_000_000),
+            ("9007199254740993ns", (1 << 53) + 1),
+            ("9223372036854775.807us", (1 << 63) - 1),
+            ("0.100000000000000000000h", 360_000_000_000),
+            ("0.830103483285477580700h", 2_988_372_539_827),
+        ];
+        for (text, nanos) in rows {
+            assert_eq!(parse_duration(text), Some(Duration::from_nanos(nanos)), "{text}");
+        }
+        for wrong in ["", "3", "-", "s", ".", "-.", ".s", "+.s", "1d", "-1s", "5min"] {
+            assert_eq!(parse_duration(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn lenient_durations_may_have_words_and_spaces() {
+        for text in ["1m30s", "30s1m", "1min 30sec", "PT90S"] {
+            assert_eq!(parse_lenient_duration(text), Some(Duration::from_secs(90)), "{text}");
+        }
+        assert_eq!(parse_lenient_duration("-1s"), None);
+    }
+
+    proptest! {
+        #[test]
+        fn parsing_never_panics(text in "([0-9]{0,24}\\.?[0-9]{0,24}(h|ns|p|kib|é| )?){0,3}") {
+            let _ = (parse_size(&text), parse_lenient_duration(&text));
+        }
+    }
+}
