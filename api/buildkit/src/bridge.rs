@@ -13,7 +13,7 @@ use crate::options::Options;
 use crate::progress::digest;
 use crate::wire::{
     BridgeSolveRequest, BridgeSolveResponse, Cap, Definition, EvaluateRequest, EvaluateResponse, FrontendResult,
-    InputsRequest, InputsResponse, LLBBridge, Op, OpInput, OpMetadata, PingRequest, PongResponse, Ref, ReturnRequest,
+    InputsRequest, InputsResponse, LlbBridge, Op, OpInput, OpMetadata, PingRequest, PongResponse, Ref, ReturnRequest,
     ReturnResponse, SolveRequest, SourceOp, StatusResponse, VertexWarning, WarnRequest, WarnResponse, frontend_result,
 };
 use crate::{Face, control, error, platforms};
@@ -118,7 +118,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl LLBBridge for Service {
+impl LlbBridge for Service {
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PongResponse>, Status> {
         self.build(request.metadata()).await?;
         let caps = |names: &[&str]| names.iter().map(|name| Cap { id: (*name).into(), enabled: true }).collect();
@@ -164,7 +164,7 @@ impl LLBBridge for Service {
         Ok(Response::new(BridgeSolveResponse { result, ..BridgeSolveResponse::default() }))
     }
 
-    async fn return_result(&self, request: Request<ReturnRequest>) -> Result<Response<ReturnResponse>, Status> {
+    async fn r#return(&self, request: Request<ReturnRequest>) -> Result<Response<ReturnResponse>, Status> {
         let (build, _) = self.build(request.metadata()).await?;
         build.returned.send_replace(Some(request.into_inner()));
         Ok(Response::new(Default::default()))

@@ -32,7 +32,7 @@ pub async fn archive(face: &Face, session: &str, exporter: usize, mut content: A
     let mut request = Request::new(ReceiverStream::new(queued));
     name_exporter(request.metadata_mut(), exporter);
     let sent = async {
-        let answer = session.file_send().diff_copy_file(request).await.map_err(|status| error::of_client(&status))?;
+        let answer = session.single_file().diff_copy(request).await.map_err(|status| error::of_client(&status))?;
         let mut answer = answer.into_inner();
         while let Some(chunk) = answer.next().await {
             chunk.map_err(|status| error::of_client(&status))?;

@@ -15,7 +15,9 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::MESSAGE_BYTES;
-use crate::wire::{AuthClient, ContentClient, FileSendClient, FileSyncClient, SSHClient, SecretsClient, UploadClient};
+use crate::wire::{
+    AuthClient, ContentClient, FileSendClient, FileSyncClient, SecretsClient, SingleFileClient, SshClient, UploadClient,
+};
 
 /// How long a build waits for its session, whose connection may come later than the build.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -128,7 +130,8 @@ impl Session {
         file_send: FileSendClient;
         auth: AuthClient;
         secrets: SecretsClient;
-        ssh: SSHClient;
+        single_file: SingleFileClient;
+        ssh: SshClient;
         upload: UploadClient;
         content: ContentClient;
     }

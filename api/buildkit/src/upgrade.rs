@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 
 use crate::session::Offer;
-use crate::wire::{ControlServer, LLBBridgeServer};
+use crate::wire::{ControlServer, LlbBridgeServer};
 use crate::{Face, MESSAGE_BYTES, bridge, control};
 
 /// `POST /grpc`: the client calls.
@@ -23,7 +23,7 @@ pub async fn grpc(State(face): State<Arc<Face>>, request: Request) -> Response {
         let control = ControlServer::new(control::Service(face.clone()))
             .max_decoding_message_size(MESSAGE_BYTES)
             .max_encoding_message_size(MESSAGE_BYTES);
-        let bridge = LLBBridgeServer::new(bridge::Service(face))
+        let bridge = LlbBridgeServer::new(bridge::Service(face))
             .max_decoding_message_size(MESSAGE_BYTES)
             .max_encoding_message_size(MESSAGE_BYTES);
         let services = Router::new()

@@ -6,19 +6,29 @@
 include!(concat!(env!("OUT_DIR"), "/buildkit.rs"));
 
 macro_rules! generated {
-    ($($module:ident $file:literal { $($name:path),+ })+) => {
-        $(mod $module { include!(concat!(env!("OUT_DIR"), "/", $file, ".rs")); } $(pub use $name;)+)+
+    ($($file:ident $package:literal)+) => {
+        $(mod $file { include!(concat!(env!("OUT_DIR"), "/", stringify!($file), "/", $package, ".rs")); })+
     };
 }
 
 generated! {
-    control "moby.buildkit.v1.Control" { control::control_server::Control, control::control_server::ControlServer }
-    bridge "moby.buildkit.v1.frontend.LLBBridge" { bridge::l_l_b_bridge_server::LLBBridge, bridge::l_l_b_bridge_server::LLBBridgeServer }
-    file_sync "moby.filesync.v1.FileSync" { file_sync::file_sync_client::FileSyncClient }
-    file_send "moby.filesync.v1.FileSend" { file_send::file_send_client::FileSendClient }
-    auth "moby.filesync.v1.Auth" { auth::auth_client::AuthClient }
-    secrets "moby.buildkit.secrets.v1.Secrets" { secrets::secrets_client::SecretsClient }
-    ssh "moby.sshforward.v1.SSH" { ssh::s_s_h_client::SSHClient }
-    content "containerd.services.content.v1.Content" { content::content_client::ContentClient }
-    upload "moby.upload.v1.Upload" { upload::upload_client::UploadClient }
+    control "moby.buildkit.v1"
+    bridge "moby.buildkit.v1.frontend"
+    files "moby.filesync.v1"
+    single_file "moby.filesync.v1"
+    secrets "moby.buildkit.secrets.v1"
+    ssh "moby.sshforward.v1"
+    content "containerd.services.content.v1"
+    upload "moby.upload.v1"
 }
+
+pub use bridge::llb_bridge_server::{LlbBridge, LlbBridgeServer};
+pub use content::content_client::ContentClient;
+pub use control::control_server::{Control, ControlServer};
+pub use files::auth_client::AuthClient;
+pub use files::file_send_client::FileSendClient;
+pub use files::file_sync_client::FileSyncClient;
+pub use secrets::secrets_client::SecretsClient;
+pub use single_file::file_send_client::FileSendClient as SingleFileClient;
+pub use ssh::ssh_client::SshClient;
+pub use upload::upload_client::UploadClient;
