@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use oci_client::client::{ClientConfig, ClientProtocol};
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference, RegistryOperation};
 use rand::{RngCore, SeedableRng};
 use serde_json::json;
 use skep_engine::images::{Digest, Images, ImagesConfig};
 use skep_proto::model::Timestamp;
+
+#[path = "../tests/kernel/upload.rs"]
+mod upload;
 
 const LAYERS: usize = 5;
 const FILES: usize = 1_600;
@@ -37,8 +37,6 @@ impl Drop for Running {
 }
 
 fn main() {
-    // `oci-client` panics without a TLS provider.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     runtime.block_on(run());
 }
@@ -180,19 +178,9 @@ async fn push(address: &str, layers: &[Vec<u8>], blobs: &[Vec<u8>]) -> String {
     let diff_ids: Vec<String> = layers.iter().map(|layer| Digest::of(layer).to_string()).collect();
     let described: Vec<_> = blobs.iter().map(|blob| (Digest::of(blob).to_string(), blob.len())).collect();
     let (config, manifest) = documents(&diff_ids, &described);
-    let client = Client::try_from(ClientConfig { protocol: ClientProtocol::Http, ..ClientConfig::default() });
-    let client = client.expect("a client");
-    let name = format!("{address}/big:1");
-    let reference: Reference = name.parse().expect("a reference");
-    let auth = client.auth(&reference, &RegistryAuth::Anonymous, RegistryOperation::Push).await;
-    auth.expect("an open registry");
-    for blob in blobs.iter().chain([&config]) {
-        let pushed = client.push_blob(&reference, blob.clone(), &Digest::of(blob).to_string()).await;
-        pushed.expect("the registry takes a blob");
-    }
-    let media_type = "application/vnd.oci.image.manifest.v1+json".parse().expect("a media type");
-    client.push_manifest_raw(&reference, manifest, media_type).await.expect("the registry takes a manifest");
-    name
+    let blobs: Vec<&[u8]> = blobs.iter().chain([&config]).map(Vec::as_slice).collect();
+    upload::upload(address, "big:1", &blobs, &manifest, None).await;
+    format!("{address}/big:1")
 }
 
 /// Streams an archive of `docker save` with compressed layers.

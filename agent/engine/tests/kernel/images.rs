@@ -12,9 +12,6 @@ use base64::Engine;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use oci_client::client::{ClientConfig, ClientProtocol};
-use oci_client::secrets::RegistryAuth as OciAuth;
-use oci_client::{Client, Reference, RegistryOperation};
 use rustix::mount::{MountFlags, UnmountFlags};
 use serde_json::json;
 use skep_engine::images::{CollectPolicy, Digest, ImageError, Images, ImagesConfig, Import, PullPolicy};
@@ -231,8 +228,6 @@ struct Registry {
 
 impl Registry {
     async fn start(password: bool) -> Self {
-        // `oci-client` panics without a TLS provider.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().unwrap();
         // Another process may take the free port before the registry binds it, so this is retried.
         for _ in 0..5 {
@@ -273,18 +268,11 @@ impl Registry {
         panic!("docker-registry does not start");
     }
 
-    async fn push(&self, name: &str, layers: &[Vec<u8>], auth: OciAuth) -> Vec<u8> {
+    async fn push(&self, name: &str, layers: &[Vec<u8>], login: Option<(&str, &str)>) -> Vec<u8> {
         let blobs: Vec<Vec<u8>> = layers.iter().map(|layer| gzip(layer)).collect();
         let (config, manifest) = documents(layers, &blobs);
-        let client =
-            Client::try_from(ClientConfig { protocol: ClientProtocol::Http, ..ClientConfig::default() }).unwrap();
-        let reference: Reference = format!("{}/{name}", self.address).parse().unwrap();
-        client.auth(&reference, &auth, RegistryOperation::Push).await.unwrap();
-        for blob in blobs.iter().chain([&config]) {
-            client.push_blob(&reference, blob.clone(), &Digest::of(blob).to_string()).await.unwrap();
-        }
-        let media_type = "application/vnd.oci.image.manifest.v1+json".parse().unwrap();
-        client.push_manifest_raw(&reference, manifest.clone(), media_type).await.unwrap();
+        let blobs: Vec<&[u8]> = blobs.iter().chain([&config]).map(Vec::as_slice).collect();
+        crate::upload::upload(&self.address, name, &blobs, &manifest, login).await;
         manifest
     }
 }
@@ -319,7 +307,7 @@ async fn images_are_pulled_from_debians_registry() {
     let images = open(ImagesConfig::new(root.path().into())).await;
     let layers: Vec<Vec<u8>> =
         (0..5).map(|i| layer(|a| file(a, &format!("file{i}"), &"x".repeat(300_000 + i)))).collect();
-    let manifest = registry.push("team/app:1", &layers, OciAuth::Anonymous).await;
+    let manifest = registry.push("team/app:1", &layers, None).await;
     let reference = format!("{}/team/app:1", registry.address);
     let lines = drain(&images, &reference, None).await.unwrap();
     assert_eq!(lines.last().unwrap(), &format!("Status: Downloaded newer image for {reference}"));
@@ -350,7 +338,7 @@ async fn a_registry_with_authentication_needs_the_password() {
     let root = tempfile::tempdir().unwrap();
     let images = open(ImagesConfig::new(root.path().into())).await;
     let layers = [layer(|a| file(a, "f", "x"))];
-    registry.push("app:1", &layers, OciAuth::Basic("user".into(), "secret".into())).await;
+    registry.push("app:1", &layers, Some(("user", "secret"))).await;
     let auth = |json: &str| RegistryAuth(base64::engine::general_purpose::URL_SAFE.encode(json));
     let reference = format!("{}/app:1", registry.address);
     let denied = drain(&images, &reference, None).await.unwrap_err();
@@ -373,7 +361,7 @@ async fn skopeo_archives_are_loaded() {
     let registry = Registry::start(false).await;
     let root = tempfile::tempdir().unwrap();
     let layers = [layer(|a| file(a, "f", "one")), layer(|a| file(a, "g", "two"))];
-    registry.push("app:1", &layers, OciAuth::Anonymous).await;
+    registry.push("app:1", &layers, None).await;
     for (form, name) in [("docker-archive", "Loaded image: app:9"), ("oci-archive", "Loaded image: app:9")] {
         let archive = root.path().join(format!("{form}.tar"));
         let status = Command::new("skopeo")

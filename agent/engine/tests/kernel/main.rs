@@ -12,4 +12,5 @@ mod policies;
 mod resources;
 mod restart;
 mod runtimes;
+mod upload;
 mod volumes;
