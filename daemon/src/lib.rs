@@ -32,7 +32,7 @@ use anyhow::Context;
 use config::{Config, Flags};
 use node::NodeServices;
 use rustix::fs::FlockOperation;
-use skep_backend::{Backend, BoxDuplex, Swarm};
+use skep_backend::{Backend, Swarm};
 use skep_dashboard::{Dashboard, Services};
 use skep_docker::{self as docker, Host, HttpEngines};
 use skep_kubernetes as kubernetes;
@@ -93,14 +93,14 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let backend = Backend {
         swarm: cluster.clone(),
         engine: services.engine.clone(),
-        remote: Arc::new(HttpEngines::new(cluster)),
+        remote: Arc::new(HttpEngines::new(Arc::new(cluster))),
         clock: Arc::new(node::now),
         requests: Arc::default(),
         author: None,
     };
     let (notifying, membership) = (backend.clone(), backend.swarm.clone());
     let docker = docker::router(backend.clone(), host(commit));
-    let dashboard = dashboard(docker.clone(), backend.clone(), &config);
+    let dashboard = dashboard(backend.clone(), &config);
     let router = skep_dashboard::api(dashboard.clone())
         .merge(kubernetes::access::router(backend.clone(), config.kubernetes))
         .fallback_service(docker);
@@ -209,22 +209,11 @@ fn data_path(config: &Config) -> IpAddr {
     config.data_path.or(config.advertise).or(towards).or_else(outside).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-fn dashboard(api: axum::Router, backend: Backend, config: &Config) -> Dashboard {
-    // The dashboard reaches containers of all nodes as any client does, without a socket.
-    let connect = move || {
-        let (client, server) = tokio::io::duplex(64 << 10);
-        let api = api.clone();
-        tokio::spawn(async move {
-            if let Err(error) = docker::serve_connection(server, api).await {
-                tracing::debug!(%error, "a connection of the dashboard ended");
-            }
-        });
-        Box::new(client) as BoxDuplex
-    };
+fn dashboard(backend: Backend, config: &Config) -> Dashboard {
     let send = |url: String, message| Box::pin(async move { notify::send(&url, &message).await }) as _;
     let socket = config.api.socket();
     let apply = move |request| Box::pin(apply::run(socket.clone(), request)) as _;
-    let services = Services { connect: Arc::new(connect), send: Arc::new(send), apply: Arc::new(apply) };
+    let services = Services { send: Arc::new(send), apply: Arc::new(apply) };
     Dashboard::new(Observer::new(backend), services)
 }
 

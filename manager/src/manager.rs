@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use skep_backend::control::ClusterCounts;
 use skep_backend::events::EventLog;
+use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_identity::Connector;
 use skep_proto::model::Clock;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
@@ -132,7 +133,8 @@ pub struct Manager {
 
 impl Manager {
     /// Starts a manager whose Raft member is on disk or is about to be added to the group. With `new`, it starts a new
-    /// cluster. It accepts connections from `listener`; `connector` has the identity of this node.
+    /// cluster. It accepts connections from `listener`; `connector` has the identity of this node. `remote` makes the
+    /// client for calls to nodes.
     ///
     /// # Errors
     /// [`ManagerError`], with what the operator can do.
@@ -141,6 +143,7 @@ impl Manager {
         listener: impl Listener,
         connector: Connector,
         clock: Clock,
+        remote: fn(Arc<dyn EngineStreams>) -> Arc<dyn RemoteImages>,
         new: Option<NewCluster>,
     ) -> Result<Self, ManagerError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -190,6 +193,7 @@ impl Manager {
             proposer: Arc::clone(&proposer),
             membership: Arc::clone(&membership),
             streams: Arc::new(streams.clone()),
+            remote: remote(Arc::new(streams.clone())),
             vitals: Arc::clone(&relay) as Arc<_>,
             events,
         }));

@@ -430,13 +430,11 @@ pub enum ControlError {
     WrongUnlockKey,
     /// There is no leader, or this manager cannot reach it.
     #[error(
-        "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
+        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
     NoLeader,
     /// No answer in time; the change may have been committed.
-    #[error(
-        "rpc error: code = DeadlineExceeded desc = the managers did not answer in time; the change may still take effect: look before you repeat it"
-    )]
+    #[error("the managers did not answer in time; the change may still take effect: look before you repeat it")]
     Timeout,
     #[error("{kind} {reference} not found")]
     NotFound {
@@ -454,14 +452,14 @@ pub enum ControlError {
         reference: String,
         matches: usize,
     },
-    #[error("rpc error: code = AlreadyExists desc = {0}")]
+    #[error("{0}")]
     NameConflict(String),
     /// The object changed after the client read it.
-    #[error("rpc error: code = Unknown desc = update out of sequence")]
+    #[error("update out of sequence")]
     OutOfSequence,
-    #[error("rpc error: code = InvalidArgument desc = {0}")]
+    #[error("{0}")]
     InvalidArgument(String),
-    #[error("rpc error: code = FailedPrecondition desc = {0}")]
+    #[error("{0}")]
     FailedPrecondition(String),
     /// Not implemented yet.
     #[error("{0} is not supported by skep yet")]

@@ -141,11 +141,11 @@ impl Backend {
         let own = self.engine.image_manifest(reference, None).await;
         let mut copies: Vec<Copy> = own.into_iter().map(|shared| Copy { shared, is_here: true }).collect();
         let others = self.other_nodes().await.unwrap_or_default();
-        let asking = others.into_iter().map(|node| self.remote.image_manifest(node, reference));
+        let asking = others.into_iter().map(|node| self.remote.image(node, reference, None));
         let answers = futures_util::stream::iter(asking).buffer_unordered(PARALLEL);
         let mut answers = std::pin::pin!(answers.take_until(tokio::time::sleep(NODES)));
         while let Some(answer) = answers.next().await {
-            copies.extend(answer.into_iter().map(|shared| Copy { shared, is_here: false }));
+            copies.extend(answer.ok().and_then(|image| image.manifest).map(|shared| Copy { shared, is_here: false }));
         }
         copies
     }

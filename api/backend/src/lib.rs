@@ -11,6 +11,7 @@ pub mod control;
 pub mod counters;
 pub mod engine;
 pub mod events;
+mod exec;
 pub mod image_pins;
 pub mod image_places;
 pub mod image_transfer;

@@ -104,10 +104,7 @@ impl Reader {
         .into();
         let lines = if self.backend.node() == Some(node) {
             let lines = self.backend.engine.logs(&container.to_string(), self.query.clone()).await;
-            lines.map_err(|error| match error {
-                crate::EngineError::NoSuchContainer(_) => RemoteError::NoSuchContainer(container),
-                error => RemoteError::Failed(error.to_string()),
-            })
+            lines.map_err(RemoteError::from)
         } else {
             let tty = view.task.spec.containers.first().is_some_and(|c| c.tty);
             self.backend.remote.logs(node, container, tty, &self.query).await
@@ -126,7 +123,7 @@ impl Reader {
                 })
                 .boxed(),
             // The log is removed with the container, as happens to old tasks.
-            Err(RemoteError::NoSuchContainer(_)) => stream::empty().boxed(),
+            Err(RemoteError::NotFound(_)) => stream::empty().boxed(),
             Err(error) => stream::iter([missing(&error)]).boxed(),
         }
     }

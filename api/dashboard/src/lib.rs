@@ -8,7 +8,6 @@
 //! [`serve_connection`] serves them there.
 
 mod compress;
-mod docker;
 mod form;
 mod guard;
 mod live;
@@ -27,7 +26,6 @@ use http::HeaderMap;
 use http::header::HOST;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use skep_backend::BoxDuplex;
 use skep_observe::observer::Observer;
 use skep_proto::model::{ServiceId, Timestamp};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -43,9 +41,6 @@ pub use routes::api;
 
 /// Largest request in bytes.
 const MAX_REQUEST: usize = 1 << 20;
-
-/// Connects to the Docker API of this daemon, which reaches the containers of all nodes.
-pub type Connect = Arc<dyn Fn() -> BoxDuplex + Send + Sync>;
 
 /// Sends a message to a webhook.
 pub type SendMessage = Arc<dyn Fn(String, serde_json::Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
@@ -68,7 +63,6 @@ pub type Apply = Arc<dyn Fn(ApplyRequest) -> BoxFuture<'static, Result<String, S
 /// What the daemon does for the dashboard.
 #[derive(Clone)]
 pub struct Services {
-    pub connect: Connect,
     pub send: SendMessage,
     pub apply: Apply,
 }
@@ -110,7 +104,6 @@ struct Shared {
     notes: Mutex<HashMap<String, Note>>,
     terminals: Terminals,
     storage: routes::storage::Latest,
-    connect: Connect,
     send: SendMessage,
     apply: Apply,
 }
@@ -125,7 +118,7 @@ struct App {
 
 impl Dashboard {
     pub fn new(observer: Observer, services: Services) -> Self {
-        let Services { connect, send, apply } = services;
+        let Services { send, apply } = services;
         let shared = Shared {
             links: Links::default(),
             pages: Pages::default(),
@@ -134,7 +127,6 @@ impl Dashboard {
             notes: Mutex::default(),
             terminals: Terminals::default(),
             storage: Mutex::default(),
-            connect,
             send,
             apply,
         };

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde::Serialize;
 use skep_backend::build::{BuildError, BuildErrorKind};
-use skep_backend::{BackendError, ControlError, EngineError};
+use skep_backend::{BackendError, ControlError, EngineError, RemoteError};
 use skep_docker_json::RequestError;
 use skep_docker_json::detach::InvalidKeys;
 use skep_proto::reference::with_default_tag;
@@ -144,7 +144,28 @@ impl From<ControlError> for ApiError {
             | ControlError::Internal { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         };
         log_chain(&error);
-        Self::new(status, error.to_string())
+        // dockerd passes on the errors of Swarm's gRPC service, and clients match their texts.
+        let code = match error {
+            ControlError::NoLeader | ControlError::OutOfSequence => "Unknown",
+            ControlError::Timeout => "DeadlineExceeded",
+            ControlError::NameConflict(_) => "AlreadyExists",
+            ControlError::InvalidArgument(_) => "InvalidArgument",
+            ControlError::FailedPrecondition(_) => "FailedPrecondition",
+            _ => return Self::new(status, error.to_string()),
+        };
+        Self::new(status, format!("rpc error: code = {code} desc = {error}"))
+    }
+}
+
+impl From<RemoteError> for ApiError {
+    fn from(error: RemoteError) -> Self {
+        match error {
+            RemoteError::Control(error) => error.into(),
+            RemoteError::Broken(text) => Self::bad_gateway(text),
+            RemoteError::NotFound(text) => Self::not_found(text),
+            RemoteError::Refused(text) => Self::bad_request(text),
+            RemoteError::Failed(text) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, text),
+        }
     }
 }
 
@@ -211,6 +232,13 @@ mod tests {
         for (error, status) in cases {
             assert_eq!(error.status.as_u16(), status, "{}", error.message);
         }
+    }
+
+    #[test]
+    fn errors_of_the_cluster_have_swarms_prefix() {
+        let error = ApiError::from(ControlError::OutOfSequence);
+        assert_eq!(error.message(), "rpc error: code = Unknown desc = update out of sequence");
+        assert_eq!(ApiError::from(ControlError::NotLocked).message(), "swarm is not locked");
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         Local { engine: backend.engine.clone(), clock: backend.clock.clone(), stream_tasks: TaskTracker::new() };
     let version = host.version.clone();
     let buildkit = backend.engine.builder().map(BuildKit::new);
-    let app = App { backend, local: local.clone(), host, connections: remote::Connections::default() };
+    let app = App { backend, local: local.clone(), host };
     let proxied = routes::containers::container_routes()
         .merge(routes::exec::routes())
         .merge(routes::build::routes(buildkit.clone()))
@@ -58,7 +58,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::system::routes())
         .merge(routes::events::routes())
         .merge(routes::doctor::cluster_routes())
-        .merge(routes::image_places::routes())
+        .merge(routes::images::places::routes())
         .merge(routes::swarm::routes())
         .merge(routes::nodes::routes())
         .merge(routes::services::routes())
@@ -67,8 +67,8 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::volumes::routes())
         .merge(routes::volume_copies::routes())
         .merge(routes::images::routes())
-        .merge(routes::image_transfer::routes())
-        .merge(routes::files::routes())
+        .merge(routes::images::transfer::routes())
+        .merge(routes::secrets::routes())
         .merge(routes::containers::collection_routes())
         .merge(routes::unsupported::routes())
         .with_state(app)
@@ -85,7 +85,7 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
         routes::containers::container_routes().merge(routes::exec::routes()).merge(routes::networks::node_routes());
     // A client has its session with the node that it speaks to.
     let routes = routes.merge(routes::build::routes(None));
-    let routes = routes.merge(routes::doctor::node_routes()).merge(routes::image_content::node_routes());
+    let routes = routes.merge(routes::doctor::node_routes()).merge(routes::images::content::node_routes());
     let routes = routes.with_state(local);
     api_version::layer(with_not_found(routes), version)
 }

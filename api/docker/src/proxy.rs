@@ -12,7 +12,6 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use http::header::HOST;
 use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
 use skep_backend::ControlPlane;
@@ -23,6 +22,7 @@ use skep_proto::percent;
 use crate::api_version::PEER_VERSION;
 use crate::error::ApiError;
 use crate::extract::ApiVersion;
+use crate::remote;
 use crate::state::App;
 
 /// Passes the request to this node's routes, or to the node that has the container or exec session.
@@ -76,11 +76,10 @@ pub(crate) async fn forward_json(
 ) -> Result<Option<Response>, ApiError> {
     let Location::Node(control, node) = app.backend.locate_container(container).await? else { return Ok(None) };
     let request = http::Request::post(format!("/v{}{path}", PEER_VERSION.min(version)))
-        .header(HOST, HeaderValue::from_static("engine"))
         .header(http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
         .body(Body::from(body.to_string()))
         .map_err(|e| ApiError::bad_request(format!("the path is not valid: {e}")))?;
-    Ok(Some(app.connections.send(&*control, node, request).await?.map(Body::new)))
+    Ok(Some(remote::send(control.open_engine(node).await?, node, request).await?))
 }
 
 /// Forwards a request, its answer, and the stream after an upgrade.
@@ -97,14 +96,14 @@ async fn forward(
         *request.uri_mut() =
             versioned.parse().map_err(|e| ApiError::bad_request(format!("the path is not valid: {e}")))?;
     }
-    request.headers_mut().insert(HOST, HeaderValue::from_static("engine"));
     // Extensions belong to this server and must not be forwarded.
     let (mut parts, body) = request.into_parts();
     parts.extensions = http::Extensions::new();
-    let mut response = app.connections.send(control, node, http::Request::from_parts(parts, body)).await?;
+    let mut response =
+        remote::send(control.open_engine(node).await?, node, http::Request::from_parts(parts, body)).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let engine = hyper::upgrade::on(&mut response);
-        app.connections.spawn(async move {
+        app.local.stream_tasks.spawn(async move {
             if let (Ok(client), Ok(engine)) = tokio::join!(client, engine) {
                 let (mut client, mut engine) = (TokioIo::new(client), TokioIo::new(engine));
                 // Ends when both directions are closed; each closes independently.
@@ -114,7 +113,7 @@ async fn forward(
         // The answer keeps its reason phrase, which clients show.
         return Ok(response.map(|_| Body::empty()));
     }
-    Ok(response.map(Body::new))
+    Ok(response)
 }
 
 #[cfg(test)]

@@ -1,115 +1,216 @@
-//! Requests to the engines of other nodes, which serve [`crate::local_router`].
+//! The client of all calls from managers to nodes, which serve [`crate::local_router`]. Paths, headers and bodies are
+//! those that released nodes understand.
 
 use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::body::Body;
-use futures_util::stream::{BoxStream, StreamExt};
-use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderValue, StatusCode};
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use bytes::{Bytes, BytesMut};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
+use http::request::Builder;
+use http::{HeaderValue, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skep_backend::image_transfer::SharedManifest;
-use skep_backend::{ControlPlane, RemoteEngines, RemoteError, Swarm};
+use serde_json::{Value, json};
+use skep_backend::engine::{Attached, TerminalSize};
+use skep_backend::image_transfer::{Archive, SharedManifest};
+use skep_backend::remote::{EngineStreams, NodeImage, RemoteImages, Terminal};
+use skep_backend::{BoxDuplex, RemoteEngines, RemoteError};
+use skep_docker_json::stdcopy::{self, Kind};
 use skep_proto::model::doctor::{Question, Report};
-use skep_proto::model::engine::{LogLine, LogQuery};
+use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output, OutputStream};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::{ContainerId, NodeId};
-use tokio_util::task::TaskTracker;
+use skep_proto::percent;
+use tokio_util::io::ReaderStream;
 
-use crate::error::ApiError;
 use crate::log_lines;
-use crate::routes::image_content::{IS_LOCAL, PLATFORM, TAGGED_AT};
+use crate::routes::images::content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
 
-/// Largest report of `skep doctor`, in bytes. A node among a thousand, with ten thousand tasks, reports less than 2 MB.
-const MAX_REPORT: usize = 16 << 20;
+/// Largest answer in bytes. A node among a thousand, with ten thousand tasks, reports less than 2 MB to `skep doctor`.
+const MAX_ANSWER: usize = 16 << 20;
 /// Largest manifest in bytes, as in registries.
 const MAX_MANIFEST: usize = 4 << 20;
-/// Largest error answer, in bytes.
-const MAX_ERROR: usize = 64 << 10;
+/// Bytes of one read from a process.
+const READ: usize = 32 << 10;
 
-#[derive(Clone, Default)]
-pub(crate) struct Connections(TaskTracker);
+type Response = http::Response<Body>;
 
-impl Connections {
-    ///
-    /// # Errors
-    /// 503 when the node cannot be reached, 502 when the connection breaks.
-    pub(crate) async fn send(
-        &self,
-        control: &dyn ControlPlane,
-        node: NodeId,
-        request: http::Request<Body>,
-    ) -> Result<http::Response<Incoming>, ApiError> {
-        let connection = control.open_engine(node).await?;
-        let broken = |error: hyper::Error| ApiError::bad_gateway(format!("node {node} broke off: {error}"));
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(connection)).await.map_err(broken)?;
-        self.0.spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(node.id = %node, %error, "a connection to an engine ended");
-            }
-        });
-        sender.send_request(request).await.map_err(broken)
-    }
-
-    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.0.spawn(work);
-    }
+/// Sends a request on a connection to the engine of `node`, and returns the answer whatever its status.
+pub(crate) async fn send(
+    connection: BoxDuplex,
+    node: NodeId,
+    mut request: Request<Body>,
+) -> Result<Response, RemoteError> {
+    request.headers_mut().insert(HOST, HeaderValue::from_static("engine"));
+    let response = skep_io::http::send(connection, request).await;
+    Ok(response.map_err(|error| RemoteError::Broken(format!("node {node} broke off: {error}")))?.map(Body::new))
 }
 
-/// Reaches the engines of other nodes over the Docker Engine API.
-pub struct HttpEngines {
-    swarm: Arc<dyn Swarm>,
-    connections: Connections,
-}
+pub struct HttpEngines(Arc<dyn EngineStreams>);
 
 impl HttpEngines {
-    pub fn new(swarm: Arc<dyn Swarm>) -> Self {
-        Self { swarm, connections: Connections::default() }
+    pub fn new(streams: Arc<dyn EngineStreams>) -> Self {
+        Self(streams)
     }
 
-    async fn send(&self, node: NodeId, request: http::Request<Body>) -> Result<http::Response<Incoming>, RemoteError> {
-        let control = self.swarm.control().map_err(|error| RemoteError::Failed(error.to_string()))?;
-        self.connections.send(&*control, node, request).await.map_err(|e| RemoteError::Failed(e.message().to_owned()))
+    async fn send(&self, node: NodeId, request: Builder, json: Option<String>) -> Result<Response, RemoteError> {
+        let request = match json {
+            Some(json) => request.header(CONTENT_TYPE, "application/json").body(json.into()),
+            None => request.body(Body::empty()),
+        };
+        let request = request.map_err(|error| RemoteError::Refused(error.to_string()))?;
+        send(self.0.open(node).await?, node, request).await
     }
-}
 
-impl HttpEngines {
-    /// POST of a question to a route that only skep has. `feature` is what an older daemon lacks.
-    async fn ask<Q: Serialize + Sync, A: DeserializeOwned>(
+    /// As [`Self::send`]; a status of failure is an error with the node's message.
+    async fn call(&self, node: NodeId, request: Builder, json: Option<String>) -> Result<Response, RemoteError> {
+        let response = self.send(node, request, json).await?;
+        let status = response.status();
+        if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response);
+        }
+        let answer: Value = read(response).await.unwrap_or_default();
+        let text = answer["message"].as_str().map_or_else(|| format!("it answers {status}"), str::to_owned);
+        Err(match status {
+            StatusCode::NOT_FOUND => RemoteError::NotFound(text),
+            StatusCode::BAD_REQUEST | StatusCode::CONFLICT => RemoteError::Refused(text),
+            _ => RemoteError::Failed(text),
+        })
+    }
+
+    /// Posts a request whose connection becomes a stream.
+    async fn upgrade(&self, node: NodeId, path: String, json: Option<String>) -> Result<BoxDuplex, RemoteError> {
+        let request = Request::post(path).header(CONNECTION, "Upgrade").header(UPGRADE, "tcp");
+        let upgraded = hyper::upgrade::on(self.call(node, request, json).await?).await;
+        Ok(Box::new(TokioIo::new(upgraded.map_err(unreadable)?)))
+    }
+
+    /// Posts a question to a route that only skep has. `feature` is what an older daemon lacks.
+    async fn ask<A: DeserializeOwned>(
         &self,
         node: NodeId,
         path: &str,
-        question: &Q,
+        question: &(impl Serialize + Sync),
         feature: &str,
     ) -> Result<A, RemoteError> {
-        let request = http::Request::post(path)
-            .header(HOST, HeaderValue::from_static("engine"))
-            .header(CONTENT_TYPE, HeaderValue::from_static("application/json"))
-            .body(Body::from(serde_json::to_vec(question).map_err(unreadable)?));
-        let response = self.send(node, request.map_err(unreadable)?).await?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_REPORT).collect().await.map_err(unreadable)?.to_bytes();
-        if status == StatusCode::NOT_FOUND {
-            return Err(RemoteError::Failed(format!("its daemon is older than {feature}: upgrade it")));
+        let question = serde_json::to_string(question).map_err(unreadable)?;
+        match self.call(node, Request::post(path), Some(question)).await {
+            Err(RemoteError::NotFound(_)) => {
+                Err(RemoteError::Failed(format!("its daemon is older than {feature}: upgrade it")))
+            }
+            response => read(response?).await,
         }
-        if !status.is_success() {
-            let text = String::from_utf8_lossy(&body);
-            return Err(RemoteError::Failed(format!("it answers {status}: {}", text.trim())));
-        }
-        serde_json::from_slice(&body).map_err(unreadable)
+    }
+
+    /// `form` has the parameters that say what comes before each line.
+    async fn log(&self, node: NodeId, id: ContainerId, query: &LogQuery, form: &str) -> Result<Archive, RemoteError> {
+        let moment = |nanos: Option<u64>| {
+            nanos.map_or_else(String::new, |n| format!("{}.{:09}", n / 1_000_000_000, n % 1_000_000_000))
+        };
+        let [stdout, stderr, follow] = [query.stdout, query.stderr, query.follow].map(u8::from);
+        let tail = query.tail.map_or_else(|| "all".to_owned(), |n| n.to_string());
+        let (since, until) = (moment(query.since_nanos), moment(query.until_nanos));
+        let path = format!(
+            "/containers/{id}/logs?{form}&stdout={stdout}&stderr={stderr}&follow={follow}&tail={tail}\
+             &since={since}&until={until}"
+        );
+        self.call(node, Request::get(path), None).await.map(chunks)
+    }
+}
+
+#[async_trait]
+impl RemoteImages for HttpEngines {
+    async fn image(&self, node: NodeId, reference: &str, ticket: Option<&str>) -> Result<NodeImage, RemoteError> {
+        let ticket = ticket.map(|ticket| format!("&ticket={ticket}")).unwrap_or_default();
+        let path = format!("/skep/images/manifest?reference={}{ticket}", percent::encode(reference));
+        let (head, body) = self.send(node, Request::get(path), None).await?.into_parts();
+        let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
+        let manifest = match head.status {
+            StatusCode::OK => Some(SharedManifest {
+                manifest: axum::body::to_bytes(body, MAX_MANIFEST).await.map_err(unreadable)?,
+                index: header(INDEX).map(str::to_owned),
+                tagged_at: header(TAGGED_AT).and_then(|at| at.parse().ok()).unwrap_or_default(),
+                is_local: header(IS_LOCAL) == Some("true"),
+                platform: header(PLATFORM).unwrap_or_default().to_owned(),
+            }),
+            _ => None,
+        };
+        let address = header(ADDRESS).and_then(|address| address.parse().ok());
+        Ok(NodeImage { manifest, address, is_pulling: header(IS_PULLING) == Some("true") })
+    }
+
+    async fn image_blob(&self, node: NodeId, digest: &str, offset: u64) -> Result<Archive, RemoteError> {
+        self.call(node, Request::get(format!("/skep/images/blobs/{digest}?offset={offset}")), None).await.map(chunks)
     }
 }
 
 #[async_trait]
 impl RemoteEngines for HttpEngines {
+    async fn exec(
+        &self,
+        node: NodeId,
+        container: ContainerId,
+        config: ExecConfig,
+    ) -> Result<(String, Attached), RemoteError> {
+        let ExecConfig { command, env, user, dir, tty, privileged, detach_keys, console_size, .. } = config;
+        let create = json!({"Cmd": command, "Env": env, "User": user, "WorkingDir": dir, "Tty": tty,
+            "Privileged": privileged, "DetachKeys": detach_keys, "AttachStdin": config.attach_stdin,
+            "AttachStdout": config.attach_stdout, "AttachStderr": config.attach_stderr});
+        let request = Request::post(format!("/containers/{container}/exec"));
+        let created: Value = read(self.call(node, request, Some(create.to_string())).await?).await?;
+        let id = created["Id"].as_str().ok_or_else(|| unreadable("it has no Id"))?.to_owned();
+        let start = json!({"Detach": false, "Tty": tty, "ConsoleSize": console_size});
+        let connection = self.upgrade(node, format!("/exec/{id}/start"), Some(start.to_string())).await?;
+        Ok((id, attached(connection, tty)))
+    }
+
+    async fn exit_code(&self, node: NodeId, exec: &str) -> Result<Option<i32>, RemoteError> {
+        let state: Value = read(self.call(node, Request::get(format!("/exec/{exec}/json")), None).await?).await?;
+        Ok(state["ExitCode"].as_i64().and_then(|code| code.try_into().ok()))
+    }
+
+    async fn attach(
+        &self,
+        node: NodeId,
+        container: ContainerId,
+        tty: bool,
+        streams: [bool; 3],
+    ) -> Result<Attached, RemoteError> {
+        let [stdin, stdout, stderr] = streams.map(u8::from);
+        let path = format!("/containers/{container}/attach?stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}");
+        Ok(attached(self.upgrade(node, path, None).await?, tty))
+    }
+
+    async fn resize(&self, node: NodeId, terminal: &Terminal, size: TerminalSize) -> Result<(), RemoteError> {
+        let owner = match terminal {
+            Terminal::Container(id) => format!("/containers/{id}"),
+            Terminal::Exec(id) => format!("/exec/{id}"),
+        };
+        let request = Request::post(format!("{owner}/resize?h={}&w={}", size.height, size.width));
+        self.call(node, request, None).await.map(drop)
+    }
+
+    async fn dial(&self, node: NodeId, container: ContainerId, port: u16) -> Result<BoxDuplex, RemoteError> {
+        self.upgrade(node, format!("/containers/{container}/dial?port={port}"), None).await
+    }
+
+    async fn log_text(
+        &self,
+        node: NodeId,
+        container: ContainerId,
+        tty: bool,
+        query: &LogQuery,
+        timestamps: bool,
+    ) -> Result<BoxStream<'static, io::Result<Output>>, RemoteError> {
+        Ok(output(self.log(node, container, query, &format!("timestamps={timestamps}")).await?, tty))
+    }
+
     async fn logs(
         &self,
         node: NodeId,
@@ -117,34 +218,7 @@ impl RemoteEngines for HttpEngines {
         tty: bool,
         query: &LogQuery,
     ) -> Result<BoxStream<'static, io::Result<LogLine>>, RemoteError> {
-        let flag = |set: bool| if set { "1" } else { "0" };
-        let moment = |nanos: Option<u64>| {
-            nanos.map_or_else(String::new, |n| format!("{}.{:09}", n / 1_000_000_000, n % 1_000_000_000))
-        };
-        let target = format!(
-            "/containers/{container}/logs?timestamps=1&details=1&stdout={}&stderr={}&follow={}&tail={}&since={}&until={}",
-            flag(query.stdout),
-            flag(query.stderr),
-            flag(query.follow),
-            query.tail.map_or_else(|| "all".to_owned(), |n| n.to_string()),
-            moment(query.since_nanos),
-            moment(query.until_nanos),
-        );
-        let request = http::Request::get(target).header(HOST, "engine").body(Body::empty());
-        let response = self.send(node, request.map_err(unreadable)?).await?;
-        let status = response.status();
-        if status == StatusCode::NOT_FOUND {
-            return Err(RemoteError::NoSuchContainer(container));
-        }
-        if !status.is_success() {
-            let body = axum::body::to_bytes(Body::new(response.into_body()), MAX_ERROR).await.unwrap_or_default();
-            let message = serde_json::from_slice::<serde_json::Value>(&body)
-                .ok()
-                .and_then(|v| v.get("message")?.as_str().map(str::to_owned));
-            return Err(RemoteError::Failed(message.unwrap_or_else(|| "its engine refused".to_owned())));
-        }
-        let chunks = response.into_body().into_data_stream().map(|chunk| chunk.map_err(io::Error::other));
-        Ok(log_lines::parse(chunks, tty))
+        Ok(log_lines::parse(self.log(node, container, query, "timestamps=1&details=1").await?, tty))
     }
 
     async fn doctor(&self, node: NodeId, question: &Question) -> Result<Report, RemoteError> {
@@ -153,22 +227,6 @@ impl RemoteEngines for HttpEngines {
 
     async fn storage(&self, node: NodeId) -> Result<StorageReport, RemoteError> {
         self.ask(node, "/skep/storage/node", &(), "the dashboard").await
-    }
-
-    async fn image_manifest(&self, node: NodeId, reference: &str) -> Result<SharedManifest, RemoteError> {
-        let query: String = url::form_urlencoded::byte_serialize(reference.as_bytes()).collect();
-        let path = format!("/skep/images/manifest?reference={query}");
-        let request = http::Request::get(path).header(HOST, "engine").body(Body::empty());
-        let response = self.send(node, request.map_err(unreadable)?).await?;
-        if !response.status().is_success() {
-            return Err(RemoteError::Failed("it does not have the image".into()));
-        }
-        let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let (index, platform) = (header("x-skep-index"), header(PLATFORM).unwrap_or_default());
-        let tagged_at = header(TAGGED_AT).and_then(|at| at.parse().ok()).unwrap_or_default();
-        let is_local = header(IS_LOCAL).is_some_and(|value| value == "true");
-        let manifest = Limited::new(response.into_body(), MAX_MANIFEST).collect().await.map_err(unreadable)?.to_bytes();
-        Ok(SharedManifest { manifest, index, tagged_at, is_local, platform })
     }
 
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError> {
@@ -180,6 +238,42 @@ impl RemoteEngines for HttpEngines {
     }
 }
 
-fn unreadable(error: impl std::fmt::Display) -> RemoteError {
-    RemoteError::Failed(format!("its answer cannot be read: {error}"))
+async fn read<A: DeserializeOwned>(response: Response) -> Result<A, RemoteError> {
+    let body = axum::body::to_bytes(response.into_body(), MAX_ANSWER).await.map_err(unreadable)?;
+    serde_json::from_slice(&body).map_err(unreadable)
 }
+
+fn chunks(response: Response) -> Archive {
+    response.into_body().into_data_stream().map_err(io::Error::other).boxed()
+}
+
+fn attached(connection: BoxDuplex, tty: bool) -> Attached {
+    let (reader, writer) = tokio::io::split(connection);
+    let output = output(ReaderStream::with_capacity(reader, READ).boxed(), tty);
+    Attached { tty, input: Some(Box::new(writer)), output }
+}
+
+/// The output of a process: raw bytes from a terminal, otherwise the payloads of frames.
+fn output(chunks: BoxStream<'static, io::Result<Bytes>>, tty: bool) -> BoxStream<'static, io::Result<Output>> {
+    if tty {
+        return chunks.map_ok(|bytes| Output { stream: OutputStream::Stdout, bytes }).boxed();
+    }
+    let frames = stream::try_unfold((chunks, BytesMut::new()), |(mut chunks, mut buffer)| async move {
+        loop {
+            if let Some((kind, bytes)) = stdcopy::take(&mut buffer).map_err(io::Error::other)? {
+                let stream = if let Kind::Output(stream) = kind { stream } else { OutputStream::Stderr };
+                return Ok(Some((Output { stream, bytes }, (chunks, buffer))));
+            }
+            let Some(chunk) = chunks.try_next().await? else { return Ok(None) };
+            buffer.extend_from_slice(&chunk);
+        }
+    });
+    frames.boxed()
+}
+
+fn unreadable(error: impl std::fmt::Display) -> RemoteError {
+    RemoteError::Broken(format!("its answer cannot be read: {error}"))
+}
+
+#[cfg(test)]
+mod tests;

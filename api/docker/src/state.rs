@@ -11,7 +11,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::ApiError;
 use crate::peer::Peer;
-use crate::remote::Connections;
 
 /// Version of this daemon, and its source of container ids.
 #[derive(Clone)]
@@ -41,7 +40,6 @@ pub(crate) struct App {
     pub backend: Backend,
     pub local: Local,
     pub host: Host,
-    pub connections: Connections,
 }
 
 impl FromRequestParts<Self> for App {

@@ -69,10 +69,13 @@ pub fn router(backend: Backend, listen: SocketAddr) -> Router {
         .with_state(Local { backend, listen })
 }
 
+/// `POST /skep/kubeconfig`: turns the Kubernetes API on, and returns a new token with the addresses and CA certificates
+/// of the managers.
 async fn access(State(local): State<Local>, axum::Json(request): axum::Json<AccessRequest>) -> Response {
     local.give(request).await.map_or_else(|error| refused(&error), |access| axum::Json(access).into_response())
 }
 
+/// `DELETE /skep/kubeconfig`: turns the Kubernetes API off.
 async fn turn_off(State(local): State<Local>) -> Response {
     local.close().await.map_or_else(|error| refused(&error), IntoResponse::into_response)
 }
@@ -82,7 +85,7 @@ fn refused(error: &ControlError) -> Response {
         ControlError::InvalidArgument(_) => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (status, axum::Json(json!({"message": crate::refusal::message(error)}))).into_response()
+    (status, axum::Json(json!({"message": error.to_string()}))).into_response()
 }
 
 impl Local {

@@ -165,7 +165,7 @@ impl Api {
         let control = backend.control()?;
         match (verb, target.sub.as_str()) {
             (_, "log" | "exec" | "attach" | "portforward") => {
-                stream::answer(control, call, target, credential.clone(), (self.backend.clock)()).await
+                stream::answer(&backend, call, target, credential.clone()).await
             }
             (Verb::Get, "scale") => {
                 let scale = write::get_scale(&World(control.current_state().await?), target)?;

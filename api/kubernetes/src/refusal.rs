@@ -4,7 +4,7 @@
 use axum::body::Body;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
-use skep_backend::ControlError;
+use skep_backend::{ControlError, RemoteError};
 
 use crate::kinds::Kind;
 
@@ -124,15 +124,21 @@ pub fn warn(response: &mut Response<Body>, text: &str) {
     }
 }
 
-/// The text of an error without the prefix that Docker's clients know.
-pub fn message(error: &ControlError) -> String {
-    let text = error.to_string();
-    text.rsplit_once("desc = ").map_or(text.as_str(), |(_, rest)| rest).to_owned()
+impl From<RemoteError> for Refusal {
+    fn from(error: RemoteError) -> Self {
+        match error {
+            RemoteError::Control(error) => error.into(),
+            RemoteError::Broken(text) => Self::new(502, "InternalError", text),
+            RemoteError::NotFound(text) => Self::new(404, "NotFound", text),
+            RemoteError::Refused(text) => Self::bad(text),
+            RemoteError::Failed(text) => Self::new(500, "InternalError", text),
+        }
+    }
 }
 
 impl From<ControlError> for Refusal {
     fn from(error: ControlError) -> Self {
-        let text = message(&error);
+        let text = error.to_string();
         let (code, reason) = match error {
             ControlError::NotInSwarm
             | ControlError::NotManager

@@ -149,8 +149,10 @@ impl ManagerRole {
             unlock,
         };
         let clock = Arc::clone(&self.clock);
+        let remote = |streams| Arc::new(skep_docker::HttpEngines::new(streams)) as _;
         let manager =
-            Manager::start(settings, self.dialer.listen(listener), self.connector.clone(), clock, new_cluster).await?;
+            Manager::start(settings, self.dialer.listen(listener), self.connector.clone(), clock, remote, new_cluster)
+                .await?;
         self.manager.store(Some(Arc::new(manager)));
         Ok(())
     }

@@ -47,6 +47,7 @@ use skep_backend::control::{
 };
 use skep_backend::counters::TaskCounters;
 use skep_backend::events::{EventFeed, EventLog};
+use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::usage::NetworkUsage;
 use skep_proto::convert::encode;
@@ -72,12 +73,6 @@ pub use volumes::VolumeService;
 
 /// How long a call waits for the other managers.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Connections to the engines of nodes, whichever manager holds their sessions.
-#[async_trait]
-pub trait EngineStreams: Send + Sync + 'static {
-    /// Opens a connection.
-    async fn open(&self, node: NodeId) -> Result<BoxDuplex, ControlError>;
-}
 
 /// Vitals of tasks, which only the manager that holds the sessions has.
 #[async_trait]
@@ -94,6 +89,7 @@ pub struct Parts {
     pub proposer: Arc<dyn Propose>,
     pub membership: Arc<Membership>,
     pub streams: Arc<dyn EngineStreams>,
+    pub remote: Arc<dyn RemoteImages>,
     pub vitals: Arc<dyn Vitals>,
     pub events: Arc<EventLog>,
 }

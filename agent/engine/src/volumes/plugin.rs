@@ -2,13 +2,18 @@
 //! socket in `/run/docker/plugins`, or at the address that a file in `/etc/docker/plugins` has.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::os::unix::net::UnixStream;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::Request;
+use http::header::{ACCEPT, CONTENT_TYPE, HOST};
+use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+use tokio_util::either::Either;
 
 use super::VolumeError;
 
@@ -21,7 +26,8 @@ const SHORT_PATIENCE: Duration = Duration::from_secs(5);
 /// Time limit for an answer. Mounting may include a connection to a server.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longest answer in bytes.
-const MAX_ANSWER: u64 = 16 << 20;
+const MAX_ANSWER: usize = 16 << 20;
+const MEDIA_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
 
 /// The directories in which plugins are looked for.
 #[derive(Debug, Clone)]
@@ -131,51 +137,34 @@ impl Plugin {
         }
     }
 
-    fn connect(&self) -> io::Result<Box<dyn Stream>> {
-        if let Some(path) = self.address.strip_prefix("unix://") {
-            let stream = UnixStream::connect(path)?;
-            stream.set_read_timeout(Some(self.patience))?;
-            stream.set_write_timeout(Some(self.patience))?;
-            return Ok(Box::new(stream));
-        }
-        let mut stream = Err(io::ErrorKind::AddrNotAvailable.into());
-        for address in self.address.trim_start_matches("tcp://").to_socket_addrs()? {
-            stream = stream.or_else(|_: io::Error| TcpStream::connect_timeout(&address, SHORT_PATIENCE));
-        }
-        let stream = stream?;
-        stream.set_read_timeout(Some(self.patience))?;
-        stream.set_write_timeout(Some(self.patience))?;
-        Ok(Box::new(stream))
-    }
-
-    /// HTTP 1.0, so that the answer ends with the connection and has no other length.
+    /// Blocks the thread, as the other work on volumes does.
     fn exchange(&self, call: &str, request: &Value) -> io::Result<Value> {
-        let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text.to_owned());
-        let mut stream = self.connect()?;
-        let body = request.to_string();
-        let accept = "application/vnd.docker.plugins.v1.2+json";
-        let head = format!(
-            "POST /{call} HTTP/1.0\r\nHost: plugin\r\nAccept: {accept}\r\nContent-Type: {accept}\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
-        stream.write_all(head.as_bytes())?;
-        stream.write_all(body.as_bytes())?;
-        let mut answer = String::new();
-        stream.take(MAX_ANSWER).read_to_string(&mut answer)?;
-        let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(|| invalid("it does not speak HTTP"))?;
-        let status = head.split(' ').nth(1).unwrap_or_default();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (status, body) = runtime.block_on(async { timeout(self.patience, self.post(call, request)).await })??;
+        let body = String::from_utf8_lossy(&body);
         match serde_json::from_str::<Value>(body.trim()) {
             // Errors have a status of their own, too, and a text in the same place.
-            Ok(answer) if status == "200" || answer["Err"].is_string() => Ok(answer),
-            _ if status == "200" && body.trim().is_empty() => Ok(Value::Null),
-            _ => Err(invalid(&format!("HTTP status {status}: {}", body.trim()))),
+            Ok(answer) if status == 200 || answer["Err"].is_string() => Ok(answer),
+            _ if status == 200 && body.trim().is_empty() => Ok(Value::Null),
+            _ => Err(io::Error::other(format!("HTTP status {status}: {}", body.trim()))),
         }
     }
+
+    async fn post(&self, call: &str, request: &Value) -> io::Result<(u16, Bytes)> {
+        let head = Request::post(format!("/{call}")).header(HOST, "plugin").header(ACCEPT, MEDIA_TYPE);
+        let request = head.header(CONTENT_TYPE, MEDIA_TYPE).body(request.to_string()).map_err(io::Error::other)?;
+        let stream = match self.address.strip_prefix("unix://") {
+            Some(path) => Either::Left(UnixStream::connect(path).await?),
+            None => {
+                let connecting = TcpStream::connect(self.address.trim_start_matches("tcp://"));
+                Either::Right(timeout(SHORT_PATIENCE, connecting).await??)
+            }
+        };
+        let (head, body) = skep_io::http::send(stream, request).await.map_err(io::Error::other)?.into_parts();
+        let body = Limited::new(body, MAX_ANSWER).collect().await.map_err(io::Error::other)?;
+        Ok((head.status.as_u16(), body.to_bytes()))
+    }
 }
-
-trait Stream: Read + Write {}
-
-impl<T: Read + Write> Stream for T {}
 
 /// A plugin's socket, or else the file with its address.
 fn file_of(places: &Places, name: &str) -> Option<PathBuf> {

@@ -21,7 +21,7 @@ fn serve(directory: &Path, content: PathBuf) -> Arc<Mutex<Vec<String>>> {
             while !head.ends_with("\r\n\r\n") {
                 let from = head.len();
                 client.read_line(&mut head).unwrap();
-                length = head[from..].strip_prefix("Content-Length: ").map_or(length, |n| n.trim().parse().unwrap());
+                length = head[from..].strip_prefix("content-length: ").map_or(length, |n| n.trim().parse().unwrap());
             }
             let mut body = vec![0; length];
             client.read_exact(&mut body).unwrap();

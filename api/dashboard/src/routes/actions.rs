@@ -60,7 +60,7 @@ pub async fn perform(
     if result.is_ok() {
         tracing::info!(by = %session.name, command, "an action of the dashboard");
     }
-    let result = result.map(|()| undo(&action, &before.overview)).map_err(|error| plain(&error.to_string()));
+    let result = result.map(|()| undo(&action, &before.overview)).map_err(|error| error.to_string());
     let is_removed = result.is_ok() && matches!(action, Action::Remove { .. });
     app.keep_note(&session, Note { command, result });
     Redirect::to(if is_removed { "/services" } else { back(&headers) }).into_response()
@@ -71,11 +71,6 @@ fn back(headers: &HeaderMap) -> &str {
     let referer = headers.get(REFERER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let path = referer.split_once("://").and_then(|(_, rest)| rest.find('/').map(|at| &rest[at..]));
     path.filter(|path| !path.starts_with("//") && !path.starts_with("/login/") && *path != "/do").unwrap_or("/")
-}
-
-/// Errors of Docker's API begin with codes of gRPC, which say nothing to a reader.
-fn plain(error: &str) -> String {
-    error.split_once(" desc = ").map_or(error, |(_, text)| text).to_owned()
 }
 
 impl App {
@@ -112,10 +107,5 @@ mod tests {
         assert_eq!(from("http://127.0.0.1:7443/services/web?x=1"), "/services/web?x=1");
         assert_eq!(from("http://a//evil.example"), "/");
         assert_eq!((from("nonsense"), from("http://a")), ("/".to_owned(), "/".to_owned()));
-    }
-
-    #[test]
-    fn errors_are_shown_without_codes() {
-        assert_eq!(plain("rpc error: code = InvalidArgument desc = no such image"), "no such image");
     }
 }

@@ -60,7 +60,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// `GET /metrics` for Prometheus: this node's containers, and the cluster if it is a manager.
+/// `GET /metrics`: for Prometheus, this node's containers, and the cluster if it is a manager.
 async fn metrics_of_node(State(dashboard): State<Dashboard>) -> Response {
     metrics_text(&dashboard).await
 }
@@ -83,13 +83,13 @@ async fn metrics_text(dashboard: &Dashboard) -> Response {
     ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
 }
 
-/// `GET /skep/top`.
+/// `GET /skep/top`: the nodes, services and problems that `skep top` shows.
 async fn show_top(State(dashboard): State<Dashboard>) -> Result<Response, ApiError> {
     let snapshot = dashboard.observer.complete_snapshot().await?;
     Ok(axum::Json(top::top(&snapshot)).into_response())
 }
 
-/// `POST /skep/dashboard` with an upgrade: the connection becomes one of a browser to the dashboard.
+/// `POST /skep/dashboard`: upgrades to the connection of a browser to the dashboard.
 async fn connect(State(dashboard): State<Dashboard>, mut request: Request) -> Result<Response, ApiError> {
     dashboard.observer.backend().control()?;
     if !request.headers().contains_key(UPGRADE) {
@@ -108,7 +108,7 @@ async fn connect(State(dashboard): State<Dashboard>, mut request: Request) -> Re
     Ok(response)
 }
 
-/// `POST /skep/dashboard/links`: the secret of a new link.
+/// `POST /skep/dashboard/links`: returns the secret of a new link to the dashboard.
 async fn make_link(
     State(dashboard): State<Dashboard>,
     axum::Json(grant): axum::Json<Grant>,
@@ -124,17 +124,19 @@ async fn make_link(
     Ok(axum::Json(LoginLink { secret }).into_response())
 }
 
-/// `DELETE /skep/dashboard/sessions`.
+/// `DELETE /skep/dashboard/sessions`: ends all sessions of the dashboard.
 async fn end_sessions(State(dashboard): State<Dashboard>) -> Result<StatusCode, ApiError> {
     session::end_all(&*dashboard.observer.backend().control()?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// `GET /skep/tokens`: the tokens, without their secrets.
 async fn list_tokens(State(dashboard): State<Dashboard>) -> Result<Response, ApiError> {
     let state = dashboard.observer.backend().control()?.current_state().await?;
     Ok(axum::Json(access::tokens(&*state)).into_response())
 }
 
+/// `POST /skep/tokens`: creates a token, and returns its secret.
 async fn create_token(
     State(dashboard): State<Dashboard>,
     axum::Json(new): axum::Json<NewToken>,
@@ -146,12 +148,13 @@ async fn create_token(
     Ok((StatusCode::CREATED, axum::Json(CreatedToken { token })).into_response())
 }
 
+/// `DELETE /skep/tokens/{name}`: removes a token.
 async fn remove_token(State(dashboard): State<Dashboard>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
     access::remove_token(&*dashboard.observer.backend().control()?, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Without the whole addresses, which may contain secrets.
+/// `GET /skep/webhooks`: the webhooks, with only the hosts of their addresses, which may contain secrets.
 async fn list_webhooks(State(dashboard): State<Dashboard>) -> Result<Response, ApiError> {
     let state = dashboard.observer.backend().control()?.current_state().await?;
     let shown = notifications::list(&*state).into_iter().map(|(document, webhook)| {
@@ -161,7 +164,7 @@ async fn list_webhooks(State(dashboard): State<Dashboard>) -> Result<Response, A
     Ok(axum::Json(shown.collect::<Vec<_>>()).into_response())
 }
 
-/// Stores a webhook that accepts a test message.
+/// `POST /skep/webhooks`: stores a webhook if it accepts a test message.
 async fn add_webhook(
     State(dashboard): State<Dashboard>,
     axum::Json(new): axum::Json<NewWebhook>,
@@ -177,6 +180,7 @@ async fn add_webhook(
     Ok(StatusCode::CREATED)
 }
 
+/// `DELETE /skep/webhooks/{name}`: removes a webhook.
 async fn remove_webhook(State(dashboard): State<Dashboard>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
     notifications::remove(&*dashboard.observer.backend().control()?, &name).await?;
     Ok(StatusCode::NO_CONTENT)

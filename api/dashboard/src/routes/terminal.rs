@@ -16,18 +16,18 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use rand::Rng;
 use serde::Deserialize;
-use serde_json::json;
 use skep_backend::access::{Role, hex};
+use skep_backend::engine::{Attached, TerminalSize};
 use skep_proto::model::ContainerId;
-use tokio::io::{AsyncWriteExt, WriteHalf};
+use skep_proto::model::engine::ExecConfig;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
-use tokio_util::io::ReaderStream;
 
 use super::page::respond_once;
 use super::{failed, html};
+use crate::App;
 use crate::session::Session;
 use crate::view::{self, Context, messages};
-use crate::{App, docker};
 
 /// bash where the image has it.
 const SHELL: &str = "if command -v bash >/dev/null 2>&1; then exec bash; else exec sh; fi";
@@ -118,33 +118,30 @@ pub async fn open(
     let Some(permit) = app.shared.streams.begin(&session.name) else {
         return (StatusCode::TOO_MANY_REQUESTS, "too many open pages").into_response();
     };
-    let connect = &app.shared.connect;
-    let command = json!({
-        "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
-        "Env": ["TERM=xterm"], "Cmd": ["sh", "-c", SHELL],
-    });
-    let started = async {
-        let made = docker::post(connect, &format!("/containers/{container}/exec"), &command).await?;
-        let exec = made["Id"].as_str().unwrap_or_default().to_owned();
-        let options = json!({"Tty": true, "ConsoleSize": [size.h, size.w]});
-        let connection = docker::upgrade(connect, &format!("/exec/{exec}/start"), &options).await?;
-        Ok::<_, String>((exec, connection))
+    let config = ExecConfig {
+        command: ["sh", "-c", SHELL].map(str::to_owned).into(),
+        env: vec!["TERM=xterm".into()],
+        tty: true,
+        attach_stdin: true,
+        attach_stdout: true,
+        attach_stderr: true,
+        console_size: Some((size.h, size.w)).filter(|size| *size != (0, 0)),
+        ..ExecConfig::default()
     };
-    let (exec, connection) = match started.await {
+    let (exec, Attached { input, output, .. }) = match app.observer.backend().exec(container, config).await {
         Ok(started) => started,
-        Err(error) => return (StatusCode::BAD_GATEWAY, error).into_response(),
+        Err(error) => return (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     };
     tracing::info!(by = %session.name, container.id = %container, "a terminal was opened");
-    let (output, input) = tokio::io::split(connection);
     let (sender, receiver) = mpsc::channel(WAITING);
-    tokio::spawn(write_keys(input, receiver));
+    tokio::spawn(write_keys(input.unwrap_or_else(|| Box::new(tokio::io::sink())), receiver));
     let secret = hex(&rand::rng().random::<[u8; 16]>());
     app.shared.terminals.open().insert(secret.clone(), Terminal { exec, input: sender });
     let guard = Guard(app.shared.terminals.clone(), secret.clone());
-    let body = ReaderStream::new(output).map(move |piece| {
+    let body = output.map(move |piece| {
         let _open = (&guard, &permit);
         // A broken connection is the end of the output.
-        Ok::<_, Infallible>(piece.unwrap_or_default())
+        Ok::<_, Infallible>(piece.map(|piece| piece.bytes).unwrap_or_default())
     });
     let mut response = Response::new(Body::from_stream(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -154,10 +151,7 @@ pub async fn open(
     response
 }
 
-async fn write_keys(
-    mut shell: WriteHalf<hyper_util::rt::TokioIo<hyper::upgrade::Upgraded>>,
-    mut keys: mpsc::Receiver<Bytes>,
-) {
+async fn write_keys(mut shell: impl AsyncWrite + Unpin, mut keys: mpsc::Receiver<Bytes>) {
     while let Some(keys) = keys.recv().await {
         if shell.write_all(&keys).await.is_err() || shell.flush().await.is_err() {
             return;
@@ -183,9 +177,8 @@ pub async fn send(
         app.shared.terminals.open().get(&secret).map(|terminal| (terminal.exec.clone(), terminal.input.clone()));
     let Some((exec, input)) = found else { return (StatusCode::GONE, "the terminal is closed").into_response() };
     if size.w > 0 && size.h > 0 {
-        let path = format!("/exec/{exec}/resize?w={}&h={}", size.w, size.h);
         // The shell may have ended at the same time.
-        let _ = docker::post(&app.shared.connect, &path, &json!({})).await;
+        let _ = app.observer.backend().resize_exec(&exec, TerminalSize { height: size.h, width: size.w }).await;
     }
     if !keys.is_empty() && input.send(keys).await.is_err() {
         return (StatusCode::GONE, "the terminal is closed").into_response();

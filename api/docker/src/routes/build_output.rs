@@ -190,7 +190,7 @@ impl BuildClient for ClassicClient {
     }
 
     async fn credentials(&self, registry: &str) -> Result<Option<RegistryAuth>, BuildError> {
-        Ok(super::image_transfer::with_user_agent(self.credentials.get(registry).cloned(), &self.agent))
+        Ok(super::images::transfer::with_user_agent(self.credentials.get(registry).cloned(), &self.agent))
     }
 
     fn is_classic(&self) -> bool {

@@ -25,7 +25,7 @@ struct DialQuery {
     port: u16,
 }
 
-/// `POST /containers/{id}/dial`: bytes in both directions, unframed.
+/// `POST /containers/{id}/dial`: upgrades to a connection with a TCP port of the container, for `kubectl port-forward`.
 async fn dial(
     State(local): State<Local>,
     version: ApiVersion,

@@ -8,7 +8,7 @@ use skep_docker_json::types::system as json;
 use skep_docker_json::types::volume::UsageData;
 
 use super::container_list::size_of;
-use super::image_layers::Layers;
+use super::images::layers::Layers;
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Query};
 use crate::state::App;

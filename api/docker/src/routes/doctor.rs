@@ -27,7 +27,7 @@ pub(crate) fn node_routes() -> Router<Local> {
         .route("/skep/storage/node", post(storage))
 }
 
-/// `POST /skep/doctor/node`: the report of this node.
+/// `POST /skep/doctor/node`: between nodes: the report of this node.
 async fn node(
     State(local): State<Local>,
     AnyJson(question): AnyJson<Question>,
@@ -35,7 +35,7 @@ async fn node(
     Ok(axum::Json(local.engine.doctor(question).await?))
 }
 
-/// `POST /skep/load/node`: what this node and its containers used in the last hour.
+/// `POST /skep/load/node`: between nodes: what this node and its containers used in the last hour.
 async fn load(
     State(local): State<Local>,
     AnyJson(query): AnyJson<LoadQuery>,
@@ -43,7 +43,7 @@ async fn load(
     Ok(axum::Json(local.engine.node_load(query).await?))
 }
 
-/// `POST /skep/storage/node`: images and volumes of this node.
+/// `POST /skep/storage/node`: between nodes: the images and volumes of this node with their sizes.
 async fn storage(State(local): State<Local>) -> Result<axum::Json<StorageReport>, ApiError> {
     Ok(axum::Json(local.engine.storage().await?))
 }

@@ -151,7 +151,8 @@ async fn remove(app: App, Path(id): Path<String>) -> Result<(), ApiError> {
     Ok(app.control()?.remove_service(&id).await?)
 }
 
-/// `POST /skep/services/{id}/rebalance`. Docker has no such call: it never moves running tasks.
+/// `POST /skep/services/{id}/rebalance`: spreads a service's running tasks over the nodes once (`skep service
+/// rebalance`).
 async fn rebalance(app: App, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     app.control()?.rebalance_service(&id).await?;
     Ok(StatusCode::NO_CONTENT)

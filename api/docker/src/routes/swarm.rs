@@ -77,7 +77,7 @@ async fn update(app: App, Query(query): Query<UpdateQuery>, Json(body): Json<jso
     Ok(control.update_cluster(version, spec, rotate).await?)
 }
 
-/// `GET /skep/cluster/backup`: the cluster's whole state with all keys. Docker has no such call.
+/// `GET /skep/cluster/backup`: the cluster's whole state with all keys (`skep cluster backup`).
 async fn backup(app: App) -> Result<Vec<u8>, ApiError> {
     Ok(app.control()?.backup().await?)
 }

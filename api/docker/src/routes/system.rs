@@ -263,7 +263,9 @@ async fn auth(
         return Err(ApiError::not_supported("login with an identity token"));
     }
     let server = if body.serveraddress.is_empty() { DEFAULT_SERVER } else { body.serveraddress.as_str() };
-    let status =
-        app.engine().login(server, &body.username, &body.password, super::image_transfer::user_agent(&headers)).await?;
+    let status = app
+        .engine()
+        .login(server, &body.username, &body.password, super::images::transfer::user_agent(&headers))
+        .await?;
     Ok(axum::Json(json::AuthStatus { identity_token: String::new(), status }))
 }

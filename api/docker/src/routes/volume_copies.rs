@@ -18,15 +18,18 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/volumes/{name}/forget", post(forget))
 }
 
+/// `GET /skep/volumes`: the copies of volumes that the cluster knows, with their nodes.
 async fn list(app: App) -> Result<axum::Json<Vec<VolumeCopy>>, ApiError> {
     Ok(axum::Json(volumes::copies(&*app.control()?.current_state().await?)))
 }
 
+/// `POST /skep/volumes/{name}/use`: chooses the copy of a volume that tasks use (`skep volume use`).
 async fn choose(app: App, Path(name): Path<String>, Json(choice): Json<VolumeChoice>) -> Result<StatusCode, ApiError> {
     app.control()?.use_volume(&name, choice).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// `POST /skep/volumes/{name}/forget`: makes the cluster forget where a volume is (`skep volume forget`).
 async fn forget(app: App, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
     app.control()?.forget_volume(&name).await?;
     Ok(StatusCode::NO_CONTENT)

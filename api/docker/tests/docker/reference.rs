@@ -1,20 +1,35 @@
 //! `docs/api.md`: all routes and the fields of their requests, read from the source.
 //!
 //! A handler's comment names its route in the words of the Engine API; its arguments name the types of query and body.
+//! skep's own routes are looked for in every crate that adds to the daemon's socket.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use regex::Regex;
 use skep_docker_json::types::missing;
 use syn::{Attribute, Expr, FnArg, GenericArgument, Item, ItemFn, ItemStruct, Lit, Meta, PathArguments, Type};
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
-const HEAD: &str = "# The Docker API\n\nWhat skep answers, as its source has it: this page is written by a test (`SKEP_RECORD=1 cargo test -p skep-docker \
-                    reference`). Versions 1.24 to 1.52; a request without a version is one of 1.51, which still has the \
-                    fields that 1.52 removes. What Docker has and skep has not answers 501 with its name; keys that Docker does not \
-                    have are ignored, as Docker does.\n";
+const HEAD: &str = "# The Docker API
+
+What skep answers, as its source has it: this page is written by a test
+(`SKEP_RECORD=1 cargo test -p skep-docker --test docker reference`). Versions 1.24 to 1.52; a request without a version
+is one of 1.51, which still has the fields that 1.52 removes. What Docker has and skep has not answers 501 with its
+name; keys that Docker does not have are ignored, as Docker does.
+";
+const OWN_HEAD: &str = "
+## Routes that Docker does not have
+
+The daemon serves these on the same socket. Bodies are JSON, and errors have Docker's form, `{\"message\": …}`. Routes
+marked \"between nodes\" are called by managers over the cluster's mutual TLS, like those of containers and exec
+sessions on other nodes.
+
+| route | does | query | body |
+|---|---|---|---|
+";
 
 struct Route {
     /// Such as `POST /containers/create`.
@@ -40,7 +55,9 @@ type Structs = BTreeMap<String, ItemStruct>;
 
 #[test]
 fn the_manual_lists_the_routes_and_fields_that_exist() {
-    let sources = read(&Path::new(HERE).join("src/routes"));
+    let mut sources = read(&Path::new(HERE).join("src/routes"));
+    let others = other_crates();
+    sources.extend(others.iter().filter(|(text, _)| !own_paths(text).is_empty()).cloned());
     let types = structs(&read(&Path::new(HERE).join("../docker-json/src/types")));
     let extractors = syn::parse_file(include_str!("../../src/extract.rs")).unwrap();
     let routes: Vec<Route> = sources.iter().flat_map(|(_, file)| routes(file, &extractors)).collect();
@@ -48,20 +65,44 @@ fn the_manual_lists_the_routes_and_fields_that_exist() {
     let registered: BTreeSet<String> = sources.iter().flat_map(|(text, _)| registered(text)).collect();
     let unnamed: Vec<_> = registered.difference(&named).collect();
     assert!(unnamed.is_empty(), "their handlers have no comment that begins with `METHOD /path`: {unnamed:?}");
-    let page = page(&routes, &types);
+    for path in sources.iter().flat_map(|(text, _)| own_paths(text)) {
+        let is_described = |route: &Route| route.name.ends_with(&format!(" {path}")) && !route.note.is_empty();
+        assert!(routes.iter().any(is_described), "no handler has a comment like `METHOD {path}`: what it does");
+    }
+    let model = read(&Path::new(HERE).join("../../proto/src/model"));
+    let page = page(&routes, &types, &structs(&[sources, model, others].concat()));
     let path = Path::new(HERE).join("../../docs/api.md");
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     let is_current = std::fs::read_to_string(&path).is_ok_and(|kept| kept == page);
-    assert!(is_current, "docs/api.md is not current: run SKEP_RECORD=1 cargo test -p skep-docker reference");
+    assert!(
+        is_current,
+        "docs/api.md is not current: run SKEP_RECORD=1 cargo test -p skep-docker --test docker reference"
+    );
+}
+
+/// The sources of the daemon and of the other APIs.
+fn other_crates() -> Vec<(String, syn::File)> {
+    let apis = std::fs::read_dir(Path::new(HERE).join("..")).unwrap().map(|entry| entry.unwrap().path());
+    let mut crates: Vec<_> = apis.filter(|path| !path.ends_with("docker")).collect();
+    crates.sort();
+    crates.push(Path::new(HERE).join("../../daemon"));
+    crates.iter().map(|path| path.join("src")).filter(|path| path.is_dir()).flat_map(|path| read(&path)).collect()
+}
+
+/// The paths below `/skep/` that a file registers, in whatever way.
+fn own_paths(text: &str) -> Vec<String> {
+    static PATH: LazyLock<Regex> = LazyLock::new(|| Regex::new(r#"\.(?:route|nest)\w*\(\s*"(/skep\b[^"]*)""#).unwrap());
+    PATH.captures_iter(text).map(|found| found[1].to_owned()).collect()
 }
 
 fn read(dir: &Path) -> Vec<(String, syn::File)> {
     let mut paths: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let (dirs, files): (Vec<_>, Vec<_>) = paths.into_iter().partition(|path| path.is_dir());
-    let text = files.iter().map(|path| std::fs::read_to_string(path).unwrap());
+    let files = files.iter().filter(|path| path.extension().is_some_and(|end| end == "rs"));
+    let text = files.map(|path| std::fs::read_to_string(path).unwrap());
     let here = text.map(|text| (text.clone(), syn::parse_file(&text).unwrap()));
     here.chain(dirs.iter().flat_map(|dir| read(dir))).collect()
 }
@@ -75,7 +116,11 @@ fn registered(text: &str) -> Vec<String> {
         let all = method.captures_iter(&found[2]).map(|name| nameless(&format!("{} {path}", name[1].to_uppercase())));
         all.collect::<Vec<_>>()
     };
-    route.captures_iter(text).flat_map(one).filter(|name| !name.contains("{*") && !name.contains(" /skep/")).collect()
+    route
+        .captures_iter(text)
+        .flat_map(one)
+        .filter(|name| !name.contains("{*") && !name.contains(" /{}/skep/"))
+        .collect()
 }
 
 fn nameless(route: &str) -> String {
@@ -229,10 +274,11 @@ fn attribute(attributes: &[Attribute], name: &str) -> String {
     found.collect::<Vec<_>>().join(", ")
 }
 
-fn page(routes: &[Route], types: &Structs) -> String {
+/// `own_types` has the bodies of skep's own routes.
+fn page(routes: &[Route], types: &Structs, own_types: &Structs) -> String {
     let mut page = HEAD.to_owned();
     let mut groups: BTreeMap<&str, Vec<&Route>> = BTreeMap::new();
-    // Routes without a title are skep's own, between its nodes.
+    // Routes without a title are skep's own.
     for route in routes.iter().filter(|route| !route.title.is_empty()) {
         groups.entry(&route.group).or_default().push(route);
     }
@@ -253,6 +299,8 @@ fn page(routes: &[Route], types: &Structs) -> String {
             writeln!(page, "| `{}` | {does} | {} | {body} |", route.name, query.join(", ")).unwrap();
         }
     }
+    page += OWN_HEAD;
+    page.extend(own_rows(routes, own_types));
     page += "\n## Bodies\n\nA field without a note does what Docker's reference says.\n";
     let mut shown = BTreeSet::new();
     while let Some(name) = bodies.pop_front() {
@@ -272,4 +320,17 @@ fn page(routes: &[Route], types: &Structs) -> String {
         }
     }
     page
+}
+
+fn own_rows(routes: &[Route], types: &Structs) -> Vec<String> {
+    let names =
+        |fields: &[Field]| fields.iter().map(|field| format!("`{}`", field.name)).collect::<Vec<_>>().join(", ");
+    let is_dockers = |name: &str| routes.iter().any(|route| route.name == name && !route.title.is_empty());
+    let mut own: Vec<_> = routes.iter().filter(|route| !is_dockers(&route.name)).collect();
+    own.sort_by_key(|route| route.name.split_once(' ').map(|(method, path)| (path, method)));
+    let row = |route: &&Route| {
+        let body = route.body.as_ref().and_then(|body| types.get(body)).map(|body| names(&fields(body, types)));
+        format!("| `{}` | {} | {} | {} |\n", route.name, route.note, names(&route.query), body.unwrap_or_default())
+    };
+    own.iter().map(row).collect()
 }

@@ -31,7 +31,7 @@ pub async fn execute(backend: &Backend, control: &dyn ControlPlane, plan: Plan) 
             Err(ControlError::OutOfSequence | ControlError::NotFound { .. } | ControlError::NameConflict(_)) => {}
             Err(error) => {
                 tracing::debug!(namespace = plan.namespace, %error, "a step of a plan was refused");
-                note(control, &plan.namespace, |id| documents.contains(&id), &crate::refusal::message(&error)).await;
+                note(control, &plan.namespace, |id| documents.contains(&id), &error.to_string()).await;
             }
         }
     }

@@ -4,24 +4,18 @@ use std::collections::HashMap;
 
 use axum::body::Bytes;
 use futures_util::{SinkExt, StreamExt};
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
+use skep_backend::BoxDuplex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, WriteHalf};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::protocol::Message;
 
-use super::engine::Container;
+use super::container::Container;
 use super::process::QUEUE;
 use super::spdy::{Output, Stream};
 use super::websocket::{Socket, message};
-use crate::refusal::Refusal;
 
 /// Bytes of one read.
 const READ: usize = 32 << 10;
-
-async fn dial(container: &Container, port: u16) -> Result<TokioIo<Upgraded>, Refusal> {
-    container.hijack(&format!("/containers/{}/dial?port={port}", container.id), None).await
-}
 
 /// Each connection has two streams: an error stream, then a data stream.
 pub async fn by_streams(mut streams: mpsc::Receiver<Stream>, container: Container) {
@@ -42,7 +36,7 @@ pub async fn by_streams(mut streams: mpsc::Receiver<Stream>, container: Containe
         let (Some(error), port) = (errors.remove(&id), header("port").parse().unwrap_or_default()) else { continue };
         let container = container.clone();
         connections.spawn(async move {
-            match dial(&container, port).await {
+            match container.dial(port).await {
                 Ok(connection) => carry(connection, stream.input, &stream.output).await,
                 Err(refusal) => drop(error.send(refusal.message.as_bytes()).await),
             }
@@ -52,7 +46,7 @@ pub async fn by_streams(mut streams: mpsc::Receiver<Stream>, container: Containe
     }
 }
 
-async fn carry(connection: TokioIo<Upgraded>, mut input: mpsc::Receiver<Vec<u8>>, output: &Output) {
+async fn carry(connection: BoxDuplex, mut input: mpsc::Receiver<Vec<u8>>, output: &Output) {
     let (mut reader, mut writer) = tokio::io::split(connection);
     let inwards = async {
         while let Some(data) = input.recv().await {
@@ -84,7 +78,7 @@ async fn carry(connection: TokioIo<Upgraded>, mut input: mpsc::Receiver<Vec<u8>>
 /// Each port in the query has two channels, for data and for errors. Each starts with the port number in two bytes.
 pub async fn by_channels(mut socket: Socket, container: Container, ports: &[u16]) {
     let (output, mut outgoing) = mpsc::channel::<(u8, Bytes)>(QUEUE);
-    let mut writers: Vec<WriteHalf<TokioIo<Upgraded>>> = Vec::new();
+    let mut writers: Vec<WriteHalf<BoxDuplex>> = Vec::new();
     let mut readers = tokio::task::JoinSet::new();
     for (channel, port) in (0..u8::MAX).step_by(2).zip(ports) {
         for channel in [channel, channel + 1] {
@@ -92,7 +86,7 @@ pub async fn by_channels(mut socket: Socket, container: Container, ports: &[u16]
                 return;
             }
         }
-        let connection = match dial(&container, *port).await {
+        let connection = match container.dial(*port).await {
             Ok(connection) => connection,
             Err(refusal) => {
                 let _ = socket.send(message(channel + 1, refusal.message.as_bytes())).await;

@@ -1,12 +1,12 @@
 //! Streams into pods: logs, `exec`, `attach`, `cp` and `port-forward`.
 //!
 //! ```text
-//! client -- WebSocket | SPDY --> [channels] <-- engine.rs --> the Docker API of the pod's node
+//! client -- WebSocket | SPDY --> [channels] <-- container.rs --> the engine of the pod's node
 //! ```
 //! `protocol.rs` switches a client's connection to the protocol that it speaks; `websocket.rs` and `spdy.rs` turn that into
 //! channels, `process.rs` and `forward.rs` connect these to a process or port.
 
-pub mod engine;
+mod container;
 mod forward;
 mod logs;
 mod process;
@@ -18,32 +18,31 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::Response;
-use skep_backend::ControlPlane;
+use skep_backend::Backend;
 use skep_backend::access::Credential;
-use skep_proto::model::{TaskState, Timestamp};
+use skep_proto::model::TaskState;
 
 use crate::kinds::known;
 use crate::options::{LogOptions, ProcessOptions, Query};
 use crate::refusal::Refusal;
 use crate::request::{Call, Target};
 use crate::view::World;
-use engine::Container;
+use container::Container;
 
 /// Answers a request for a stream of a pod.
 pub async fn answer(
-    control: Arc<dyn ControlPlane>,
+    backend: &Backend,
     call: &mut Call,
     target: &Target,
     credential: Credential,
-    now: Timestamp,
 ) -> Result<Response<Body>, Refusal> {
     let query = &mut call.query;
     if !query.all("dryRun").is_empty() {
         return Err(Refusal::bad(format!("dryRun is not supported for {}", target.sub)));
     }
-    let container = find(&control, target, query).await?;
+    let container = find(backend, target, query).await?;
     match target.sub.as_str() {
-        "log" => logs::answer(&container, LogOptions::read(query)?, now).await,
+        "log" => logs::answer(&container, LogOptions::read(query)?, (backend.clock)()).await,
         "portforward" => protocol::forward(call, credential, container),
         sub => {
             let process = match sub {
@@ -56,8 +55,8 @@ pub async fn answer(
 }
 
 /// The container that the request means, and its node.
-async fn find(control: &Arc<dyn ControlPlane>, target: &Target, query: &mut Query) -> Result<Container, Refusal> {
-    let world = World(control.current_state().await?);
+async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<Container, Refusal> {
+    let world = World(backend.control()?.current_state().await?);
     let (namespace, name) = (target.namespace(), target.name());
     let Some(pod) = world.pod_task(namespace, name) else {
         let exists = world.get(target.kind, namespace, name).is_some();
@@ -82,5 +81,5 @@ async fn find(control: &Arc<dyn ControlPlane>, target: &Target, query: &mut Quer
     let id = skep_proto::model::ContainerId::of_task(task.id, found.1);
     let node = task.node.ok_or_else(|| Refusal::bad(format!("pod {name} has no node yet")))?;
     let is_tty = task.spec.containers.get(found.1).is_some_and(|spec| spec.tty);
-    Ok(Container { control: Arc::clone(control), node, id, is_tty })
+    Ok(Container { remote: Arc::clone(&backend.remote), node, id, is_tty })
 }

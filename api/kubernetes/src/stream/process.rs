@@ -1,14 +1,15 @@
 //! Connects the channels of a client with a process in a container.
 
-use bytes::{Bytes, BytesMut};
-use http::Method;
+use bytes::Bytes;
+use futures_util::StreamExt;
 use serde_json::{Value, json};
-use skep_docker_json::stdcopy::{self, Kind};
+use skep_backend::engine::{Attached, TerminalSize};
+use skep_backend::remote::Terminal;
 use skep_proto::model::engine::OutputStream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
-use super::engine::{self, Process};
+use super::container::{Container, Process};
 
 /// Channels of `exec` and `attach`, the same in every protocol.
 pub const STDIN: u8 = 0;
@@ -19,8 +20,6 @@ pub const RESIZE: u8 = 4;
 
 /// Chunks buffered for a slow reader.
 pub const QUEUE: usize = 16;
-/// Bytes of one read.
-const READ: usize = 32 << 10;
 
 /// What a client sends.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,21 +41,18 @@ impl Input {
 
 /// Runs until the process exits or the client disconnects. The last message is the exit status.
 pub async fn run(process: Process, mut input: mpsc::Receiver<Input>, output: mpsc::Sender<(u8, Bytes)>) {
-    let Process { container, exec, is_tty, connection, .. } = process;
-    let (mut reader, mut writer) = tokio::io::split(connection);
-    let (of, session) = (container.clone(), exec.clone());
-    let feed = async move {
+    let Process { container: Container { remote, node, .. }, terminal, attached, .. } = process;
+    let Attached { input: writer, output: mut pieces, .. } = attached;
+    let mut writer = writer.unwrap_or_else(|| Box::new(tokio::io::sink()));
+    let feed = async {
         while let Some(input) = input.recv().await {
             match input {
                 Input::Data(data) if writer.write_all(&data).await.is_ok() && writer.flush().await.is_ok() => {}
                 Input::Data(_) => break,
                 Input::Close => drop(writer.shutdown().await),
+                // Resizing fails if the process has just exited.
                 Input::Resize(height, width) => {
-                    let target =
-                        session.as_ref().map_or_else(|| format!("/containers/{}", of.id), |id| format!("/exec/{id}"));
-                    let path = format!("{target}/resize?h={height}&w={width}");
-                    // Resizing fails if the process has just exited.
-                    let _ = of.send(Method::POST, &path, None).await;
+                    drop(remote.resize(node, &terminal, TerminalSize { height, width }).await)
                 }
             }
         }
@@ -64,25 +60,13 @@ pub async fn run(process: Process, mut input: mpsc::Receiver<Input>, output: mps
         std::future::pending::<()>().await;
     };
     let copy = async {
-        let mut buffer = BytesMut::new();
-        loop {
-            buffer.reserve(READ);
-            if !matches!(reader.read_buf(&mut buffer).await, Ok(1..)) {
-                return true;
-            }
-            if is_tty {
-                if output.send((STDOUT, buffer.split().freeze())).await.is_err() {
-                    return false;
-                }
-                continue;
-            }
-            while let Ok(Some((kind, payload))) = stdcopy::take(&mut buffer) {
-                let channel = if kind == Kind::Output(OutputStream::Stdout) { STDOUT } else { STDERR };
-                if output.send((channel, payload)).await.is_err() {
-                    return false;
-                }
+        while let Some(Ok(piece)) = pieces.next().await {
+            let channel = if piece.stream == OutputStream::Stdout { STDOUT } else { STDERR };
+            if output.send((channel, piece.bytes)).await.is_err() {
+                return false;
             }
         }
+        true
     };
     let is_over = tokio::select! {
         is_over = copy => is_over,
@@ -92,19 +76,16 @@ pub async fn run(process: Process, mut input: mpsc::Receiver<Input>, output: mps
     if !is_over {
         return;
     }
-    let code = match exec {
-        Some(id) => match container.send(Method::GET, &format!("/exec/{id}/json"), None).await {
-            Ok(response) => engine::read(response).await["ExitCode"].as_i64().unwrap_or(0),
-            Err(_) => 137,
-        },
-        None => 0,
+    let code = match &terminal {
+        Terminal::Exec(id) => remote.exit_code(node, id).await.map_or(137, Option::unwrap_or_default),
+        Terminal::Container(_) => 0,
     };
     // Fails when the client is gone.
     let _ = output.send((RESULT, Bytes::from(result(code).to_string()))).await;
 }
 
 /// How a process ended, as a `Status`: kubectl exits with its code.
-fn result(code: i64) -> Value {
+fn result(code: i32) -> Value {
     if code == 0 {
         return json!({"metadata": {}, "status": "Success"});
     }

@@ -14,7 +14,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
-use super::engine::{Container, Process};
+use super::container::{Container, Process};
 use super::{forward, spdy, websocket};
 use crate::refusal::Refusal;
 use crate::request::Call;

@@ -9,7 +9,7 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::engine::Process;
+use super::container::Process;
 use super::process::{self, Input, QUEUE, RESIZE, RESULT, STDERR, STDIN, STDOUT};
 
 /// Frames that wait for the connection.
@@ -136,7 +136,7 @@ async fn read(
 
 /// Connects a process to the streams that kubectl opens for it.
 pub async fn run(mut streams: mpsc::Receiver<Stream>, process: Process) {
-    let expected = 1 + process.streams.iter().filter(|asked| **asked).count() + usize::from(process.is_tty);
+    let expected = 1 + process.streams.iter().filter(|asked| **asked).count() + usize::from(process.attached.tty);
     let (sender, input) = mpsc::channel(QUEUE);
     let mut outputs: HashMap<u8, Output> = HashMap::new();
     let mut feeds = tokio::task::JoinSet::new();

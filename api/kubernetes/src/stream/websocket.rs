@@ -10,7 +10,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
 
-use super::engine::Process;
+use super::container::Process;
 use super::process::{self, Input, QUEUE, RESIZE, STDIN};
 
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;

@@ -109,7 +109,7 @@ async fn ask(backend: &Backend, status: &NodeStatus, question: &Question) -> Res
     let asking = async {
         if backend.node() == Some(id) {
             let report = backend.engine.doctor(question.clone()).await;
-            return report.map_err(|error| RemoteError::Failed(error.to_string()));
+            return report.map_err(RemoteError::from);
         }
         backend.remote.doctor(id, question).await
     };

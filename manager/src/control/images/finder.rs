@@ -8,19 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http::header::HOST;
-use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use rand::seq::{IteratorRandom, SliceRandom};
+use skep_backend::image_transfer::SharedManifest;
+use skep_backend::remote::{NodeImage, RemoteImages};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
 use skep_proto::model::{NodeId, NodeState};
-use skep_proto::percent::encode;
 use tokio::time::{Instant, timeout};
 
-use super::body_parts;
-use crate::control::EngineStreams;
 use crate::store::State;
 
 /// How long a node may take to answer whether it has an image.
@@ -37,8 +31,6 @@ const PULL: Duration = Duration::from_secs(5);
 const BEGIN: Duration = Duration::from_secs(1);
 /// How often it is asked.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Largest manifest in bytes, as in registries.
-const MANIFEST: usize = 4 << 20;
 /// Maximum number of nodes that an answer lists: of those with the image, and of those still fetching it. More would not
 /// make a download faster.
 const PEERS: usize = 16;
@@ -93,17 +85,6 @@ impl Found {
     }
 }
 
-/// What a node says of an image.
-#[derive(Default)]
-struct Answer {
-    /// Manifest and digest of the index, if it has the image.
-    image: Option<(Bytes, String)>,
-    /// `None` from older releases, and while it has no WireGuard link.
-    address: Option<SocketAddr>,
-    /// It is asking a registry for the image.
-    is_pulling: bool,
-}
-
 impl Finder {
     /// Finds an image on the nodes that are ready; `None` if none has it.
     ///
@@ -111,7 +92,7 @@ impl Finder {
     /// `puller` is the node that would do it. If it gets `None`, it is its turn.
     pub async fn find(
         &self,
-        streams: &dyn EngineStreams,
+        remote: &dyn RemoteImages,
         state: &State,
         reference: &str,
         puller: Option<NodeId>,
@@ -130,7 +111,7 @@ impl Finder {
                 Some(asked) if asked.is_recent() => asked,
                 _ => {
                     let ready = state.nodes().values().filter(|node| node.state == NodeState::Ready);
-                    ask(streams, ready.map(|node| node.id).collect(), reference).await
+                    ask(remote, ready.map(|node| node.id).collect(), reference).await
                 }
             };
             let asked = entry.insert(asked);
@@ -138,7 +119,7 @@ impl Finder {
             match asked.puller {
                 Some((node, since)) if node != this && Instant::now() < deadline => {
                     tokio::time::sleep(INTERVAL).await;
-                    asked.look_at(streams, node, since, reference).await;
+                    asked.look_at(remote, node, since, reference).await;
                 }
                 _ => {
                     (asked.at, asked.puller) = (Instant::now(), Some((this, Instant::now())));
@@ -156,15 +137,16 @@ impl Finder {
 
 impl Asked {
     /// Asks the node that pulls the image how far it is.
-    async fn look_at(&mut self, streams: &dyn EngineStreams, node: NodeId, since: Instant, reference: &str) {
-        let answer = timeout(ANSWER, describe(streams, node, &path(reference, &self.ticket))).await;
-        match answer.ok().flatten().unwrap_or_default() {
-            Answer { image: Some((manifest, index)), .. } => {
-                let (ticket, addresses) = (self.ticket.clone(), self.addresses.clone());
+    async fn look_at(&mut self, remote: &dyn RemoteImages, node: NodeId, since: Instant, reference: &str) {
+        let answer = timeout(ANSWER, remote.image(node, reference, Some(&self.ticket))).await;
+        match answer.ok().and_then(Result::ok).unwrap_or_default() {
+            NodeImage { manifest: Some(SharedManifest { manifest, index, .. }), .. } => {
+                let (index, ticket, addresses) =
+                    (index.unwrap_or_default(), self.ticket.clone(), self.addresses.clone());
                 self.found = Some(Found { manifest, index, holders: vec![node], ticket, addresses });
                 self.at = Instant::now();
             }
-            Answer { is_pulling: true, .. } => self.at = Instant::now(),
+            NodeImage { is_pulling: true, .. } => self.at = Instant::now(),
             // It has not begun yet.
             _ if since.elapsed() < BEGIN => {}
             // It is gone, or the registry refused it.
@@ -173,25 +155,22 @@ impl Asked {
     }
 }
 
-fn path(reference: &str, ticket: &str) -> String {
-    format!("/skep/images/manifest?reference={}&ticket={ticket}", encode(reference))
-}
-
 /// Asks all nodes. Only those that have the same manifest as the first one count.
-async fn ask(streams: &dyn EngineStreams, nodes: Vec<NodeId>, reference: &str) -> Asked {
+async fn ask(remote: &dyn RemoteImages, nodes: Vec<NodeId>, reference: &str) -> Asked {
     let ticket = hex::encode(rand::random::<[u8; 32]>());
-    let path = &path(reference, &ticket);
-    let answers = nodes.into_iter().map(async |node| (node, timeout(ANSWER, describe(streams, node, path)).await));
+    let permit = Some(ticket.as_str());
+    let answers =
+        nodes.into_iter().map(async |node| (node, timeout(ANSWER, remote.image(node, reference, permit)).await));
     let mut answers: FuturesUnordered<_> = answers.collect();
     let (mut found, mut addresses): (Option<(Bytes, String)>, _) = (None, BTreeMap::new());
     let (mut holders, mut puller, mut end) = (Vec::new(), None, Instant::now() + ANSWER);
     while let Ok(Some((node, answer))) = tokio::time::timeout_at(end, answers.next()).await {
-        let Ok(Some(Answer { image, address, is_pulling })) = answer else { continue };
+        let Ok(Ok(NodeImage { manifest, address, is_pulling })) = answer else { continue };
         addresses.extend(address.map(|address| (node, address)));
         if is_pulling {
             puller.get_or_insert((node, Instant::now()));
         }
-        let Some(image) = image else { continue };
+        let Some(image) = manifest.map(|shared| (shared.manifest, shared.index.unwrap_or_default())) else { continue };
         if found.is_none() {
             end = end.min(Instant::now() + MORE);
         }
@@ -199,39 +178,12 @@ async fn ask(streams: &dyn EngineStreams, nodes: Vec<NodeId>, reference: &str) -
             holders.push(node);
         }
     }
+    drop(answers);
     let found = found.map(|(manifest, index)| {
         let (ticket, addresses) = (ticket.clone(), addresses.clone());
         Found { manifest, index, holders, ticket, addresses }
     });
     Asked { at: Instant::now(), found, ticket, addresses, puller }
-}
-
-async fn describe(streams: &dyn EngineStreams, node: NodeId, path: &str) -> Option<Answer> {
-    let answer = get(streams, node, path).await?;
-    let header = |name| answer.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
-    let (index, address) = (header("x-skep-index"), header("x-skep-images-at").parse().ok());
-    if answer.status() != StatusCode::OK {
-        return Some(Answer { image: None, address, is_pulling: header("x-skep-pulling") == "true" });
-    }
-    let mut parts = std::pin::pin!(body_parts(answer.into_body()));
-    let mut manifest = Vec::new();
-    while let Some(part) = parts.next().await {
-        manifest.extend_from_slice(&part.ok()?);
-        if manifest.len() > MANIFEST {
-            return None;
-        }
-    }
-    Some(Answer { image: Some((manifest.into(), index)), address, is_pulling: false })
-}
-
-/// Sends a request to a node's engine. Older releases do not know the path.
-pub async fn get(streams: &dyn EngineStreams, node: NodeId, path: &str) -> Option<Response<Incoming>> {
-    let stream = streams.open(node).await.ok()?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
-    // It ends with the answer's body.
-    tokio::spawn(connection);
-    let request = Request::get(path).header(HOST, "engine").body(String::new()).ok()?;
-    sender.send_request(request).await.ok()
 }
 
 #[cfg(test)]

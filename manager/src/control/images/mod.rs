@@ -5,11 +5,7 @@ mod finder;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use http::StatusCode;
-use http_body::Body;
-use hyper::body::Incoming;
 use skep_backend::control::ControlError;
 use skep_identity::Identity;
 use skep_proto::model::NodeId;
@@ -52,7 +48,7 @@ impl Control {
     ) -> Result<Vec<OfferedImage>, ControlError> {
         // The nodes that have it may have changed since they were asked for a task.
         self.images.forget(reference);
-        let found = self.images.find(&*self.parts.streams, &self.parts.store.view(), reference, None).await;
+        let found = self.images.find(&*self.parts.remote, &self.parts.store.view(), reference, None).await;
         let found = found.ok_or_else(|| {
             let text = format!("no node has the image {reference}: build, load or pull it on one of them first");
             ControlError::InvalidArgument(text)
@@ -80,7 +76,7 @@ impl Inner {
         if !needs(&state, node, reference) {
             return Err(Status::permission_denied(format!("no task of this node has the image {reference}")));
         }
-        let found = images.find(&*parts.streams, &state, reference, shares_pulls.then_some(node)).await;
+        let found = images.find(&*parts.remote, &state, reference, shares_pulls.then_some(node)).await;
         let found = found.ok_or_else(|| Status::not_found(format!("no node has the image {reference}")))?;
         Ok((found, state))
     }
@@ -90,22 +86,22 @@ impl Inner {
         &self,
         reference: String,
         nodes: Vec<NodeId>,
-        path: String,
+        digest: String,
+        offset: u64,
     ) -> Result<impl Stream<Item = Result<wire::BlobPart, Status>> + Send + 'static + use<>, Status> {
         let permit = self.transfers.clone().acquire_owned().await.map_err(|_| Status::unavailable("stopping"))?;
         // Another node each time, so that the layers of an image come from all that have it.
         let first = rand::random_range(0..nodes.len().max(1));
         for node in nodes.iter().cycle().skip(first).take(nodes.len()) {
-            let answer = finder::get(&*self.control.parts.streams, *node, &path).await;
-            let Some(answer) = answer.filter(|answer| answer.status() == StatusCode::OK) else { continue };
-            return Ok(body_parts(answer.into_body()).map(move |part| {
+            let Ok(parts) = self.control.parts.remote.image_blob(*node, &digest, offset).await else { continue };
+            return Ok(parts.map(move |part| {
                 // Held until the last part.
                 let _permit = &permit;
                 part.map(|data| wire::BlobPart { data }).map_err(|error| Status::unavailable(error.to_string()))
             }));
         }
         self.control.images.forget(&reference);
-        Err(Status::unavailable(format!("no node sends {path}")))
+        Err(Status::unavailable(format!("no node sends {digest}")))
     }
 }
 
@@ -134,11 +130,10 @@ impl Images for ImageService {
         if !is_digest || !is_part {
             return Err(Status::invalid_argument(format!("{digest:?} is no part of the image {reference}")));
         }
-        let path = format!("/skep/images/blobs/{digest}?offset={offset}");
         let nodes = found.holders.into_iter().filter(|holder| *holder != node).collect();
         // The call is answered at once, and its parts come when it is its turn.
         let inner = self.0.clone();
-        let parts = futures_util::stream::once(async move { inner.blob(reference, nodes, path).await });
+        let parts = futures_util::stream::once(async move { inner.blob(reference, nodes, digest, offset).await });
         Ok(Response::new(parts.try_flatten().boxed()))
     }
 }
@@ -146,20 +141,4 @@ impl Images for ImageService {
 fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> {
     let caller = request.extensions().get::<Identity>();
     caller.map(|identity| identity.node).ok_or_else(|| Status::unauthenticated("a certificate is needed"))
-}
-
-/// The data of a body.
-fn body_parts(body: Incoming) -> impl Stream<Item = Result<Bytes, hyper::Error>> + Send {
-    futures_util::stream::unfold(Box::pin(body), |mut body| async move {
-        loop {
-            match std::future::poll_fn(|cx| body.as_mut().poll_frame(cx)).await? {
-                Ok(frame) => {
-                    if let Ok(data) = frame.into_data() {
-                        return Some((Ok(data), body));
-                    }
-                }
-                Err(error) => return Some((Err(error), body)),
-            }
-        }
-    })
 }

@@ -16,13 +16,13 @@ use rand::TryRngCore;
 use rand::rngs::OsRng;
 use skep_backend::BoxDuplex;
 use skep_backend::control::ControlError;
+use skep_backend::remote::EngineStreams;
 use skep_proto::model::NodeId;
 use skep_proto::model::session::OpenStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::leader_state::lock;
-use crate::control::EngineStreams;
 
 pub use relay::Relay;
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::header::{HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT};
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use skep_engine::containers::Containers;
 use skep_proto::model::ContainerId;
 use skep_proto::model::pod::{Action, HttpGet};
@@ -133,18 +132,8 @@ async fn ask<S>(stream: S, target: &Target, get: &HttpGet) -> Result<Response<In
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let failed = |error: hyper::Error| format!("asking by HTTP: {}", skep_proto::chain(&error));
-    let request = request(target, get)?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    let mut asked = std::pin::pin!(sender.send_request(request));
-    // The connection must be polled for the request to proceed. The body is not read.
-    let answer: Result<Response<Incoming>, hyper::Error> = tokio::select! {
-        biased;
-        answer = &mut asked => answer,
-        // The response may have arrived with the end of the connection.
-        _ = connection => asked.await,
-    };
-    answer.map_err(failed)
+    let answer = skep_io::http::send(stream, request(target, get)?).await;
+    answer.map_err(|error| format!("asking by HTTP: {}", skep_proto::chain(&error)))
 }
 
 fn request(target: &Target, get: &HttpGet) -> Result<Request<String>, String> {

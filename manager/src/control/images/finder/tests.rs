@@ -1,38 +1,40 @@
 use async_trait::async_trait;
-use skep_backend::BoxDuplex;
-use skep_backend::control::ControlError;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use skep_backend::RemoteError;
+use skep_backend::image_transfer::Archive;
 
 use super::*;
 use crate::world::World;
 
 /// What nodes answer when they are asked for an image.
 #[derive(Default)]
-struct Nodes(Mutex<HashMap<NodeId, &'static str>>);
+struct Nodes(Mutex<HashMap<NodeId, Answer>>);
 
-const HAS_IT: &str = "200 OK\r\nx-skep-images-at: 100.127.192.1:2378\r\ncontent-length: 2\r\n\r\n{}";
-const PULLS_IT: &str = "404 Not Found\r\nx-skep-pulling: true\r\ncontent-length: 0\r\n\r\n";
-const LACKS_IT: &str = "404 Not Found\r\nx-skep-pulling: false\r\ncontent-length: 0\r\n\r\n";
+#[derive(Clone, Copy, PartialEq)]
+enum Answer {
+    Has,
+    Pulls,
+    Lacks,
+}
 
 impl Nodes {
-    fn set(&self, node: NodeId, answer: &'static str) {
+    fn set(&self, node: NodeId, answer: Answer) {
         self.0.lock().unwrap().insert(node, answer);
     }
 }
 
 #[async_trait]
-impl EngineStreams for Nodes {
-    async fn open(&self, node: NodeId) -> Result<BoxDuplex, ControlError> {
-        let answer = self.0.lock().unwrap().get(&node).copied().unwrap_or(LACKS_IT);
-        let (client, mut server) = tokio::io::duplex(4096);
-        tokio::spawn(async move {
-            let mut request = Vec::new();
-            while !request.ends_with(b"\r\n\r\n") {
-                request.push(server.read_u8().await.unwrap());
-            }
-            server.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
-        });
-        Ok(Box::new(client))
+impl RemoteImages for Nodes {
+    async fn image(&self, node: NodeId, _: &str, _: Option<&str>) -> Result<NodeImage, RemoteError> {
+        let answer = self.0.lock().unwrap().get(&node).copied().unwrap_or(Answer::Lacks);
+        Ok(NodeImage {
+            manifest: (answer == Answer::Has).then(|| SharedManifest { manifest: "{}".into(), ..Default::default() }),
+            address: (answer == Answer::Has).then(|| SocketAddr::from(([100, 127, 192, 1], 2378))),
+            is_pulling: answer == Answer::Pulls,
+        })
+    }
+
+    async fn image_blob(&self, _: NodeId, digest: &str, _: u64) -> Result<Archive, RemoteError> {
+        Err(RemoteError::NotFound(digest.into()))
     }
 }
 
@@ -63,10 +65,10 @@ impl Need {
 async fn one_node_pulls_an_image_and_the_others_get_it_from_there() {
     let need = Need::new();
     assert_eq!(need.find(0).await, None);
-    need.nodes.set(need.ids[0], PULLS_IT);
+    need.nodes.set(need.ids[0], Answer::Pulls);
     let registry_answers = async {
         tokio::time::sleep(Duration::from_secs(3)).await;
-        need.nodes.set(need.ids[0], HAS_IT);
+        need.nodes.set(need.ids[0], Answer::Has);
     };
     let (second, third, ()) = tokio::join!(need.find(1), need.find(2), registry_answers);
     assert_eq!((second, third), (Some(vec![need.ids[0]]), Some(vec![need.ids[0]])));
@@ -79,7 +81,7 @@ async fn the_next_node_asks_the_registry_when_the_first_one_fails() {
     // It has no credentials, so its pull ended at once.
     assert_eq!(need.find(1).await, None);
     assert!(begun.elapsed() < BEGIN + INTERVAL * 3, "{:?}", begun.elapsed());
-    need.nodes.set(need.ids[1], HAS_IT);
+    need.nodes.set(need.ids[1], Answer::Has);
     assert_eq!(need.find(2).await, Some(vec![need.ids[1]]));
 }
 
@@ -87,7 +89,7 @@ async fn the_next_node_asks_the_registry_when_the_first_one_fails() {
 async fn no_node_waits_long_for_a_registry_that_does_not_answer_another() {
     let (need, begun) = (Need::new(), Instant::now());
     assert_eq!(need.find(0).await, None);
-    need.nodes.set(need.ids[0], PULLS_IT);
+    need.nodes.set(need.ids[0], Answer::Pulls);
     assert_eq!(tokio::join!(need.find(1), need.find(2)), (None, None));
     assert!(begun.elapsed() < PULL + INTERVAL * 3, "{:?}", begun.elapsed());
 }

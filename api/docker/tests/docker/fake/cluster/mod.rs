@@ -223,7 +223,7 @@ impl World {
         let backend = Backend {
             swarm: shared.clone(),
             engine: self.engines[&self.own_node].clone(),
-            remote: Arc::new(docker::HttpEngines::new(shared)),
+            remote: Arc::new(docker::HttpEngines::new(Arc::new(shared as Arc<dyn skep_backend::Swarm>))),
             clock: Arc::new(now),
             requests: Arc::default(),
             author: None,

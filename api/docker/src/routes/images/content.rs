@@ -14,7 +14,10 @@ use crate::error::ApiError;
 use crate::extract::{Json, Query};
 use crate::state::Local;
 
-/// Headers of a manifest: the fields of [`SharedManifest`] with these names.
+/// Headers of an answer about an image: the fields of [`skep_backend::remote::NodeImage`] and [`SharedManifest`].
+pub(crate) const ADDRESS: &str = "x-skep-images-at";
+pub(crate) const IS_PULLING: &str = "x-skep-pulling";
+pub(crate) const INDEX: &str = "x-skep-index";
 pub(crate) const TAGGED_AT: &str = "x-skep-tagged-at";
 pub(crate) const IS_LOCAL: &str = "x-skep-is-local";
 pub(crate) const PLATFORM: &str = "x-skep-platform";
@@ -33,15 +36,16 @@ struct ManifestQuery {
     ticket: Option<String>,
 }
 
-/// Also says where this node sends images to others, and whether it is getting this one from a registry.
+/// `GET /skep/images/manifest`: between nodes: the manifest of an image, or 404. The headers `x-skep-*` describe the
+/// image, say where this node sends images to others, and whether it is pulling this one.
 async fn manifest(State(local): State<Local>, Query(query): Query<ManifestQuery>) -> Response {
     let ManifestQuery { reference, ticket } = query;
     let address = local.engine.images_address().map(|address| address.to_string());
-    let mut headers = vec![("x-skep-images-at", address)];
+    let mut headers = vec![(ADDRESS, address)];
     let mut answer = match local.engine.image_manifest(&reference, ticket.as_deref()).await {
         Ok(SharedManifest { manifest, index, tagged_at, is_local, platform }) => {
             headers.extend([
-                ("x-skep-index", index),
+                (INDEX, index),
                 (TAGGED_AT, Some(tagged_at.to_string())),
                 (IS_LOCAL, Some(is_local.to_string())),
                 (PLATFORM, Some(platform)),
@@ -49,7 +53,7 @@ async fn manifest(State(local): State<Local>, Query(query): Query<ManifestQuery>
             manifest.into_response()
         }
         Err(error) => {
-            headers.push(("x-skep-pulling", Some(local.engine.is_pulling(&reference).to_string())));
+            headers.push((IS_PULLING, Some(local.engine.is_pulling(&reference).to_string())));
             ApiError::from(error).into_response()
         }
     };
@@ -61,6 +65,7 @@ async fn manifest(State(local): State<Local>, Query(query): Query<ManifestQuery>
     answer
 }
 
+/// `POST /skep/images/fetch`: between nodes: fetches an image from other nodes, and answers when it is there.
 async fn fetch(State(local): State<Local>, Json(request): Json<FetchImage>) -> Result<axum::Json<()>, ApiError> {
     Ok(axum::Json(local.engine.fetch_image(request).await?))
 }
@@ -71,6 +76,7 @@ struct BlobQuery {
     offset: u64,
 }
 
+/// `GET /skep/images/blobs/{digest}`: between nodes: a layer or a document of an image, from `offset` on.
 async fn blob(
     State(local): State<Local>,
     Path(digest): Path<String>,

@@ -1,4 +1,10 @@
-//! `/images` and `/distribution` (Engine API, Image, Distribution). `image.rs` has the routes of one image.
+//! `/images` and `/distribution` (Engine API, Image, Distribution). `one.rs` has the routes of one image.
+
+pub(crate) mod content;
+pub(crate) mod layers;
+mod one;
+pub(crate) mod places;
+pub(crate) mod transfer;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,12 +25,13 @@ use skep_docker_json::time::{ZERO, parse_past_time};
 use skep_docker_json::types::Empty;
 use skep_docker_json::types::container::Config;
 use skep_docker_json::types::image as json;
+use skep_proto::glob::Glob;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
 use skep_proto::reference::Parts;
 
-use super::image_layers::Layers;
-use super::image_transfer::{self, body_stream, parse_platform, registry_caller};
+use self::layers::Layers;
+use self::transfer::{body_stream, parse_platform, registry_caller};
 use crate::api_version::page_not_found;
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, PruneFilter, Query, has_label, registry_auth};
@@ -40,7 +47,7 @@ pub(crate) fn routes() -> Router<App> {
         .route("/images/create", post(create))
         .route("/images/load", post(load))
         .route("/images/prune", post(prune))
-        .route("/images/{*rest}", any(super::image::route))
+        .route("/images/{*rest}", any(one::route))
         .route("/distribution/{*rest}", get(distribution))
 }
 
@@ -73,6 +80,9 @@ async fn list(
         before.push(i128::from(until.0) * 1_000_000);
     }
     let (before, since, unwanted) = (before.into_iter().min(), since.into_iter().max(), filters.get("label!"));
+    // A malformed pattern matches nothing.
+    let patterns: Vec<_> = filters.get("reference").iter().map(|pattern| Glob::new(pattern)).collect();
+    let is_wanted = |name: &String| patterns.iter().flatten().any(|pattern| matches_reference(pattern, name));
     let layers = if query.shared_size.0 { Some(Layers::read(app.engine()).await?) } else { None };
     let mut images = app.engine().images().await?;
     images.sort_by_cached_key(|image| std::cmp::Reverse(created_nanos(image)));
@@ -82,7 +92,7 @@ async fn list(
             && since.is_none_or(|at| created_nanos(image) > at)
             && filters.labels("label", &image.config.labels)
             && !unwanted.iter().any(|label| has_label(&image.config.labels, label))
-            && filters.any("reference", |pattern| image.tags.iter().any(|tag| matches_reference(pattern, tag)))
+            && (patterns.is_empty() || image.tags.iter().any(is_wanted))
     });
     let containers = if version >= ApiVersion(1, 51) { Some(app.engine().containers(true).await?) } else { None };
     let shown = matching.map(|image| {
@@ -93,49 +103,16 @@ async fn list(
         line.shared_size = layers.as_ref().map_or(-1, |layers| layers.shared_size(image));
         // Show only the names that match the filter.
         for names in [&mut line.repo_tags, &mut line.repo_digests] {
-            names.retain(|name| filters.any("reference", |pattern| matches_reference(pattern, name)));
+            names.retain(|name| patterns.is_empty() || is_wanted(name));
         }
         line
     });
     Ok(axum::Json(shown.collect()))
 }
 
-/// Matches `name`, `name:tag` or a pattern with `*` against `name:tag` or `name@digest`.
-fn matches_reference(pattern: &str, tag: &str) -> bool {
-    let name = tag.split_once('@').or_else(|| tag.rsplit_once(':')).map_or(tag, |(name, _)| name);
-    glob(pattern.as_bytes(), tag.as_bytes()) || glob(pattern.as_bytes(), name.as_bytes())
-}
-
-/// Matches shell patterns with `*` and `?`, neither of which matches a slash (Go's `path.Match` without classes).
-fn glob(pattern: &[u8], text: &[u8]) -> bool {
-    // Where to continue after a mismatch: after the last star, one byte further in the text.
-    let (mut p, mut t, mut retry) = (0, 0, None);
-    loop {
-        match (pattern.get(p), text.get(t)) {
-            (Some(b'*'), _) => {
-                retry = Some((p + 1, t));
-                p += 1;
-                continue;
-            }
-            (Some(b'?'), Some(byte)) if *byte != b'/' => {
-                (p, t) = (p + 1, t + 1);
-                continue;
-            }
-            (Some(a), Some(b)) if a == b => {
-                (p, t) = (p + 1, t + 1);
-                continue;
-            }
-            (None, None) => return true,
-            _ => {}
-        }
-        match retry {
-            Some((after, at)) if text.get(at).is_some_and(|b| *b != b'/') => {
-                retry = Some((after, at + 1));
-                (p, t) = (after, at + 1);
-            }
-            _ => return false,
-        }
-    }
+/// Matches a pattern against `name:tag` or `name@digest`, or against the name alone.
+fn matches_reference(pattern: &Glob, tag: &str) -> bool {
+    [tag, Parts::of(tag).name].iter().any(|text| pattern.is_match(text.as_bytes()))
 }
 
 /// Seconds since the Unix epoch; 0 when unknown.
@@ -171,7 +148,7 @@ pub(crate) fn summary(image: &Image, version: ApiVersion) -> json::ImageSummary 
     }
 }
 
-pub(super) fn inspect(
+pub(crate) fn inspect(
     image: &Image,
     document: history::Document,
     folders: &[PathBuf],
@@ -236,14 +213,14 @@ fn show_config(config: &ImageConfig) -> Config {
 
 /// The query of `POST /images/create`; `changes` may occur several times.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct CreateQuery {
-    pub(super) from_image: String,
-    pub(super) from_src: String,
-    pub(super) repo: String,
-    pub(super) tag: String,
-    pub(super) message: String,
-    pub(super) platform: String,
-    pub(super) changes: Vec<String>,
+pub(crate) struct CreateQuery {
+    pub(crate) from_image: String,
+    pub(crate) from_src: String,
+    pub(crate) repo: String,
+    pub(crate) tag: String,
+    pub(crate) message: String,
+    pub(crate) platform: String,
+    pub(crate) changes: Vec<String>,
 }
 
 impl From<Vec<(String, String)>> for CreateQuery {
@@ -274,7 +251,7 @@ async fn create(
 ) -> Result<Response, ApiError> {
     let query = CreateQuery::from(pairs);
     if query.from_image.is_empty() {
-        return image_transfer::import(&app, query, request).await;
+        return transfer::import(&app, query, request).await;
     }
     let platform = (!query.platform.is_empty()).then_some(query.platform);
     let auth = registry_caller(request.headers());
@@ -310,7 +287,7 @@ pub(crate) fn full_reference(name: &str, tag: &str, latest: bool) -> String {
     }
 }
 
-pub(super) fn show_progress(progress: Result<PullProgress, EngineError>) -> json::Progress {
+pub(crate) fn show_progress(progress: Result<PullProgress, EngineError>) -> json::Progress {
     match progress {
         Ok(PullProgress { id, status, bytes }) => json::Progress {
             progress_detail: match bytes {
@@ -342,7 +319,7 @@ async fn load(
     Query(pairs): Query<Vec<(String, String)>>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let platform = parse_platform(image_transfer::only_platform(&pairs)?)?;
+    let platform = parse_platform(transfer::only_platform(&pairs)?)?;
     let names = app.engine().load(body_stream(request.into_body()), platform).await?;
     let lines = names.into_iter().map(|name| {
         let line = if name.starts_with("Loaded image") { name } else { format!("Loaded image: {name}") };
@@ -413,8 +390,6 @@ async fn distribution(
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
@@ -438,18 +413,11 @@ mod tests {
 
     #[test]
     fn references_match_names_tags_and_patterns() {
-        for pattern in ["bb", "bb:1", "b*", "bb:?", "*"] {
+        let matches_reference = |pattern, name| matches_reference(&Glob::new(pattern).unwrap(), name);
+        for pattern in ["bb", "bb:1", "b*", "bb:?", "*", "[a-c]b"] {
             assert!(matches_reference(pattern, "bb:1"), "{pattern}");
         }
         assert!(matches_reference("bb", "bb@sha256:00") && !matches_reference("b", "bb@sha256:00"));
         assert!(!matches_reference("b", "bb:1") && !matches_reference("*", "a/b:1"));
-    }
-
-    proptest! {
-        #[test]
-        fn patterns_never_panic_and_a_text_matches_itself(pattern in "[ab*?/]{0,12}", text in "[ab/]{0,12}") {
-            let _ = glob(pattern.as_bytes(), text.as_bytes());
-            prop_assert!(glob(text.as_bytes(), text.as_bytes()));
-        }
     }
 }

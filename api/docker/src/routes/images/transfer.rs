@@ -20,7 +20,7 @@ use skep_proto::model::image_transfer::{FoundRepository, PushProgress};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::images::{CreateQuery, full_reference, show_progress};
+use super::{CreateQuery, full_reference, show_progress};
 use crate::error::ApiError;
 use crate::extract::{Filters, Query, registry_auth};
 use crate::state::App;
@@ -46,7 +46,7 @@ async fn save_several(
 }
 
 /// The argument `platform`, or nothing. Several are refused as by Docker's classic image store.
-pub(super) fn only_platform(pairs: &[(String, String)]) -> Result<&str, ApiError> {
+pub(crate) fn only_platform(pairs: &[(String, String)]) -> Result<&str, ApiError> {
     let mut platforms = pairs.iter().filter(|(key, _)| key == "platform").map(|(_, value)| value.as_str());
     match (platforms.next(), platforms.next()) {
         (platform, None) => Ok(platform.unwrap_or_default()),
@@ -55,7 +55,7 @@ pub(super) fn only_platform(pairs: &[(String, String)]) -> Result<&str, ApiError
 }
 
 /// Also `GET /images/{name}/get` (Engine API, Image, "Export an image").
-pub(super) async fn save(app: &App, names: &[String], platform: &str) -> Result<Response, ApiError> {
+pub(crate) async fn save(app: &App, names: &[String], platform: &str) -> Result<Response, ApiError> {
     let archive = app.engine().save(names, parse_platform(platform)?).await?;
     let mut response = Response::new(Body::from_stream(archive));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
@@ -63,7 +63,7 @@ pub(super) async fn save(app: &App, names: &[String], platform: &str) -> Result<
 }
 
 /// Converts the JSON of a platform (OCI image-spec, image index) to `OS/ARCH[/VARIANT]`.
-pub(super) fn parse_platform(text: &str) -> Result<Option<String>, ApiError> {
+pub(crate) fn parse_platform(text: &str) -> Result<Option<String>, ApiError> {
     #[derive(Deserialize, Default)]
     #[serde(default)]
     struct Platform {
@@ -84,7 +84,7 @@ pub(super) fn parse_platform(text: &str) -> Result<Option<String>, ApiError> {
 }
 
 /// Refuses to show an image of another platform than the client asked for.
-pub(super) fn check_platform(image: &Image, name: &str, wanted: &str) -> Result<(), ApiError> {
+pub(crate) fn check_platform(image: &Image, name: &str, wanted: &str) -> Result<(), ApiError> {
     let has = format!("{}/{}", image.os, image.architecture);
     match parse_platform(wanted)? {
         Some(wanted) if wanted != has && !wanted.starts_with(&format!("{has}/")) => Err(ApiError::not_found(format!(
@@ -95,7 +95,7 @@ pub(super) fn check_platform(image: &Image, name: &str, wanted: &str) -> Result<
 }
 
 /// `POST /images/{name}/push` (Engine API, Image, "Push an image"). Without a tag all tags are pushed.
-pub(super) async fn push(
+pub(crate) async fn push(
     app: &App,
     name: &str,
     tag: &str,
@@ -107,17 +107,17 @@ pub(super) async fn push(
     Ok(stream::ndjson(steps.map(show_push).boxed()))
 }
 
-pub(super) fn user_agent(headers: &HeaderMap) -> &str {
+pub(crate) fn user_agent(headers: &HeaderMap) -> &str {
     headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 /// What a registry receives of the client: its credentials, and its user agent.
-pub(super) fn registry_caller(headers: &HeaderMap) -> Option<RegistryAuth> {
+pub(crate) fn registry_caller(headers: &HeaderMap) -> Option<RegistryAuth> {
     with_user_agent(registry_auth(headers), user_agent(headers))
 }
 
 /// Adds the user agent to the JSON of credentials, with which it reaches the node that asks the registry.
-pub(super) fn with_user_agent(auth: Option<RegistryAuth>, agent: &str) -> Option<RegistryAuth> {
+pub(crate) fn with_user_agent(auth: Option<RegistryAuth>, agent: &str) -> Option<RegistryAuth> {
     let read = |RegistryAuth(text): &RegistryAuth| {
         serde_json::from_slice(&BASE64_URL_SAFE.decode(text).or_else(|_| BASE64_STANDARD.decode(text)).ok()?).ok()
     };
@@ -195,7 +195,7 @@ fn search_filter(filters: &Filters) -> Result<impl Fn(&FoundRepository) -> bool 
 }
 
 /// `POST /images/create` with `fromSrc`: imports the request's body, or an archive that a server sends.
-pub(super) async fn import(app: &App, query: CreateQuery, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn import(app: &App, query: CreateQuery, request: Request) -> Result<Response, ApiError> {
     match query.from_src.as_str() {
         "" => Err(ApiError::bad_request("neither fromImage nor fromSrc was given")),
         "-" => {
@@ -245,7 +245,7 @@ fn import_download(app: App, mut query: CreateQuery, archive: RemoteArchive) -> 
     stream::ndjson(streams::once(async { begin }).chain(lines).boxed())
 }
 
-pub(super) fn body_stream(body: Body) -> Archive {
+pub(crate) fn body_stream(body: Body) -> Archive {
     body.into_data_stream().map(|chunk| chunk.map_err(std::io::Error::other)).boxed()
 }
 

@@ -7,8 +7,7 @@ use serde::Deserialize;
 use skep_docker_json::spec::history;
 use skep_docker_json::types::image as json;
 
-use super::image_transfer::{self, check_platform};
-use super::images;
+use super::transfer::{self, check_platform};
 use crate::api_version::page_not_found;
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Flag, Query};
@@ -38,9 +37,7 @@ pub(crate) async fn route(
         (Method::GET, Some((name, "json"))) => inspect(&app, name, &query, version).await,
         (Method::GET, Some((name, "history"))) => show_history(&app, name, &query).await,
         (Method::GET, Some((name, "get"))) => save(&app, name, &query).await,
-        (Method::POST, Some((name, "push"))) => {
-            image_transfer::push(&app, name, &query.tag, &query.platform, &headers).await
-        }
+        (Method::POST, Some((name, "push"))) => transfer::push(&app, name, &query.tag, &query.platform, &headers).await,
         (Method::POST, Some((name, "tag"))) => tag(&app, name, &query).await,
         (Method::DELETE, _) => remove(&app, &rest, &query).await,
         _ => Ok(page_not_found().await),
@@ -53,7 +50,7 @@ async fn inspect(app: &App, name: &str, query: &ImageQuery, version: ApiVersion)
     check_platform(&image, name, &query.platform)?;
     let document = history::read(&app.engine().image_document(name).await?);
     let folders = app.engine().image_folders(name).await?;
-    let shown = images::inspect(&image, document, &folders, version);
+    let shown = super::inspect(&image, document, &folders, version);
     if version < ApiVersion(1, 52) {
         return Ok(axum::Json(shown).into_response());
     }
@@ -79,12 +76,12 @@ async fn show_history(app: &App, name: &str, query: &ImageQuery) -> Result<Respo
 
 /// `GET /images/{name}/get` (Engine API, Image, "Export an image").
 async fn save(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
-    image_transfer::save(app, &[name.to_owned()], &query.platform).await
+    transfer::save(app, &[name.to_owned()], &query.platform).await
 }
 
 /// `POST /images/{name}/tag` (Engine API, Image, "Tag an image").
 async fn tag(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
-    app.engine().tag(name, &images::full_reference(&query.repo, &query.tag, true)).await?;
+    app.engine().tag(name, &super::full_reference(&query.repo, &query.tag, true)).await?;
     Ok(StatusCode::CREATED.into_response())
 }
 

@@ -24,16 +24,19 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/images/local", post(local))
 }
 
+/// `GET /skep/images`: the images of all nodes (`skep image ls --cluster`).
 async fn list(State(app): State<App>) -> Result<axum::Json<ClusterImages>, ApiError> {
     Ok(axum::Json(app.backend.cluster_images().await?))
 }
 
-/// Which of the given images were only built or loaded in the cluster, with their digests: `skep apply` deploys new ones.
+/// `POST /skep/images/local`: takes a list of references, and returns the digests of those that were only built or
+/// loaded in the cluster.
 async fn local(State(app): State<App>, Json(references): Json<Vec<String>>) -> axum::Json<BTreeMap<String, String>> {
     axum::Json(app.backend.local_digests(&references).await)
 }
 
-/// Answers with a line of JSON for each node, as soon as it has the image or has failed.
+/// `POST /skep/images/deliver`: copies an image to nodes (`skep image push IMAGE NODE…`). Answers with a line of JSON
+/// for each node, as soon as it has the image or has failed.
 async fn deliver(State(app): State<App>, Json(request): Json<Deliver>) -> Result<Response, ApiError> {
     let delivered = app.backend.deliver_image(&request.image, &request.nodes).await?;
     let lines = delivered.map(|node| {
