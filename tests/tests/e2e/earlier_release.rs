@@ -203,9 +203,11 @@ fn boot(version: &str) -> Lab {
     assert!(!dir.exists(), "{} is there already: skep lab down --dir {0}, then remove it", dir.display());
     let archive = format!("{}/releases/{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     run(&format!("tar -C /var/tmp -xf '{archive}'"));
-    // The archive has zeros in place of the built-in image's program.
+    // The archive has zeros in place of the programs of its images.
     let shim = skep_test_support::programs::shim();
-    run(&format!("find {} -path '*/fs/whoami' -exec cp '{}' {{}} ';'", dir.display(), shim.display()));
+    for (inside, program) in [("whoami", shim.as_path()), ("bin/busybox", Path::new("/bin/busybox"))] {
+        run(&format!("find {} -path '*/fs/{inside}' -exec cp '{}' {{}} ';'", dir.display(), program.display()));
+    }
     let lab = Lab::boot(Programs::current(), dir);
     wait_until_whole(&lab, "m1");
     lab

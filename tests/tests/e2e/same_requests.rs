@@ -4,21 +4,21 @@ use serde_json::Value;
 use skep_tests::Lab;
 
 const SERVICE: &str = "--replicas 0 --no-resolve-image -e A=1 -e B=2 -l a=b --container-label c=d --hostname h -u 1:2 \
-    -w /tmp --network one --network two --secret source=key,target=k,mode=0400 --config conf --dns 1.1.1.1 \
-    --dns-search a.example --mount type=volume,src=v,dst=/v,ro,volume-nocopy --mount type=tmpfs,dst=/t,tmpfs-size=1m \
+    -w /tmp --network one --network two --secret source=key,target=k,mode=0400 --config source=conf,target=/c --dns 1.1.1.1 \
+    --dns-search a.example --mount type=volume,src=vol,dst=/v,ro,volume-nocopy --mount type=tmpfs,dst=/t,tmpfs-size=1m \
     --limit-cpu 0.5 --limit-memory 64M --limit-pids 9 --reserve-memory 8M --generic-resource gpu=1 \
     --constraint node.role==manager --placement-pref spread=node.labels.zone --replicas-max-per-node 2 \
     --restart-condition on-failure --restart-delay 2s --restart-max-attempts 3 --restart-window 1m \
     --health-cmd true --health-interval 3s --health-retries 2 --cap-add NET_ADMIN --cap-drop CHOWN \
     --sysctl net.core.somaxconn=9 --ulimit nofile=1:2 --group 7 --init --read-only --stop-signal SIGINT \
-    --stop-grace-period 3s --log-driver json-file --log-opt max-size=1m --entrypoint /whoami skep/whoami whoami";
+    --stop-grace-period 3s --log-driver json-file --log-opt max-size=1m --entrypoint /whoami skep/whoami:latest whoami";
 
 const UPDATE: &str = "--env-rm A --env-add B=3 --label-rm a --container-label-add e=f --network-rm one --secret-rm key \
     --dns-rm 1.1.1.1 --dns-add 2.2.2.2 --mount-rm /t --limit-memory 32M --generic-resource-rm gpu --host-add x:1.2.3.4 \
     --constraint-rm node.role==manager --placement-pref-rm spread=node.labels.zone --health-retries 5 \
     --sysctl-rm net.core.somaxconn --ulimit-add nofile=3:4 --group-rm 7 --args 'a b' --force";
 
-const CONTAINER: &str = "-h h -u 1 -w /tmp -e A=1 -l a=b --expose 90 -p 127.0.0.1:8000:80/udp -v v:/v:ro -v /anonymous \
+const CONTAINER: &str = "-h h -u 1 -w /tmp -e A=1 -l a=b --expose 90 -p 127.0.0.1:8000:80/udp -v vol:/v:ro -v /anonymous \
     --tmpfs /t:size=1m --mount type=tmpfs,dst=/m --restart on-failure:3 -m 64M --cpus 0.5 --pids-limit 9 \
     --shm-size 1m --ulimit nofile=1:2 --device /dev/null:/dev/x:r --dns 1.1.1.1 --add-host x:1.2.3.4 --group-add 7 \
     --health-cmd true --health-interval 3s --health-start-interval 1s --health-start-period 2s --init --read-only \
