@@ -14,7 +14,7 @@ use rustls::pki_types::pem::PemObject;
 use skep_test_support::missing::left_out;
 use skep_tests::chromium::Chromium;
 use skep_tests::dashboard::Visitor;
-use skep_tests::{Lab, docker_program, eventually};
+use skep_tests::{Lab, docker_program, eventually, images};
 
 fn sign_in(lab: &Lab) -> Visitor {
     let mut browser = Visitor::new(lab, "m1", "alice").unwrap();
@@ -47,6 +47,32 @@ fn the_dashboard_shows_the_cluster_and_changes_it() {
     a_read_only_socket_serves_stock_clients(&read_only);
     a_webhook_is_tested_when_it_is_added(&lab);
     a_browser_runs_the_scripts(&lab);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_terminal_reaches_containers_of_the_manager_and_of_a_worker() {
+    let lab = Lab::up(1, 1, &[]);
+    images::load_busybox(&lab);
+    lab.docker("m1", "service create -d --name box --mode global --stop-signal KILL busybox:test sleep 600").unwrap();
+    lab.wait_for_running("m1", "box", 2);
+    let browser = sign_in(&lab);
+    let own = format!("Origin: http://127.0.0.1:{}\r\n", browser.port);
+    for node in ["m1", "w1"] {
+        let container = lab.docker(node, "ps -q --no-trunc --filter name=box").unwrap();
+        let request = format!("POST /terminal/{}/open?w=91&h=33", container.trim());
+        let mut lines = BufReader::new(browser.open(&request, &own, "").unwrap()).lines().map(Result::unwrap);
+        let head: Vec<String> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
+        let session = head.iter().find_map(|line| line.strip_prefix("x-session: "));
+        let session = session.unwrap_or_else(|| panic!("{node}: {head:?}"));
+        for (query, size) in [("", "33 91"), ("?w=120&h=40", "40 120")] {
+            browser.send(&format!("POST /terminal/{session}/in{query}"), &own, "echo $TERM $(stty size)\n").unwrap();
+            assert!(lines.any(|line| line.ends_with(&format!("xterm {size}"))), "{node}: {size}");
+        }
+        browser.send(&format!("POST /terminal/{session}/in"), &own, "exit\n").unwrap();
+        // The output ends with the shell.
+        lines.for_each(drop);
+    }
 }
 
 fn an_action_is_carried_out_and_sent_to_open_pages(lab: &Lab, browser: &Visitor) {
