@@ -23,6 +23,7 @@ mod errors;
 pub mod files;
 mod host;
 mod mounts;
+mod named_cache;
 mod platforms;
 mod remote_cache;
 mod report;

@@ -19,6 +19,7 @@ use tokio::sync::OnceCell;
 use super::base::{check_syntax, complete};
 use super::checks::WRONG_PLATFORM;
 use super::context::{ContextFolder, Definition, Files, Received, definition, wanted_paths};
+use super::named_cache::NamedSteps;
 use super::remote_cache::{self, Source};
 use super::report::Reporter;
 use super::state::State;
@@ -62,6 +63,7 @@ pub struct Build<'a> {
     stages: Vec<OnceCell<Arc<State>>>,
     /// Images of `--cache-from`, which are read when the node's cache lacks a result.
     pub sources: OnceCell<Vec<Source>>,
+    pub reusable: OnceCell<NamedSteps>,
 }
 
 /// Reads the Dockerfile, and builds the target.
@@ -190,6 +192,7 @@ impl<'a> Build<'a> {
             latest: latest.transpose()?,
             stages,
             sources: OnceCell::new(),
+            reusable: OnceCell::new(),
             request,
         };
         if let Ok((_, needed)) = build.needed() {

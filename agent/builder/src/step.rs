@@ -109,7 +109,8 @@ impl Build<'_> {
     async fn record(&self, state: &mut State, text: &str) -> Result<(), BuildError> {
         if self.request.client.follows_instructions() && !self.is_cache_inline() {
             let key = Fingerprint::of("mark", &(&state.lineage, text)).finish();
-            let (cache, again) = (self.builder.cache().clone(), state.no_cache);
+            let (cache, again) =
+                (self.builder.cache().clone(), state.no_cache || !self.may_reuse_instruction(text).await);
             let (created, is_cached) = blocking(move || Ok::<_, BuildError>(cache.mark(&key, again))).await?;
             state.draft.created = created;
             if is_cached {
@@ -153,9 +154,13 @@ impl Build<'_> {
             return None;
         }
         let Some(found) = self.builder.cache().find(keys, &state.hold) else { return self.imported(state, keys).await };
+        let layer = found.layer?;
+        if !self.may_reuse_layer(&layer).await {
+            return self.imported(state, keys).await;
+        }
         let mut known = LayerKeys { keys: found.keys, created: self.dated(found.created) };
         known.keys.extend(keys.iter().filter(|key| !known.keys.contains(key)).cloned().collect::<Vec<_>>());
-        Some(Made { layer: found.layer?, record: found.id, keys: known, is_cached: true })
+        Some(Made { layer, record: found.id, keys: known, is_cached: true })
     }
 
     /// Stores a layer, and records it under its keys.

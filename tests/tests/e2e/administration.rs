@@ -480,3 +480,15 @@ fn a_backup_makes_the_same_cluster_on_a_fresh_root() {
     lab.wait_for_running("m1", "web", 2);
     assert_eq!(host::pids_of(&lab.cgroup(), "w1"), pids, "the worker's container goes on");
 }
+
+/// The values are those of docker-py's `test_init_swarm_custom_addr_pool_defaults`. The pool is named, because skep
+/// would otherwise leave out what the host uses of it.
+#[test]
+#[ignore = "needs root"]
+fn the_default_address_pool_is_shown() {
+    let lab = Lab::up(1, 0, &["--no-cluster"]);
+    lab.docker("m1", &format!("swarm init --advertise-addr {} --default-addr-pool 10.0.0.0/8", lab.address("m1")))
+        .unwrap();
+    let swarm = lab.api("m1", "GET", "/swarm", "").unwrap();
+    assert!(swarm.contains(r#""DefaultAddrPool":["10.0.0.0/8"],"SubnetSize":24"#), "{swarm}");
+}

@@ -62,6 +62,9 @@ fn an_image_is_built_and_runs() {
     the_cache_knows_content_and_not_times(&lab, dir);
     errors_name_their_line(&lab, dir);
     images_have_parents_triggers_and_an_order(&lab, &dir.join("family"));
+    only_the_images_of_cache_from_are_a_cache(&lab, &dir.join("named"));
+    create_events_of_images_need_api_1_46(&lab, &dir.join("labelled"));
+    a_broken_archive_is_reported_in_the_stream(&lab);
     skep_has_the_same_command(&lab, dir);
     compose_gives_a_secret(&lab, &dir.join("compose"));
     apply_builds_what_changed(&lab, &dir.join("shop"));
@@ -128,6 +131,40 @@ fn images_have_parents_triggers_and_an_order(lab: &Lab, dir: &Path) {
     let output = lab.skep_command(NODE, &["build", dir.to_str().unwrap()]).env("DOCKER_CONFIG", dir).output().unwrap();
     let said = text(&output.stderr);
     assert!(output.status.success() && said.contains("WARNING: no credentials for registry.example"), "{said}");
+}
+
+/// The counts are those of docker-py's `test_build_with_cache_from`.
+fn only_the_images_of_cache_from_are_a_cache(lab: &Lab, dir: &Path) {
+    fs::create_dir(dir).unwrap();
+    fs::write(dir.join("Dockerfile"), "FROM busybox:test\nENV STEP=1\nRUN touch one\nRUN touch two\n").unwrap();
+    let reused = |arguments: &[&str]| built(lab, dir, arguments).matches("Using cache").count();
+    assert_eq!(reused(&["-t", "named:1", "."]), 0);
+    assert_eq!(reused(&["--cache-from", "named:1", "."]), 3);
+    assert_eq!(reused(&["--cache-from", "busybox:test", "."]), 0);
+    assert_eq!(reused(&["--cache-from", "localhost:1/absent", "."]), 0);
+    assert_eq!(reused(&["."]), 3);
+}
+
+/// moby's `TestEventsFilterImageLabels` counts only the tags with a client of an earlier API.
+fn create_events_of_images_need_api_1_46(lab: &Lab, dir: &Path) {
+    fs::create_dir(dir).unwrap();
+    fs::write(dir.join("Dockerfile"), "FROM busybox:test\nLABEL watched=yes\n").unwrap();
+    built(lab, dir, &["-t", "labelled:1", "."]);
+    lab.docker(NODE, "tag labelled:1 labelled:2").unwrap();
+    lab.docker(NODE, "tag busybox:test labelled:3").unwrap();
+    let actions = |version: &str| {
+        let events = "events --since 0 --until=-1s -f type=image -f label=watched=yes --format {{.Action}}";
+        let mut command = lab.client_command(docker_program(), NODE, events);
+        text(&command.env("DOCKER_API_VERSION", version).output().unwrap().stdout)
+    };
+    assert_eq!((actions("1.45"), actions("1.46")), ("tag\ntag\n".into(), "create\ntag\ntag\n".into()));
+}
+
+/// As docker-py's `test_load_error` expects it.
+fn a_broken_archive_is_reported_in_the_stream(lab: &Lab) {
+    let line: serde_json::Value = serde_json::from_str(&lab.api(NODE, "POST", "/images/load", "abc").unwrap()).unwrap();
+    assert!(line["errorDetail"]["message"].as_str().is_some_and(|text| text.contains("archive")), "{line}");
+    assert!(lab.docker_with_input(NODE, "load", "abc").unwrap_err().to_string().contains("archive"));
 }
 
 fn skep_has_the_same_command(lab: &Lab, dir: &Path) {

@@ -100,9 +100,12 @@ pub fn with_default(given: Option<Driver>, default: Option<&Driver>) -> Option<D
 }
 
 fn unknown_driver(name: &str) -> String {
-    let hint = if MISSING.contains(&name) { "skep does not have this driver of Docker's: " } else { "" };
-    let known = super::DRIVERS.join(", ");
-    format!("logger: no log driver named '{name}' is registered: {hint}use {known} or none")
+    // Clients compare the whole text, so only a driver that Docker would accept gets an explanation.
+    let dockers = format!("logger: no log driver named '{name}' is registered");
+    if !MISSING.contains(&name) {
+        return dockers;
+    }
+    format!("{dockers}: skep does not have this driver of Docker's: use {} or none", super::DRIVERS.join(", "))
 }
 
 /// The shim never waits for a receiver, so both modes are the same; the options are checked as in Docker.
@@ -212,11 +215,17 @@ mod tests {
         assert_eq!(files_of("journald", &[("cache-max-size", "1m"), ("cache-max-file", "2")]), (1 << 20, 2, true));
     }
 
+    /// The text is one of those that docker-py's `test_invalid_log_driver_raises_exception` accepts.
+    #[test]
+    fn a_driver_that_docker_lacks_too_is_refused_in_exactly_its_words() {
+        let error = Settings::read(Some(&driver("asdf", &[]))).unwrap_err();
+        assert_eq!(error, "logger: no log driver named 'asdf' is registered");
+    }
+
     #[test]
     fn unknown_drivers_options_and_values_are_refused() {
         for (name, options, words) in [
             ("awslogs", &[][..], "no log driver named 'awslogs' is registered: skep does not have"),
-            ("loki", &[], "no log driver named 'loki' is registered: use fluentd"),
             ("", &[("max-size", "big")], "invalid value for log-opt max-size: big"),
             ("", &[("max-file", "0")], "invalid value for log-opt max-file: 0"),
             ("", &[("colour", "red")], "unknown log opt 'colour' for json-file log driver"),

@@ -72,10 +72,7 @@ pub fn show(cluster: &Cluster, tokens: bool) -> json::Swarm {
         spec: show_spec(&cluster.spec),
         tls_info: tls_info(cluster),
         root_rotation_in_progress: cluster.rotation.is_some(),
-        // dockerd shows null for the default pool, which it divides by the default size.
-        default_addr_pool: (cluster.address_pools != [default_pool()] || cluster.subnet_size != DEFAULT_SUBNET_SIZE)
-            .then(|| cluster.address_pools.iter().map(ToString::to_string).collect::<Vec<_>>())
-            .filter(|pools| !pools.is_empty()),
+        default_addr_pool: Some(cluster.address_pools.iter().map(ToString::to_string).collect()),
         subnet_size: cluster.subnet_size,
         data_path_port: cluster.data_path_port,
         join_tokens: tokens.then(|| json::JoinTokens {

@@ -74,12 +74,18 @@ async fn follow(
             live.take_until(Box::pin(tokio::time::sleep(left))).boxed()
         }
     };
-    let wanted = stream::iter(past).chain(live).filter(move |event| std::future::ready(passes(event, &filters)));
+    let is_wanted = move |event: &Event| exists_in(event, version) && passes(event, &filters);
+    let wanted = stream::iter(past).chain(live).filter(move |event| std::future::ready(is_wanted(event)));
     if version < ApiVersion(1, 52) {
         return Ok(ndjson(wanted.map(|event| show(&event)).boxed()));
     }
     let messages = wanted.map(|event| EventMessage { status: None, id: None, from: None, ..show(&event) });
     Ok(negotiated(&headers, messages.boxed()))
+}
+
+/// Images have `create` events from API 1.46 on.
+fn exists_in(event: &Event, version: ApiVersion) -> bool {
+    version >= ApiVersion(1, 46) || event.kind != EventKind::Image || event.action != "create"
 }
 
 /// Ends the stream when the client is too slow.

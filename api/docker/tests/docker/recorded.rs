@@ -18,7 +18,8 @@ use tower::ServiceExt;
 use crate::fake::World;
 
 /// Intended differences: the end of a value's path, and the reason.
-const INTENDED: [(&str, &str); 7] = [
+const INTENDED: [(&str, &str); 8] = [
+    (".DefaultAddrPool", "skep always shows the pool; dockerd does unless the request to init had an empty list"),
     (".Dispatcher.HeartbeatPeriod", "skep uses 2 s, to detect a lost node within 6 s"),
     (".CAConfig.ForceRotate", "the exchanges that rotate the root are not replayed"),
     (".Privileges", "unset fields are not null, and those that skep lacks are absent"),

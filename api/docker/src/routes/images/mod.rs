@@ -302,14 +302,17 @@ pub(crate) fn show_progress(progress: Result<PullProgress, EngineError>) -> json
             status,
             ..Default::default()
         },
-        Err(error) => {
-            let message = ApiError::from(error).message().to_owned();
-            json::Progress {
-                error_detail: Some(json::ErrorDetail { code: None, message: message.clone() }),
-                error: message,
-                ..Default::default()
-            }
-        }
+        Err(error) => show_failure(error),
+    }
+}
+
+/// The last line of a stream that failed.
+fn show_failure(error: EngineError) -> json::Progress {
+    let message = ApiError::from(error).message().to_owned();
+    json::Progress {
+        error_detail: Some(json::ErrorDetail { code: None, message: message.clone() }),
+        error: message,
+        ..Default::default()
     }
 }
 
@@ -320,12 +323,16 @@ async fn load(
     request: Request,
 ) -> Result<Response, ApiError> {
     let platform = parse_platform(transfer::only_platform(&pairs)?)?;
-    let names = app.engine().load(body_stream(request.into_body()), platform).await?;
-    let lines = names.into_iter().map(|name| {
+    let show_loaded = |name: String| {
         let line = if name.starts_with("Loaded image") { name } else { format!("Loaded image: {name}") };
         json::Progress { stream: format!("{line}\n"), ..Default::default() }
-    });
-    Ok(stream::ndjson(futures_util::stream::iter(lines.collect::<Vec<_>>()).boxed()))
+    };
+    // dockerd has answered 200 before it reads the archive, so clients expect a failure in the stream.
+    let lines = match app.engine().load(body_stream(request.into_body()), platform).await {
+        Ok(names) => names.into_iter().map(show_loaded).collect(),
+        Err(error) => vec![show_failure(error)],
+    };
+    Ok(stream::ndjson(futures_util::stream::iter(lines).boxed()))
 }
 
 /// `POST /images/prune` (Engine API, Image, "Delete unused images").
