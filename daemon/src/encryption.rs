@@ -45,10 +45,18 @@ pub async fn run(
 ) {
     let mut credentials = live.subscribe();
     credentials.mark_unchanged();
-    let mut rotate = false;
+    let (mut rotate, mut is_suspended) = (false, false);
     loop {
         let network = services.network.layer();
-        let known = session.borrow_and_update().key_known;
+        let SessionStatus { key_known: known, is_refused, .. } = *session.borrow_and_update();
+        if is_suspended != is_refused {
+            match network.suspend_tunnel(is_refused).await {
+                Ok(()) => is_suspended = is_refused,
+                Err(error) => {
+                    tracing::warn!(error = skep_proto::chain(&error), "cannot change the WireGuard link; trying again")
+                }
+            }
+        }
         let done = step(network, rotate, known).await;
         rotate &= !done;
         announce(&describe, network);
@@ -59,7 +67,7 @@ pub async fn run(
                 Err(_) => return,
             },
             changed = session.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_DELAY), if !done => {}
+            () = tokio::time::sleep(RETRY_DELAY), if !done || is_suspended != is_refused => {}
         }
     }
 }

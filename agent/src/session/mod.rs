@@ -60,6 +60,8 @@ pub struct SessionStatus {
     pub renew: (u64, Option<NodeRole>),
     /// The next public key of this node, once all other nodes have it.
     pub key_known: Option<[u8; 32]>,
+    /// The managers have refused this host as a copy of another node, and have not accepted it since.
+    pub is_refused: bool,
     /// Why there is no session, for people; empty while there is one.
     pub error: String,
 }
@@ -166,6 +168,7 @@ impl Session {
         self.deps.status.send_modify(|status| {
             status.manager = None;
             status.error = error;
+            status.is_refused |= matches!(ended, Ended::Refused(_));
         });
     }
 
@@ -213,6 +216,7 @@ impl Session {
             status.manager = Some(manager);
             status.welcome = Some(welcome);
             status.error.clear();
+            status.is_refused = false;
         });
         let mut in_network = self.deps.desired.in_network();
         let mut sets = PendingSets::default();

@@ -195,8 +195,19 @@ impl From<EngineError> for ApiError {
             EngineError::Internal { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         };
         log_chain(&error);
-        Self::new(status, error.to_string())
+        Self::new(
+            status,
+            if is_disk_full(&error) { format!("{error}: no space left on device") } else { error.to_string() },
+        )
     }
+}
+
+/// The one cause of an internal error that its client can do something about.
+fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.any(|cause| {
+        cause.downcast_ref::<std::io::Error>().is_some_and(|io| io.kind() == std::io::ErrorKind::StorageFull)
+    })
 }
 
 /// Logs the causes of an internal error; the client receives the outer message only.

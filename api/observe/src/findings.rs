@@ -8,6 +8,8 @@ mod placement;
 mod services;
 mod volumes;
 
+pub(crate) use nodes::no_leader;
+
 use std::collections::BTreeMap;
 
 use skep_proto::model::ServiceId;

@@ -66,7 +66,8 @@ fn render(diagnosis: &Diagnosis, verbose: bool, one: bool) -> Vec<String> {
     };
     let plural = if nodes == 1 { "" } else { "s" };
     lines.push(format!("{nodes} node{plural}, {} checks: {found}", all().count()));
-    if !diagnosis.whole && !one {
+    // Only a manager has findings.
+    if !diagnosis.whole && !one && diagnosis.findings.is_empty() {
         lines.push(
             "This node is no manager, so this is what it sees itself; ask a manager for the whole cluster.".into(),
         );

@@ -51,7 +51,7 @@ enum Action {
         #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
         instead_of: String,
     },
-    /// Give up a lost copy, so that no task waits for it
+    /// Give up a lost copy: tasks that wait for it start at once, without its data
     Forget {
         /// The volume
         volume: String,

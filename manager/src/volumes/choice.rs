@@ -52,7 +52,7 @@ pub fn choose(
     let VolumeChoice { node: _, empty, instead_of } = choice;
     let (volume, hostname) = (name.to_owned(), node.description.hostname.clone());
     let records = state.volumes_named(name);
-    if records.is_empty() && !state.nodes().values().any(|node| node.description.has_volume(name)) {
+    if is_unknown(state, name) {
         return Err(ChoiceError::Unknown(volume));
     }
     match (node.description.has_volume(name), *empty) {
@@ -70,6 +70,10 @@ pub fn choose(
     chosen.may_be_empty = *empty;
     let put = if stored.is_some() { Change::update(&chosen) } else { Change::create(&chosen) };
     Ok(given_up.iter().map(|record| Change::delete(&***record)).chain([put]).collect())
+}
+
+fn is_unknown(state: &State, name: &str) -> bool {
+    state.volumes_named(name).is_empty() && !state.nodes().values().any(|node| node.description.has_volume(name))
 }
 
 /// The records that the copy on `node` replaces.
@@ -121,8 +125,11 @@ fn check_unused(state: &State, record: &ClusterVolume) -> Result<(), ChoiceError
 /// Deletes the records of a volume's lost copies.
 ///
 /// # Errors
-/// [`ChoiceError::NotLost`].
+/// [`ChoiceError::Unknown`], [`ChoiceError::NotLost`].
 pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
+    if is_unknown(state, name) {
+        return Err(ChoiceError::Unknown(name.to_owned()));
+    }
     let mut lost = state.volumes_named(name);
     lost.retain(|record| location::owner(state, record).is_err());
     if lost.is_empty() {

@@ -177,6 +177,7 @@ fn data_on_which_no_task_has_run_is_waited_for_too() {
     world.remove_node(world.named("n2"));
     world.scale(id, 1);
     assert!(world.waits(id).contains("n2, which was removed"), "{}", world.waits(id));
+    assert_eq!(choice::forget(&world.view(), "dada").unwrap_err(), ChoiceError::Unknown("dada".into()));
     world.propose(vec![choice::forget(&world.view(), "data").unwrap().into()]);
     world.settle();
     assert_eq!(world.running(id).len(), 1);

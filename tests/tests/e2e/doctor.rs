@@ -91,6 +91,25 @@ fn rules_of_another_do_not_count_as_ours(lab: &Lab) {
 
 #[test]
 #[ignore = "needs root"]
+fn a_manager_without_a_leader_checks_itself_and_says_what_to_do() {
+    let lab = Lab::up(3, 0, &[]);
+    for node in ["m2", "m3"] {
+        lab.lab(&["kill", node]).unwrap();
+    }
+    eventually("the lost majority is a finding", || {
+        let (code, text) = doctor(&lab, "m1", &[]);
+        ensure!(code == Some(1) && text.contains("FAILED  The managers have no leader"), "{code:?}\n{text}");
+        ensure!(text.contains(&format!("{}:2377 cannot be connected to", lab.address("m2"))), "{text}");
+        ensure!(
+            text.contains("--force-new-cluster") && !text.contains("promote") && !text.contains("no manager"),
+            "{text}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_node_alone_looks_at_itself() {
     let lab = Lab::up(1, 0, &["--no-cluster"]);
     let (code, text) = doctor(&lab, "m1", &["-v"]);

@@ -66,6 +66,8 @@ fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     }
     assert_eq!(refused, 2, "the disk was never full");
     lab.http("m1", 8080, "/health").unwrap();
+    let refusal = lab.docker("m1", "create skep/whoami").unwrap_err().to_string();
+    assert!(refusal.contains("no space left on device"), "{refusal}");
     disk.free();
     eventually("writes are accepted again", || lab.create_config("m1", "after", b"x"));
     let configs = lab.docker("m1", "config ls --format {{.Name}}").unwrap();

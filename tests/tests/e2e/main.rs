@@ -11,6 +11,7 @@ mod chaos;
 mod churn;
 mod client;
 mod clients;
+mod cloned_node;
 mod compose;
 mod connect;
 mod container_settings;

@@ -47,12 +47,12 @@ pub fn judge(needed: &RequiredPort, sockets: &[Socket], owners: &BTreeMap<u64, S
     match (other, there.is_empty(), now) {
         (Some(owner), _, _) => Check::failed(
             &name,
-            format!("{owner} uses it, but {purpose} needs it"),
+            format!("{owner} uses it, but it is needed for {purpose}"),
             format!("stop {owner}, or configure another port for one of the two"),
         ),
         (None, true, true) => Check::failed(
             &name,
-            format!("no program listens, but {purpose} needs it"),
+            format!("no program listens, but it is needed for {purpose}"),
             "look in this node's log for the reason; a restart of the daemon tries again",
         ),
         (None, true, false) => Check::ok(&name, format!("free for {purpose}")),

@@ -25,6 +25,24 @@ impl NodeNetwork {
         }
         Ok(announced)
     }
+
+    /// Disconnects the WireGuard link from its peers, or connects it again. A host with a copy of a node's disk has that
+    /// node's key, and each of its handshakes would take a tunnel away from the original.
+    ///
+    /// # Errors
+    /// When the link cannot be changed; the call can be repeated.
+    pub async fn suspend_tunnel(&self, is_suspended: bool) -> Result<(), NetworkError> {
+        let _one = self.inner.applying.lock().await;
+        let (index, view) = {
+            let mut state = self.inner.state();
+            state.is_tunnel_suspended = is_suspended;
+            (state.last_known.index, state.view.clone())
+        };
+        match index {
+            Some(index) => self.inner.sync_tunnel(index, &view).await,
+            None => Ok(()),
+        }
+    }
 }
 
 impl Inner {
@@ -63,6 +81,7 @@ impl Inner {
         let _one = self.applying.lock().await;
         {
             let mut state = self.state();
+            state.is_tunnel_suspended = false;
             if state.identity.node.take().is_none() && state.last_known == LastKnownCluster::default() {
                 return Ok(());
             }

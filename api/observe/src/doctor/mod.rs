@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use skep_proto::model::doctor::{Diagnosis, Member, NodeDiagnosis, Question, Report};
-use skep_proto::model::finding::Subject;
+use skep_proto::model::doctor::{Diagnosis, Member, NodeDiagnosis, Outcome, Question, Report};
+use skep_proto::model::finding::{Finding, Subject};
 
 use self::findings::{
     StoredState, StoredTask, compare_clocks, compare_with_store, merge_checks_of_down_nodes, unreachable,
 };
+use crate::findings::no_leader;
 use crate::observer::current_findings;
 use skep_backend::control::{NodeStatus, Reference, TaskFilter};
 use skep_backend::{Backend, BackendError, ControlError, ControlPlane, RemoteError};
@@ -26,8 +27,8 @@ struct Answer {
     received: u64,
 }
 
-/// Collects the findings of all nodes, or of one (by id, unique prefix or host name). A node that is not a manager
-/// reports only its own.
+/// Collects the findings of all nodes, or of one (by id, unique prefix or host name). A node that is not a manager,
+/// or has no leader, reports only its own.
 ///
 /// # Errors
 /// When the nodes cannot be listed. A node that does not answer is a finding, not an error.
@@ -39,7 +40,12 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
         return diagnose_alone(backend).await;
     }
     let control = backend.control()?;
-    let nodes = control.nodes().await?;
+    let nodes = match control.nodes().await {
+        Err(ControlError::NoLeader) if only.is_none() => {
+            return Ok(Diagnosis { findings: vec![no_leader(None)], ..diagnose_alone(backend).await? });
+        }
+        nodes => nodes?,
+    };
     let question = Question { members: nodes.iter().map(member).collect() };
     let asked = match only {
         Some(reference) => vec![control.node(reference).await?],
@@ -75,16 +81,26 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
     let mut diagnosis = Diagnosis { nodes: findings.collect(), whole: only.is_none(), findings: Vec::new() };
     if only.is_none() {
         diagnosis.findings = current_findings(backend).await?;
-        // The checks have just found the same, or name nodes that do not answer, and say more.
         let Diagnosis { nodes, findings, .. } = &mut diagnosis;
-        findings.retain(|finding| {
-            let Subject::Node(name) = &finding.subject else { return true };
-            let mut checks = nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.checks);
-            !finding.topic.is_empty() && !checks.any(|check| check.name == finding.topic)
-        });
+        findings.retain(|finding| !repeats_checks(finding, nodes));
     }
     merge_checks_of_down_nodes(&mut diagnosis);
     Ok(diagnosis)
+}
+
+/// Whether the checks have just found the same, or name a node that does not answer. They say more than the finding.
+fn repeats_checks(finding: &Finding, nodes: &[NodeDiagnosis]) -> bool {
+    match &finding.subject {
+        Subject::Node(name) => {
+            let mut checks = nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.checks);
+            finding.topic.is_empty() || checks.any(|check| check.name == finding.topic)
+        }
+        Subject::Cluster => {
+            let mut checks = nodes.iter().flat_map(|node| &node.checks);
+            checks.any(|check| check.name == finding.topic && check.outcome != Outcome::Ok)
+        }
+        Subject::Service(_) => false,
+    }
 }
 
 /// The findings of this node alone. It knows other managers by address, and other nodes by id only.
@@ -128,4 +144,20 @@ fn member(status: &NodeStatus) -> Member {
 
 async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, ControlError> {
     Ok(control.tasks(&TaskFilter::default()).await?.iter().map(StoredTask::from).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::doctor::Check;
+
+    use super::*;
+
+    #[test]
+    fn a_problem_of_many_nodes_is_not_reported_beside_their_checks() {
+        let of_many = |topic: &str| Finding { subject: Subject::Cluster, topic: topic.into(), ..Finding::default() };
+        let checks = vec![Check::warning("storage", "1 GiB is free", "remove images"), Check::ok("memory", "enough")];
+        let nodes = [NodeDiagnosis { id: "1".into(), name: "m1".into(), checks }];
+        let repeated = ["storage", "memory", "down", ""].map(|topic| repeats_checks(&of_many(topic), &nodes));
+        assert_eq!(repeated, [true, false, false, false]);
+    }
 }

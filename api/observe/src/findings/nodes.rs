@@ -24,28 +24,42 @@ pub fn find_managers(overview: &Overview) -> Option<Finding> {
         return None;
     }
     let of_all = format!("{reachable} of {} are reachable", count(managers.len(), "manager"));
-    let (problem, cause) = if has_leader {
-        (
-            format!("{of_all}, no further one may fail"),
-            "If another one fails, containers continue to run, but nothing can be changed.",
-        )
-    } else {
-        (
-            format!("The managers have no leader, {of_all}"),
-            "Containers continue to run, but nothing can be changed until more than half of the managers are back.",
-        )
-    };
+    if !has_leader {
+        return Some(no_leader(Some(&of_all)));
+    }
     Some(Finding {
         outcome: Outcome::Failed,
         subject: Subject::Cluster,
-        problem,
-        cause: cause.into(),
+        problem: format!("{of_all}, no further one may fail"),
+        cause: "If another one fails, containers continue to run, but nothing can be changed.".into(),
         advice: vec![
             Advice::text("Start the missing managers again"),
             Advice::command("Or make another node a manager", "docker node promote NODE"),
         ],
         ..Finding::default()
     })
+}
+
+/// `reachable` says how many managers are, where that is known.
+pub fn no_leader(reachable: Option<&str>) -> Finding {
+    Finding {
+        outcome: Outcome::Failed,
+        subject: Subject::Cluster,
+        problem: format!(
+            "The managers have no leader{}",
+            reachable.map_or_else(String::new, |text| format!(", {text}"))
+        ),
+        cause: "Containers continue to run, but nothing can be changed until more than half of the managers are back."
+            .into(),
+        advice: vec![
+            Advice::text("Start the missing managers again"),
+            Advice::command(
+                "Only if they are lost for good, continue without them",
+                "skep swarm init --force-new-cluster",
+            ),
+        ],
+        ..Finding::default()
+    }
 }
 
 pub fn find_nodes(overview: &Overview) -> Vec<Finding> {

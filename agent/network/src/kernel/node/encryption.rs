@@ -111,9 +111,12 @@ impl Inner {
             (state.identity.clone(), state.infra)
         };
         let mtu = self.tunnel_underlay(self.mtu());
-        let Some(wanted) = tunnel(&self.config, infra, &identity, view, index, mtu, key) else {
+        let Some(mut wanted) = tunnel(&self.config, infra, &identity, view, index, mtu, key) else {
             return Err(NetworkError::RangeTooSmall { range: infra, index });
         };
+        if self.state().is_tunnel_suspended {
+            wanted.peers.clear();
+        }
         let (failure, result) = match self.netd.put_tunnel(wanted).await {
             Ok(_) => (None, Ok(())),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => (Some(error.to_string()), Ok(())),

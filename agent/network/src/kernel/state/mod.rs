@@ -149,6 +149,8 @@ pub struct State {
     pub vxlan_ports: BTreeSet<u16>,
     /// Why the node has no WireGuard link although it needs one.
     pub tunnel_failure: Option<String>,
+    /// The WireGuard link has no peers, whatever the view says.
+    pub is_tunnel_suspended: bool,
     pub bridges: BTreeMap<String, Bridge>,
     /// Local networks whose sandboxes share a link of the node.
     pub shared: BTreeMap<String, SharedNetwork>,
