@@ -15,6 +15,7 @@ pub mod host;
 pub mod images;
 pub mod load;
 pub mod registry;
+pub mod session;
 pub mod stand_ins;
 pub mod terminal;
 

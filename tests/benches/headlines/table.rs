@@ -23,8 +23,10 @@ impl Row {
 const NOTES: &str = "
 Each figure is the median of its runs, and less is better; the ratio is Docker's figure by skep's.
 
-- Both engines run at the same time and are asked in turn, by the same requests, with the same image, which no registry is asked for.
-- Running: from `POST /services/create` until `GET /tasks` says so of all. Removed: from `DELETE` until `GET /containers/json?all=1` is empty.
+- Both engines run at the same time and are asked in turn, by the same requests, with the same image, which no
+  registry is asked for.
+- Running: from `POST /services/create` until `GET /tasks` says so of all. Removed: from `DELETE` until
+  `GET /containers/json?all=1` is empty.
 - CPU: of the daemon and all processes that it starts, shims and runtimes included, containers not.
 - Memory: the proportional set size (PSS) of the same processes.
 - `docker run --rm`: by one docker CLI, whose own time is in it. `docker ps` shows about how much that is.
