@@ -1,7 +1,6 @@
 //! The daemon: its configuration, and how its parts are put together.
 
 mod api;
-mod apply;
 mod attachments;
 pub mod config;
 mod encryption;
@@ -16,6 +15,7 @@ mod remove;
 mod resources;
 pub mod restore;
 mod shutdown;
+mod stacks;
 mod swarm;
 mod sys;
 mod systemd;
@@ -98,9 +98,10 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         requests: Arc::default(),
         author: None,
     };
+    services.image_pins.0.set(backend.clone()).ok().context("the daemon has one backend")?;
     let (notifying, membership) = (backend.clone(), backend.swarm.clone());
     let docker = docker::router(backend.clone(), host(commit));
-    let dashboard = dashboard(backend.clone(), &config);
+    let dashboard = dashboard(backend.clone());
     let router = skep_dashboard::api(dashboard.clone())
         .merge(kubernetes::access::router(backend.clone(), config.kubernetes))
         .fallback_service(docker);
@@ -161,7 +162,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the planner of Kubernetes manifests, and the API once it is on.
+/// Serves the Kubernetes API once it is turned on.
 fn serve_kubernetes(
     config: &Config,
     backend: Backend,
@@ -209,11 +210,9 @@ fn data_path(config: &Config) -> IpAddr {
     config.data_path.or(config.advertise).or(towards).or_else(outside).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-fn dashboard(backend: Backend, config: &Config) -> Dashboard {
+fn dashboard(backend: Backend) -> Dashboard {
     let send = |url: String, message| Box::pin(async move { notify::send(&url, &message).await }) as _;
-    let socket = config.api.socket();
-    let apply = move |request| Box::pin(apply::run(socket.clone(), request)) as _;
-    let services = Services { send: Arc::new(send), apply: Arc::new(apply) };
+    let services = Services { send: Arc::new(send) };
     Dashboard::new(Observer::new(backend), services)
 }
 

@@ -44,6 +44,7 @@ pub struct NodeServices {
     pub network: Arc<ClusterNetwork>,
     pub managers: Arc<Managers>,
     pub engine: Arc<NodeEngine>,
+    pub image_pins: Arc<crate::stacks::ImagePins>,
     /// Distinguishes this run of the daemon from that of a copy of the node.
     pub instance: u64,
 }
@@ -91,6 +92,7 @@ impl NodeServices {
             network,
             managers,
             engine,
+            image_pins: Arc::default(),
             instance: rand::random(),
         })
     }

@@ -15,9 +15,11 @@ pub mod reaper;
 pub mod reconcile;
 pub mod rpc;
 pub mod scheduler;
+pub mod stacks;
 pub mod store;
 pub mod volumes;
 #[cfg(test)]
 mod world;
 
 pub use manager::{Config, Manager, ManagerError, NewCluster};
+pub use stacks::StackParts;

@@ -38,6 +38,7 @@ use crate::reconcile::{self, Planner};
 use crate::rpc::Services;
 use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
+use crate::stacks::StackParts;
 use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, Store};
 use crate::{allocator, orchestrator, raft, reaper, scheduler};
 
@@ -144,6 +145,7 @@ impl Manager {
         connector: Connector,
         clock: Clock,
         remote: fn(Arc<dyn EngineStreams>) -> Arc<dyn RemoteImages>,
+        stacks: StackParts,
         new: Option<NewCluster>,
     ) -> Result<Self, ManagerError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -214,24 +216,20 @@ impl Manager {
         parts.spawn(refuse_removed(Arc::clone(&store), live.revoked().clone(), stop.clone()));
         parts.spawn(lock.run(Arc::clone(&store), raft.clone(), stop.clone()));
         parts.spawn(apply_snapshot_settings(Arc::clone(&store), raft.clone(), stop.clone()));
-        let leader =
-            Leader { store: Arc::clone(&store), raft: raft.clone(), proposer: Arc::clone(&proposer), clock: now };
+        let leader = Leader {
+            store: Arc::clone(&store),
+            raft: raft.clone(),
+            proposer: Arc::clone(&proposer),
+            clock: now,
+            control: Arc::clone(&control),
+            stacks,
+        };
         parts.spawn(leader.run(stop.clone()));
         let dispatching = (Arc::clone(&dispatcher), stop.clone());
         parts.spawn(async move { dispatching.0.run(dispatching.1).await });
 
-        let node = config.node;
-        let manager = Self {
-            store,
-            raft,
-            control,
-            membership,
-            node,
-            seal,
-            stop,
-            parts: Mutex::new(parts),
-            runtime: Mutex::new(Some(runtime)),
-        };
+        let (node, parts, runtime) = (config.node, Mutex::new(parts), Mutex::new(Some(runtime)));
+        let manager = Self { store, raft, control, membership, node, seal, stop, parts, runtime };
         if let Some(new) = new
             && let Err(error) = manager.create_cluster(&config, new, &*proposer).await
         {
@@ -424,6 +422,8 @@ struct Leader {
     raft: Raft,
     proposer: Arc<dyn Propose>,
     clock: Clock,
+    control: Arc<Control>,
+    stacks: StackParts,
 }
 
 impl Leader {
@@ -457,6 +457,8 @@ impl Leader {
         self.run_planner(parts, crate::volumes::Recorder, stop);
         self.run_planner(parts, reaper::Reaper, stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
+        let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));
+        parts.spawn(crate::stacks::run(self.stacks.clone(), store, control, clock, stop.clone()));
         let (store, proposer) = (Arc::clone(&self.store), Arc::clone(&self.proposer));
         parts.spawn(membership::role::run(store, self.raft.clone(), proposer, stop.clone()));
     }

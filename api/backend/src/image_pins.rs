@@ -157,7 +157,8 @@ impl Backend {
     }
 }
 
-fn can_be_pinned(container: &ContainerSpec) -> bool {
+/// Whether the image is named by a tag that the cluster may replace by a digest.
+pub fn can_be_pinned(container: &ContainerSpec) -> bool {
     let image = &container.image;
     let is_fixed = image.is_empty() || image.contains('@') || image.starts_with("sha256:") || is_builtin(image);
     !is_fixed && container.pod.as_ref().and_then(|pod| pod.pull) != Some(Pull::Never)

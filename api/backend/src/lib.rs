@@ -20,6 +20,7 @@ pub mod locate;
 pub mod logs;
 pub mod quantity;
 pub mod remote;
+pub mod stacks;
 pub mod state;
 pub mod usage;
 pub mod volumes;

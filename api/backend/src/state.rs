@@ -49,6 +49,10 @@ pub trait ClusterState: Send + Sync + 'static {
     fn network(&self, id: NetworkId) -> Option<Arc<Network>>;
     /// Without content.
     fn secrets(&self) -> Vec<Arc<Secret>>;
+    /// Whether a secret has this content.
+    fn has_secret_content(&self, id: SecretId, content: &[u8]) -> bool {
+        self.secrets().iter().any(|secret| secret.id == id && secret.spec.data.0 == content)
+    }
     fn configs(&self) -> Vec<Arc<Config>>;
     /// The records of the current copies of volumes.
     fn volumes(&self) -> Vec<Arc<ClusterVolume>> {

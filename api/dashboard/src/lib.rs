@@ -45,26 +45,10 @@ const MAX_REQUEST: usize = 1 << 20;
 /// Sends a message to a webhook.
 pub type SendMessage = Arc<dyn Fn(String, serde_json::Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// A Compose file or manifest for `skep apply`.
-#[derive(Debug, Clone)]
-pub struct ApplyRequest {
-    pub text: String,
-    /// Empty for the name in the file.
-    pub stack: String,
-    /// Only show the plan.
-    pub is_dry: bool,
-    /// Who asks for it.
-    pub author: String,
-}
-
-/// Runs `skep apply`; returns what it prints, or its errors.
-pub type Apply = Arc<dyn Fn(ApplyRequest) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
-
 /// What the daemon does for the dashboard.
 #[derive(Clone)]
 pub struct Services {
     pub send: SendMessage,
-    pub apply: Apply,
 }
 
 /// How browsers reach the dashboard.
@@ -105,7 +89,6 @@ struct Shared {
     terminals: Terminals,
     storage: routes::storage::Latest,
     send: SendMessage,
-    apply: Apply,
 }
 
 /// What handlers work with.
@@ -118,7 +101,7 @@ struct App {
 
 impl Dashboard {
     pub fn new(observer: Observer, services: Services) -> Self {
-        let Services { send, apply } = services;
+        let Services { send } = services;
         let shared = Shared {
             links: Links::default(),
             pages: Pages::default(),
@@ -128,7 +111,6 @@ impl Dashboard {
             terminals: Terminals::default(),
             storage: Mutex::default(),
             send,
-            apply,
         };
         Self { observer, shared: Arc::new(shared) }
     }

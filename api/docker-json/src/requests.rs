@@ -17,7 +17,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Value {
 /// What is invalid, as text for the user.
 pub fn read_service_spec(mut shown: Value) -> Result<ServiceSpec, String> {
     each_reference(&mut shown, |kind, reference, _, id| {
-        if reference.get(id).is_none_or(Value::is_null) {
+        if reference.is_object() && reference.get(id).is_none_or(Value::is_null) {
             let none = if kind == FileKind::Secret { SecretId(0).to_string() } else { ConfigId(0).to_string() };
             reference[id] = Value::from(none);
         }

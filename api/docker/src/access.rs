@@ -154,6 +154,8 @@ mod tests {
             "/swarm/unlockkey",
             "/skep/tokens",
             "/skep/dashboard",
+            "/skep/stacks/shop/revisions",
+            "/skep/stacks/shop/export",
             "/skep/cluster/backup",
             "/containers/abc/json/../archive",
             "/containers/abc/top?ps_args=auxeww",

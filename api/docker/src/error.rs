@@ -11,6 +11,7 @@ use skep_backend::{BackendError, ControlError, EngineError, RemoteError};
 use skep_docker_json::RequestError;
 use skep_docker_json::detach::InvalidKeys;
 use skep_proto::reference::with_default_tag;
+use skep_stack::StackError;
 
 /// An HTTP status and the text that the client shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -166,6 +167,19 @@ impl From<RemoteError> for ApiError {
             RemoteError::Refused(text) => Self::bad_request(text),
             RemoteError::Failed(text) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, text),
         }
+    }
+}
+
+impl From<StackError> for ApiError {
+    fn from(error: StackError) -> Self {
+        let status = match error {
+            StackError::Invalid(_) => StatusCode::BAD_REQUEST,
+            StackError::NotFound(_) => StatusCode::NOT_FOUND,
+            StackError::Conflict(_) => StatusCode::CONFLICT,
+            StackError::EarlierManagers(_) => StatusCode::SERVICE_UNAVAILABLE,
+            StackError::Control(error) => return error.into(),
+        };
+        Self::new(status, error.to_string())
     }
 }
 

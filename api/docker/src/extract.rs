@@ -66,10 +66,14 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for AnyJson<T> {
 }
 
 async fn read_limited(body: Body) -> Result<bytes::Bytes, ApiError> {
+    read_up_to(body, JSON_LIMIT).await
+}
+
+pub(crate) async fn read_up_to(body: Body, limit: usize) -> Result<bytes::Bytes, ApiError> {
     use http_body_util::{BodyExt, LengthLimitError, Limited};
-    match Limited::new(body, JSON_LIMIT).collect().await {
+    match Limited::new(body, limit).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(ApiError::too_large(JSON_LIMIT)),
+        Err(error) if error.is::<LengthLimitError>() => Err(ApiError::too_large(limit)),
         Err(error) => Err(ApiError::bad_request(format!("the request's body broke off: {error}"))),
     }
 }

@@ -62,6 +62,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::swarm::routes())
         .merge(routes::nodes::routes())
         .merge(routes::services::routes())
+        .merge(routes::stacks::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())
         .merge(routes::volumes::routes())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
+use skep_backend::stacks::Draft;
 use skep_backend::state::{ClusterState, TaskCounts};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::secret::SecretData;
@@ -91,9 +92,10 @@ impl Fake {
         let mut meta = self.meta();
         let number = u128::from(self.index);
         match step {
-            Step::Put(mut document) => {
-                document.meta = meta;
-                self.documents.insert(document.path.clone(), Arc::new(document));
+            Step::Put(Draft { replaces, path, content }) => {
+                // Names of events have the first digits of an id, so those must differ.
+                let id = replaces.map_or(DocumentId(number.reverse_bits()), |(id, _)| id);
+                self.documents.insert(path.clone(), Arc::new(Document { id, meta, path, content }));
             }
             Step::RemoveDocument(id, _) => self.documents.retain(|_, document| document.id != id),
             Step::CreateNetwork(spec) => {

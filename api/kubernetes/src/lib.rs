@@ -4,7 +4,7 @@
 //! kubectl, Helm -> serve.rs -> api.rs -> view/   reads: objects are functions of the cluster's state
 //!                                     -> write/  writes: documents in the store
 //!                                     -> stream/ logs, exec, port-forward
-//!                                        planner/ documents -> services, on the leader
+//!                                        planner/ documents -> services; the leader runs it
 //! ```
 
 pub mod access;
@@ -32,4 +32,5 @@ mod watch;
 mod write;
 
 pub use api::Api;
+pub use planner::Manifests;
 pub use serve::{Settings, TlsSettings};

@@ -23,8 +23,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use crate::access;
 use crate::api::{Api, Authenticated};
-use crate::{access, planner};
 
 /// Time limit for a handshake, and for the headers of a request.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -45,13 +45,12 @@ pub struct Settings {
 }
 
 impl Api {
-    /// Runs the planner and the listener while this node is a manager.
+    /// Runs the listener while this node is a manager.
     pub async fn run(self, settings: Settings, stop: CancellationToken) {
         loop {
-            if let (Ok(control), Some(node)) = (self.backend.control(), self.backend.node()) {
+            if let Ok(control) = self.backend.control() {
                 let api = self.renewed();
                 tokio::select! {
-                    () = planner::run(&self.backend, Arc::clone(&control), node) => {}
                     () = api.listen(&*control, &settings) => {}
                     () = self.until_replaced(&control) => continue,
                     () = stop.cancelled() => return,

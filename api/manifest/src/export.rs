@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 pub use skep_docker_json::spec::network::VNI_OPTION;
 use skep_proto::model::FileKind;
@@ -27,7 +28,7 @@ pub struct ExportedFile {
 }
 
 /// A stack as a file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exported {
     pub text: String,
     /// Warnings for the user.

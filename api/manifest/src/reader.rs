@@ -34,6 +34,15 @@ impl Disk for NoDisk {
     }
 }
 
+/// For a text that comes without the files that it may refer to.
+pub struct Isolated;
+
+impl Disk for Isolated {
+    fn read(&self, _: &Path, _: usize) -> io::Result<Vec<u8>> {
+        Err(io::Error::other("other files cannot be read here: run `skep apply` where they are"))
+    }
+}
+
 /// A file that the user gave.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Input {
@@ -240,7 +249,7 @@ fn keys_of(parts: &Parts) -> Vec<String> {
     services.chain(parts.networks.iter().map(|network| origin_key("network", &network.annotations.name))).collect()
 }
 
-fn is_stack_name(name: &str) -> bool {
+pub fn is_stack_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
         && name.len() <= 63
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c))

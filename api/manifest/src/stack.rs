@@ -13,6 +13,7 @@ pub use skep_proto::model::schedule::{Concurrency, Schedule};
 use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec, dependency};
 
 pub use super::kube::earlier::Object;
+use super::plan::Refusal;
 use super::problem::{Problems, SourceLocation};
 
 /// Objects have their names in the cluster (`STACK_NAME`), in references too.
@@ -35,6 +36,13 @@ pub struct Stack {
 }
 
 impl Stack {
+    /// The cluster's refusals as text, each with its location in the files.
+    pub fn locate(&self, refusals: &[Refusal]) -> String {
+        let mut problems = self.sources.clone();
+        refusals.iter().for_each(|refusal| problems.add(self.location_of(&refusal.about), refusal.message.clone()));
+        problems.into_error().to_string()
+    }
+
     /// The location of a service, network, secret or config by its name in the cluster; the default for an object of
     /// another file.
     pub fn location_of(&self, name: &str) -> SourceLocation {

@@ -1,22 +1,32 @@
 //! `skep stack`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use clap::{ArgAction, Args, Subcommand};
+use clap::{ArgAction, Args, Subcommand, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde_json::Value;
+use http::Method;
+use serde::de::DeserializeOwned;
+use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
-use skep_manifest::plan::FileWanted;
+use skep_docker_json::types::swarm::File;
+use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::stack::STACK_LABEL;
+use skep_stack::{Request, Revision};
+use tokio::time::Instant;
 
-use super::apply::revisions::{self, Revision, StackHistory};
-use super::apply::{Apply, ApplyCommand, ApplyOptions, InputFlags, MAX_PARALLEL, ResolveImage, remove_when_unused};
+use super::apply::{ApplyCommand, ApplyOptions, InputFlags, cluster};
 use super::service::print_services;
-use super::{TaskFlags, filter_pairs, filters, text};
-use crate::client::Client;
+use super::{TaskFlags, filter_pairs, filters};
+use crate::client::{Client, is_not_found};
 use crate::output::format::Format;
 use crate::output::table::Table;
+
+/// How long to repeat the removal of an object while tasks that use it are stopping.
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Removals of services at a time.
+const MAX_PARALLEL: usize = 16;
 
 /// Create, inspect and remove stacks
 #[derive(Debug, Args)]
@@ -115,10 +125,25 @@ struct DeployFlags {
     stack: String,
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ResolveImage {
+    /// Of all images
+    Always,
+    /// Of those that were built or loaded in the cluster, and of new and changed services
+    Changed,
+    /// Of none
+    Never,
+}
+
 impl DeployFlags {
     fn apply(self) -> anyhow::Result<ApplyCommand> {
         let Self { prune, with_registry_auth, detach, resolve_image, .. } = self;
-        let how = ApplyOptions::of_deploy(prune, with_registry_auth, detach, resolve_image).quietly(self.quiet);
+        let resolve = match resolve_image {
+            ResolveImage::Always => skep_stack::ResolveImage::Always,
+            ResolveImage::Changed => skep_stack::ResolveImage::Changed,
+            ResolveImage::Never => skep_stack::ResolveImage::Never,
+        };
+        let how = ApplyOptions::of_deploy(prune, with_registry_auth, detach, resolve).quietly(self.quiet);
         Ok(ApplyCommand::new(InputFlags::of_stack(self.stack, self.compose_file), how))
     }
 }
@@ -127,11 +152,11 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Deploy(flags) => super::apply::run(flags.apply()?, client).await?,
         Action::Ls { format } => {
-            let services: Vec<Value> =
+            let services: Vec<Service> =
                 client.get(&format!("/services?filters={}", filters(&[("label", &[STACK_LABEL.to_owned()])]))).await?;
             let mut counts = std::collections::BTreeMap::<String, usize>::new();
             for service in &services {
-                *counts.entry(text(&service["Spec"]["Labels"][STACK_LABEL])).or_default() += 1;
+                *counts.entry(service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default()).or_default() += 1;
             }
             let mut table = Table::new(&["NAME", "SERVICES"]);
             counts.into_iter().for_each(|(name, count)| table.row([name, count.to_string()]));
@@ -158,13 +183,23 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
 }
 
 async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()> {
-    let revisions = earlier_of(client, stack).await?.revisions;
+    // An apply becomes a revision only when all its steps have succeeded.
+    match cluster::last_apply(client, stack).await? {
+        Some(apply) if !apply.has_ended => {
+            eprintln!("note: an apply is in progress, with {} of {} steps left", apply.pending, apply.steps);
+        }
+        Some(apply) => {
+            apply.failures.iter().for_each(|failure| eprintln!("note: the last apply is incomplete: {failure}"))
+        }
+        None => {}
+    }
+    let revisions = revisions_of(client, stack).await?;
     if json {
-        println!("{}", serde_json::to_string_pretty(&revisions.all)?);
+        println!("{}", serde_json::to_string_pretty(&revisions)?);
         return Ok(());
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);
-    for revision in revisions.all.iter().rev() {
+    for revision in revisions.iter().rev() {
         let Revision { number, at, source, summary, failed, wanted } = revision;
         let status = if *failed { "failed" } else { "applied" }.to_owned();
         table.row([
@@ -181,40 +216,31 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
 }
 
 /// The history of a stack; an error when it has no revision.
-async fn earlier_of(client: &Client, stack: &str) -> anyhow::Result<StackHistory> {
-    let earlier = StackHistory::of(client, stack).await?;
-    if earlier.revisions.all.is_empty() {
+async fn revisions_of(client: &Client, stack: &str) -> anyhow::Result<Vec<Revision>> {
+    let revisions = cluster::revisions(client, stack).await?;
+    if revisions.is_empty() {
         services_of(client, stack, &[]).await?;
         anyhow::bail!("no revision of stack {stack}: `skep apply` stores them, `docker stack deploy` does not");
     }
-    Ok(earlier)
+    Ok(revisions)
 }
 
 async fn rollback(client: &Client, stack: &str, number: Option<u64>, how: &ApplyOptions) -> anyhow::Result<()> {
-    let earlier = earlier_of(client, stack).await?;
-    let revisions = &earlier.revisions;
+    how.until_idle(client, stack).await?;
+    let revisions = revisions_of(client, stack).await?;
     let found = match number {
-        Some(number) => revisions.all.iter().find(|r| r.number == number),
-        None => revisions.all.iter().rev().skip(1).find(|revision| !revision.failed),
+        Some(number) => revisions.iter().find(|r| r.number == number),
+        None => revisions.iter().rev().skip(1).find(|revision| !revision.failed),
     };
     let found = found.with_context(|| {
-        let known: Vec<String> = revisions.all.iter().map(|r| r.number.to_string()).collect();
+        let known: Vec<String> = revisions.iter().map(|r| r.number.to_string()).collect();
         match number {
             Some(number) => format!("stack {stack} has no revision {number}; it has: {}", known.join(", ")),
             None => format!("stack {stack} has no earlier revision to return to"),
         }
     })?;
-    // The revision names secrets and configs by their names in the cluster, where they still exist.
-    let mut wanted = found.wanted.clone();
-    wanted.files.clear();
-    wanted.is_return = true;
-    wanted.scope = wanted.origins.values().flatten().cloned().collect();
-    let used: std::collections::BTreeSet<_> = wanted.references().collect();
-    for (kind, name) in used {
-        wanted.files.push(FileWanted { kind, key: name.clone(), name, is_named: true, has_content: false });
-    }
-    let source = format!("revision {}", found.number);
-    Apply { wanted: &wanted, stack: None, source: &source }.run(client, earlier, how).await
+    let request = Request::of_rollback(found, revisions.last().unwrap_or(found));
+    super::apply::apply(client, request, None, how).await
 }
 
 /// The services of a stack; an error when it has none.
@@ -226,37 +252,56 @@ async fn services_of(client: &Client, stack: &str, filter: &[String]) -> anyhow:
     Ok(services)
 }
 
-async fn labelled(client: &Client, path: &str, stack: &str) -> anyhow::Result<Vec<Value>> {
+async fn labelled<T: DeserializeOwned>(client: &Client, path: &str, stack: &str) -> anyhow::Result<Vec<T>> {
     client.get(&format!("{path}filters={}", filters(&[("label", &[format!("{STACK_LABEL}={stack}")])]))).await
 }
 
 async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
-    let services = labelled(client, "/services?", stack).await?;
-    let networks = labelled(client, "/networks?", stack).await?;
+    // Or the leader would go on creating what is removed here.
+    cluster::cancel(client, stack).await?;
+    let services = labelled::<Service>(client, "/services?", stack).await?;
+    let networks = labelled::<Network>(client, "/networks?", stack).await?;
     let mut files = Vec::new();
     for (word, path) in [("secret", "/secrets"), ("config", "/configs")] {
-        files.extend(labelled(client, &format!("{path}?"), stack).await?.into_iter().map(|file| (word, path, file)));
+        files.extend(
+            labelled::<File>(client, &format!("{path}?"), stack).await?.into_iter().map(|file| (word, path, file)),
+        );
     }
     // After an interrupted apply, a stack may have no service.
     ensure!(!(services.is_empty() && networks.is_empty() && files.is_empty()), "nothing found in stack: {stack}");
     let gone = stream::iter(&services).map(|service| async move {
-        let name = text(&service["Spec"]["Name"]);
+        let name = &service.spec.name;
         println!("Removing service {name}");
-        remove_when_unused(client, "service", &name, &format!("/services/{}", text(&service["ID"]))).await
+        remove_when_unused(client, "service", name, &format!("/services/{}", service.id)).await
     });
     gone.buffer_unordered(MAX_PARALLEL).try_collect::<()>().await?;
     // Objects that stopping tasks use are removed once the tasks have ended.
     for (word, path, file) in files {
-        let name = text(&file["Spec"]["Name"]);
-        if file["Spec"]["Labels"][revisions::LABEL].is_null() {
+        let name = file.spec.name;
+        if !file.spec.labels.contains_key(REVISION_LABEL) {
             println!("Removing {word} {name}");
         }
-        remove_when_unused(client, word, &name, &format!("{path}/{}", text(&file["ID"]))).await?;
+        remove_when_unused(client, word, &name, &format!("{path}/{}", file.id)).await?;
     }
     for network in networks {
-        let name = text(&network["Name"]);
+        let name = network.name;
         println!("Removing network {name}");
-        remove_when_unused(client, "network", &name, &format!("/networks/{}", text(&network["Id"]))).await?;
+        remove_when_unused(client, "network", &name, &format!("/networks/{}", network.id)).await?;
     }
     Ok(())
+}
+
+/// Removes an object. While tasks that use it are stopping, the removal is repeated for a while.
+async fn remove_when_unused(client: &Client, word: &str, name: &str, path: &str) -> anyhow::Result<()> {
+    let since = Instant::now();
+    loop {
+        match client.call(Method::DELETE, path, None).await {
+            Ok(_) => return Ok(()),
+            Err(error) if is_not_found(&error) => return Ok(()),
+            Err(error) if error.to_string().contains("in use") && since.elapsed() < IN_USE_TIMEOUT => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            Err(error) => return Err(error).with_context(|| format!("removing the {word} {name}")),
+        }
+    }
 }

@@ -142,14 +142,6 @@ pub async fn open_read_only(config: &ApiConfig) -> anyhow::Result<Vec<Listener>>
 }
 
 impl ApiConfig {
-    /// The first Unix socket for everything.
-    pub fn socket(&self) -> Option<PathBuf> {
-        self.hosts.iter().find_map(|host| match host {
-            ApiAddress::Unix(path) => Some(path.clone()),
-            ApiAddress::Tcp(_) | ApiAddress::Activated(_) => None,
-        })
-    }
-
     /// Docker's warnings about addresses that anyone may use (moby `daemon/info.go`).
     pub fn warnings(&self) -> Vec<String> {
         let verified = self.tls.as_ref().is_some_and(|files| files.ca.is_some());

@@ -23,7 +23,7 @@ use rustix::net::sockopt;
 use skep_agent::session::SessionStatus;
 use skep_identity::{Connector, Disk, NodeSeal};
 use skep_manager::raft::keys::UnlockKey;
-use skep_manager::{Config as ManagerConfig, Manager, NewCluster, ca, membership};
+use skep_manager::{Config as ManagerConfig, Manager, NewCluster, StackParts, ca, membership};
 use skep_proto::model::Clock;
 use skep_proto::model::NodeRole;
 use tokio::net::{TcpListener, TcpSocket};
@@ -47,6 +47,7 @@ pub struct ManagerRole {
     dialer: ManagerDialer,
     disk: Disk,
     clock: Clock,
+    stacks: StackParts,
     saved: Mutex<SavedMembership>,
     manager: ArcSwapOption<Manager>,
     /// Ends [`Self::run`] and requests to other managers, which may take long.
@@ -59,10 +60,21 @@ impl ManagerRole {
         (connector, dialer): (Connector, ManagerDialer),
         disk: Disk,
         clock: Clock,
+        stacks: StackParts,
         saved: SavedMembership,
     ) -> Self {
         let (saved, manager) = (Mutex::new(saved), ArcSwapOption::empty());
-        Self { root: root.to_owned(), connector, dialer, disk, clock, saved, manager, stop: CancellationToken::new() }
+        Self {
+            root: root.to_owned(),
+            connector,
+            dialer,
+            disk,
+            clock,
+            stacks,
+            saved,
+            manager,
+            stop: CancellationToken::new(),
+        }
     }
 
     /// `None` while the node is a worker.
@@ -148,11 +160,10 @@ impl ManagerRole {
             advertise,
             unlock,
         };
-        let clock = Arc::clone(&self.clock);
         let remote = |streams| Arc::new(skep_docker::HttpEngines::new(streams)) as _;
+        let (listener, clock, stacks) = (self.dialer.listen(listener), Arc::clone(&self.clock), self.stacks.clone());
         let manager =
-            Manager::start(settings, self.dialer.listen(listener), self.connector.clone(), clock, remote, new_cluster)
-                .await?;
+            Manager::start(settings, listener, self.connector.clone(), clock, remote, stacks, new_cluster).await?;
         self.manager.store(Some(Arc::new(manager)));
         Ok(())
     }

@@ -74,7 +74,9 @@ impl Member {
         let dialer = ManagerDialer::new(saved.advertise);
         let connector = Connector::new(live, Arc::new(dialer.clone()));
         let connections = (connector.clone(), dialer);
-        let role = Arc::new(ManagerRole::new(&config.root, connections, disk.clone(), Arc::clone(&clock), saved));
+        let stacks = crate::stacks::parts(Arc::clone(&services.image_pins));
+        let role =
+            Arc::new(ManagerRole::new(&config.root, connections, disk.clone(), Arc::clone(&clock), stacks, saved));
         role.resume(new_cluster, unlock).await?;
         if joins && identity.role == NodeRole::Manager {
             role.promote(&role.saved().managers).await?;

@@ -27,6 +27,7 @@ mod refusal;
 mod secrets;
 mod services;
 mod state;
+mod steps;
 mod tasks;
 mod usage;
 mod volumes;
@@ -69,6 +70,7 @@ pub use attachments::{AttachError, AttachRequest, Attachment};
 pub use cluster::{check_settings, new_unlock_key};
 pub use images::ImageService;
 pub use refusal::from_proposal;
+pub use state::View;
 pub use volumes::VolumeService;
 
 /// How long a call waits for the other managers.
@@ -128,6 +130,18 @@ impl Control {
     pub fn record_events(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         let Parts { store, events, .. } = &self.parts;
         events::record(Arc::clone(store), Arc::clone(events), Arc::clone(&self.counters), stop)
+    }
+
+    /// The same control plane, with another way to propose its changes.
+    fn through(&self, proposer: Arc<dyn Propose>) -> Self {
+        let parts = Parts { proposer, ..self.parts.clone() };
+        let Self { counters, readings, images, .. } = self;
+        Self { parts, counters: counters.clone(), readings: readings.clone(), images: images.clone() }
+    }
+
+    fn signed(&self, author: Arc<str>) -> Arc<dyn Propose> {
+        let Parts { proposer, store, .. } = self.parts.clone();
+        Arc::new(Signed { proposer, store, author })
     }
 
     /// A state that includes every write acknowledged before this call.
@@ -191,11 +205,7 @@ impl Control {
 #[async_trait]
 impl ControlPlane for Control {
     fn by(self: Arc<Self>, author: Arc<str>) -> Arc<dyn ControlPlane> {
-        let Parts { proposer, store, .. } = self.parts.clone();
-        let proposer = Arc::new(Signed { proposer, store, author });
-        let parts = Parts { proposer, ..self.parts.clone() };
-        let Self { counters, readings, images, .. } = &*self;
-        Arc::new(Self { parts, counters: counters.clone(), readings: readings.clone(), images: images.clone() })
+        Arc::new(self.through(self.signed(author)))
     }
 
     async fn cluster(&self) -> Result<Arc<Cluster>, ControlError> {

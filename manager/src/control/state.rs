@@ -101,6 +101,10 @@ impl ClusterState for View {
         self.0.secrets().values().map(|secret| Arc::new(without_data(secret))).collect()
     }
 
+    fn has_secret_content(&self, id: SecretId, content: &[u8]) -> bool {
+        self.0.secrets().get(id).is_some_and(|secret| secret.spec.data.0 == content)
+    }
+
     fn configs(&self) -> Vec<Arc<Config>> {
         self.0.configs().values().cloned().collect()
     }

@@ -1,72 +1,176 @@
-//! Runs a planner until it is stopped.
+//! Runs a reconciler until it is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-pub use skep_proto::model::Clock;
-use skep_proto::model::Timestamp;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use skep_proto::model::{Clock, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::{Env, Plan, Planner, SWEEP, isolate};
-use crate::store::{Changes, Group, Outcome, Propose, ProposeError, Store};
+use crate::store::{Changes, Group, Outcome, Propose, ProposeError, State, Store, Touched};
 
 /// Pause before a key is planned again after its change was refused or not answered.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// Keys that are planned on one view before their changes are proposed.
-const BATCH: usize = 256;
 
-/// Plans every key, then the keys that change, and the keys whose time has come.
+/// The execution of plans. It returns the keys to plan again without a change, and when.
+pub type Round<K> = BoxFuture<'static, Vec<(K, Timestamp)>>;
+
+/// A planner together with the way in which its plans are executed.
+pub trait Reconciler: Send + 'static {
+    type Key: Ord + Clone + Send + 'static;
+    /// Keys in one round.
+    const BATCH: usize;
+    /// Rounds at a time. A key is in one of them at most.
+    const ROUNDS: usize;
+    fn keys(&self, state: &State) -> Vec<Self::Key>;
+    fn touched(&self, touched: &Touched, state: &State) -> Vec<Self::Key>;
+    fn start(&mut self, state: Arc<State>, keys: &[Self::Key], now: Timestamp) -> Round<Self::Key>;
+}
+
+/// Runs a planner whose plans are proposed as they are.
 pub async fn run<P: Planner>(
-    mut planner: P,
+    planner: P,
     store: Arc<Store>,
     proposer: Arc<dyn Propose>,
     clock: Clock,
     stop: CancellationToken,
 ) {
-    let (mut state, mut watch) = store.view_and_watch();
-    let mut due: BTreeSet<P::Key> = planner.keys(&state).into_iter().collect();
-    let mut later: BTreeMap<P::Key, Timestamp> = BTreeMap::new();
+    drive(Proposing { planner, proposer, clock: Arc::clone(&clock) }, store, clock, stop).await;
+}
+
+/// Plans every key, then the keys that change, and the keys whose time has come.
+pub async fn drive<R: Reconciler>(mut reconciler: R, store: Arc<Store>, clock: Clock, stop: CancellationToken) {
+    let (state, mut watch) = store.view_and_watch();
+    let due = reconciler.keys(&state).into_iter().collect();
+    drop(state);
+    let mut queue = Queue { due, later: BTreeMap::new(), running: BTreeSet::new() };
+    let mut rounds = FuturesUnordered::new();
     let mut sweep = tokio::time::interval(SWEEP);
     sweep.reset();
     loop {
         let now = clock();
-        let expired: Vec<P::Key> = later.iter().filter(|(_, at)| **at <= now).map(|(key, _)| *key).collect();
-        for key in expired {
-            later.remove(&key);
-            due.insert(key);
+        let keys = queue.take(R::BATCH, now);
+        if !keys.is_empty() {
+            rounds.push(reconciler.start(store.view(), &keys, now).map(move |again| (keys, again)));
         }
-        if !due.is_empty() {
-            state = store.view();
-            let keys: Vec<P::Key> = due.iter().take(BATCH).copied().collect();
-            let mut work: Vec<(P::Key, Group)> = Vec::new();
-            for key in keys {
-                due.remove(&key);
-                let planned = isolate(|| planner.plan(&state, key, &mut Env { now, rng: &mut rand::rng() }));
-                let plan = planned.unwrap_or_else(|defect| {
-                    tracing::error!(planner = P::NAME, defect, "an object cannot be planned");
-                    Plan { groups: planner.report(&state, key, &defect), recheck_at: None }
-                });
-                work.extend(plan.groups.into_iter().map(|group| (key, group)));
-                if let Some(at) = plan.recheck_at {
-                    later.insert(key, at);
+        if rounds.len() >= R::ROUNDS {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                Some((keys, again)) = rounds.next() => queue.finish(&keys, again, clock()),
+            }
+        }
+        let wait = queue.wait(clock());
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            Some((keys, again)) = rounds.next() => queue.finish(&keys, again, clock()),
+            next = watch.next() => {
+                let Some((view, changes)) = next else { return };
+                match changes {
+                    Changes::All => queue.due.extend(reconciler.keys(&view)),
+                    Changes::Some(past) => {
+                        queue.due.extend(past.iter().flat_map(|touched| reconciler.touched(touched, &view)));
+                    }
                 }
             }
-            let proposals = work.into_iter().map(|(key, group)| {
-                let proposer = Arc::clone(&proposer);
-                async move { (key, proposer.propose(group).await) }
+            _ = sweep.tick() => queue.due.extend(reconciler.keys(&store.view())),
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+        }
+    }
+}
+
+/// The keys that wait for a round, and those that are in one.
+struct Queue<K> {
+    due: BTreeSet<K>,
+    later: BTreeMap<K, Timestamp>,
+    running: BTreeSet<K>,
+}
+
+impl<K: Ord + Clone> Queue<K> {
+    /// The keys for the next round.
+    fn take(&mut self, limit: usize, now: Timestamp) -> Vec<K> {
+        self.due.extend(self.later.extract_if(.., |_, at| *at <= now).map(|(key, _)| key));
+        let keys: Vec<K> = self.ready().take(limit).cloned().collect();
+        for key in &keys {
+            self.due.remove(key);
+            self.running.insert(key.clone());
+        }
+        keys
+    }
+
+    fn ready(&self) -> impl Iterator<Item = &K> {
+        self.due.iter().filter(|key| !self.running.contains(key))
+    }
+
+    fn finish(&mut self, keys: &[K], again: Vec<(K, Timestamp)>, now: Timestamp) {
+        for key in keys {
+            self.running.remove(key);
+        }
+        for (key, at) in again {
+            if at <= now {
+                self.due.insert(key);
+            } else {
+                self.later.insert(key, at);
+            }
+        }
+    }
+
+    /// The time until the next round can start.
+    fn wait(&self, now: Timestamp) -> Option<Duration> {
+        match self.ready().next() {
+            Some(_) => Some(Duration::ZERO),
+            None => self.later.values().min().map(|at| at.since(now)),
+        }
+    }
+}
+
+/// Plans keys on one view, and proposes their changes together.
+struct Proposing<P> {
+    planner: P,
+    proposer: Arc<dyn Propose>,
+    clock: Clock,
+}
+
+impl<P: Planner> Reconciler for Proposing<P> {
+    type Key = P::Key;
+    const BATCH: usize = 256;
+    const ROUNDS: usize = 1;
+
+    fn keys(&self, state: &State) -> Vec<P::Key> {
+        self.planner.keys(state)
+    }
+
+    fn touched(&self, touched: &Touched, state: &State) -> Vec<P::Key> {
+        self.planner.touched(touched, state)
+    }
+
+    fn start(&mut self, state: Arc<State>, keys: &[P::Key], now: Timestamp) -> Round<P::Key> {
+        let (mut work, mut again): (Vec<(P::Key, Group)>, Vec<_>) = (Vec::new(), Vec::new());
+        for &key in keys {
+            let planned = isolate(|| self.planner.plan(&state, key, &mut Env { now, rng: &mut rand::rng() }));
+            let plan = planned.unwrap_or_else(|defect| {
+                tracing::error!(planner = P::NAME, defect, "an object cannot be planned");
+                Plan { groups: self.planner.report(&state, key, &defect), recheck_at: None }
             });
-            let outcomes = tokio::select! {
-                () = stop.cancelled() => return,
-                outcomes = join_all(proposals) => outcomes,
-            };
-            for (key, outcome) in outcomes {
+            work.extend(plan.groups.into_iter().map(|group| (key, group)));
+            again.extend(plan.recheck_at.map(|at| (key, at)));
+        }
+        let proposals = join_all(work.into_iter().map(|(key, group)| {
+            let proposer = Arc::clone(&self.proposer);
+            async move { (key, proposer.propose(group).await) }
+        }));
+        let clock = Arc::clone(&self.clock);
+        Box::pin(async move {
+            for (key, outcome) in proposals.await {
                 match outcome {
                     Ok(Outcome::Applied { .. }) => {}
                     Ok(Outcome::Refused(refusal)) => {
                         tracing::debug!(planner = P::NAME, %refusal, "a change was refused; planning again");
-                        later.insert(key, clock().after(BACKOFF));
+                        again.push((key, clock().after(BACKOFF)));
                     }
                     // Another attempt would be refused too, until the object changes.
                     Err(ProposeError::Refused(reason)) => {
@@ -74,27 +178,11 @@ pub async fn run<P: Planner>(
                     }
                     Err(error) => {
                         tracing::debug!(planner = P::NAME, %error, "a change could not be proposed; planning again");
-                        later.insert(key, clock().after(BACKOFF));
+                        again.push((key, clock().after(BACKOFF)));
                     }
                 }
             }
-        }
-        let wait = match later.values().min() {
-            _ if !due.is_empty() => Some(Duration::ZERO),
-            next => next.map(|at| at.since(clock())),
-        };
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            next = watch.next() => {
-                let Some((view, changes)) = next else { return };
-                match changes {
-                    Changes::All => due.extend(planner.keys(&view)),
-                    Changes::Some(past) => due.extend(past.iter().flat_map(|touched| planner.touched(touched, &view))),
-                }
-            }
-            _ = sweep.tick() => due.extend(planner.keys(&store.view())),
-            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
-        }
+            again
+        })
     }
 }

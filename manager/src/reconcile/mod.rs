@@ -15,7 +15,8 @@ use skep_proto::model::{TaskId, Timestamp};
 
 use crate::store::{Group, State, Touched};
 
-pub use driver::{Clock, run};
+pub use driver::{Reconciler, Round, drive, run};
+pub use skep_proto::model::Clock;
 
 /// How often every key is planned, whether or not it changed.
 pub const SWEEP: Duration = Duration::from_secs(10);

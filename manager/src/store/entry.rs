@@ -28,7 +28,8 @@ pub const FORMAT: u8 = 1;
 /// | 2 | documents |
 /// | 3 | a restarted task continues its pod |
 /// | 4 | records of volumes; the health of nodes; OOM score, swap and SELinux options of services; a first published port replaces tasks |
-pub const CLUSTER_VERSION: u32 = 4;
+/// | 5 | the leader carries out stored applies ([`skep_backend::stacks::APPLIES_VERSION`]) |
+pub const CLUSTER_VERSION: u32 = 5;
 
 /// Since this version managers can read records of volumes, and keep the fields of objects that came with it. An earlier
 /// one drops fields that it does not know, and then takes the others' snapshots for damaged.

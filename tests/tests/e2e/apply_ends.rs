@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
 use serde_json::Value;
+use skep_tests::Lab;
 use skep_tests::images::load_busybox;
 use skep_tests::terminal::Terminal;
-use skep_tests::{Lab, eventually};
 
 /// Enough services to leave time to interrupt the apply.
 const MANY: usize = 200;
@@ -64,7 +63,7 @@ fn an_apply_shows_progress_and_reports_the_outcome_in_its_exit_code() {
     let files = Files { lab: &lab, dir: tempfile::tempdir().unwrap() };
     progress_is_live_on_a_terminal_lines_in_a_pipe_and_json_on_request(&files);
     who_does_not_want_to_wait_does_not(&files);
-    ctrl_c_while_things_are_made_leaves_whole_objects(&files);
+    ctrl_c_while_things_are_made_leaves_them_to_the_cluster(&files);
     ctrl_c_while_waiting_leaves_the_rest_to_the_cluster(&files);
     a_timeout_reports_the_failing_task(&files);
     a_rolled_back_update_is_a_failure(&files);
@@ -130,27 +129,19 @@ fn who_does_not_want_to_wait_does_not(files: &Files<'_>) {
     files.remove("quick");
 }
 
-fn ctrl_c_while_things_are_made_leaves_whole_objects(files: &Files<'_>) {
+fn ctrl_c_while_things_are_made_leaves_them_to_the_cluster(files: &Files<'_>) {
     let service = |n| format!("  s{n}: {{image: 'busybox:test', deploy: {{replicas: 0}}}}\n");
     let text = format!("services:\n{}", (0..MANY).map(service).collect::<String>());
     let mut terminal = files.apply_on_terminal("many", &text);
-    eventually("some are made", || {
-        ensure!(!files.lab.skep("m1", "service ls -q")?.is_empty(), "none yet");
-        Ok(())
-    });
+    terminal.shows("stack many: 201 to create");
     terminal.type_in("\u{3}").unwrap();
-    terminal.shows("steps while creating the service many_s");
-    terminal.shows("apply again to finish");
+    terminal.shows("the cluster has stored the apply, and completes it");
     assert_eq!(terminal.end().code(), Some(130));
-    let made = files.lab.skep("m1", "service ls -q").unwrap().lines().count();
-    assert!((1..MANY).contains(&made), "{made} of {MANY} were made");
-
-    let (code, out, err) = texts(&files.apply("many", &text, &[]));
-    assert_eq!(code, Some(0), "{err}");
-    assert!(out.ends_with(&format!("stack many: {} to create\n", MANY - made)), "{made} were there: {out}");
+    // The next apply waits for that one.
     assert_eq!(texts(&files.apply("many", &text, &[])).1, "stack many: no changes\n");
     let history = files.lab.skep("m1", "stack history many").unwrap();
-    assert_eq!(history.lines().count(), 2, "what was stopped is no revision: {history}");
+    assert_eq!(history.lines().count(), 2, "{history}");
+    assert_eq!(files.lab.skep("m1", "service ls -q").unwrap().lines().count(), MANY);
     files.remove("many");
 }
 
@@ -235,7 +226,7 @@ fn everything_that_is_missing_is_reported_at_once(files: &Files<'_>) {
     }
 }
 
-/// As after Ctrl-C between the networks and the services.
+/// As after an apply that failed between the networks and the services.
 fn what_has_no_service_yet_can_be_removed(files: &Files<'_>) {
     let label = "com.docker.stack.namespace=half";
     files.lab.docker("m1", &["network", "create", "-d", "overlay", "--label", label, "half_default"]).unwrap();

@@ -41,7 +41,7 @@ fn the_dashboard_shows_the_cluster_and_changes_it() {
     lab.wait_for_running("m1", "web", 1);
     an_action_is_carried_out_and_sent_to_open_pages(&lab, &browser);
     a_crashing_service_is_explained_everywhere(&lab, &browser);
-    every_page_is_served(&browser);
+    every_page_is_served(&lab, &browser);
     a_viewer_reads_and_changes_nothing(&lab, &browser);
     browsers_with_the_clusters_root_accept_the_certificate(&lab);
     a_read_only_socket_serves_stock_clients(&read_only);
@@ -115,7 +115,7 @@ fn a_crashing_service_is_explained_everywhere(lab: &Lab, browser: &Visitor) {
     lab.docker("m1", "service rm mailer").unwrap();
 }
 
-fn every_page_is_served(browser: &Visitor) {
+fn every_page_is_served(lab: &Lab, browser: &Visitor) {
     for (path, text) in [
         ("/services", "skep/whoami"),
         ("/nodes", "Reserved by tasks"),
@@ -132,6 +132,14 @@ fn every_page_is_served(browser: &Visitor) {
     let file = "text=services%3A+%7Bextra%3A+%7Bimage%3A+skep%2Fwhoami%7D%7D&stack=shop&step=plan";
     let (_, plan) = browser.send("POST /apply", &own, file).unwrap();
     assert!(plan.contains("create service shop_extra") && plan.contains("Apply these changes"), "{plan}");
+    let (_, done) = browser.send("POST /apply", &own, &file.replace("step=plan", "step=apply")).unwrap();
+    assert!(done.contains("<h2>Applied</h2>"), "{done}");
+    assert!(lab.skep("m1", "stack history shop").unwrap().contains("the dashboard"));
+    lab.wait_for_running("m1", "shop_extra", 1);
+    lab.skep("m1", "stack rm shop").unwrap();
+    let foreign = file.replace("whoami", "whoami%2C+env_file%3A+%2Fetc%2Fhostname");
+    let (_, refused) = browser.send("POST /apply", &own, &foreign).unwrap();
+    assert!(refused.contains("other files cannot be read here"), "{refused}");
 }
 
 fn a_viewer_reads_and_changes_nothing(lab: &Lab, browser: &Visitor) {

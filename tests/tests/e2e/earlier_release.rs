@@ -26,21 +26,21 @@ const ELECTIONS: usize = 20;
 /// With the default of two seconds, a node whose daemon starts on a busy machine would lose its tasks.
 const HEARTBEAT: &str = "20s";
 
-fn earlier_releases() -> Vec<PathBuf> {
+pub fn earlier_releases() -> Vec<PathBuf> {
     optional("SKEP_RELEASE").map_or_else(Vec::new, |folders| std::env::split_paths(&folders).collect())
 }
 
-fn programs(release: &Path) -> Programs {
+pub fn programs(release: &Path) -> Programs {
     Programs { skep: release.join("skep"), shim: Some(release.join("skep-shim")) }
 }
 
-fn leader(lab: &Lab, from: &str) -> anyhow::Result<String> {
+pub fn leader(lab: &Lab, from: &str) -> anyhow::Result<String> {
     let nodes = lab.docker(from, "node ls --format '{{.Hostname}} {{.ManagerStatus}}'")?;
     let line = nodes.lines().find(|l| l.ends_with("Leader")).context("no leader")?;
     Ok(line.split(' ').next().unwrap_or_default().to_owned())
 }
 
-fn wait_until_whole(lab: &Lab, from: &str) {
+pub fn wait_until_whole(lab: &Lab, from: &str) {
     eventually("every node is ready and every manager reachable", || {
         let nodes = lab.docker(from, "node ls --format '{{.Hostname}} {{.Status}} {{.ManagerStatus}}'")?;
         let is_well = |line: &str| line.contains(" Ready") && !line.contains("Unreachable");

@@ -3,6 +3,7 @@
 mod administration;
 mod alone;
 mod apply;
+mod apply_cluster;
 mod apply_ends;
 mod attach;
 mod build;

@@ -9,16 +9,26 @@ use super::command;
 pub struct Applied {
     pub text: String,
     pub stack: String,
-    /// The plan, or the result if `is_done`.
-    pub output: Option<Result<String, String>>,
+    pub output: Option<Result<Outcome, String>>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Outcome {
+    /// In the text of `skep apply`.
+    pub plan: String,
+    pub warnings: Vec<String>,
+    pub has_changes: bool,
+    /// The plan was not only shown.
     pub is_done: bool,
+    /// Steps that the leader has yet to take.
+    pub pending: usize,
 }
 
 const EXAMPLE: &str =
     "services:\n  web:\n    image: skep/whoami\n    ports: [\"8080:80\"]\n    deploy:\n      replicas: 2\n";
 
 pub fn page(applied: &Applied) -> Markup {
-    let has_changes = matches!(&applied.output, Some(Ok(plan)) if !applied.is_done && changes(plan));
+    let has_changes = matches!(&applied.output, Some(Ok(output)) if !output.is_done && output.has_changes);
     html! {
         h1 { "Apply a file" }
         form.apply method="post" action="/apply" {
@@ -33,10 +43,12 @@ pub fn page(applied: &Applied) -> Markup {
                 @match &applied.output {
                     None => p.quiet { "Nothing changes before you have seen the plan." },
                     Some(Ok(output)) => {
-                        h2 { @if applied.is_done { "Applied" } @else { "Plan" } }
-                        (plan(output))
+                        h2 { @if output.is_done { "Applied" } @else { "Plan" } }
+                        (plan(&output.plan))
+                        @for warning in &output.warnings { p.quiet { "Warning: " (warning) } }
+                        @if output.pending > 0 { p { "Steps that the cluster is still working on: " (output.pending) } }
                         @if has_changes { button.primary name="step" value="apply" { "Apply these changes" } }
-                        @if applied.is_done { p { a href="/services" { "See the services" } } }
+                        @if output.is_done { p { a href="/services" { "See the services" } } }
                     }
                     Some(Err(error)) => { h2 { "This cannot be applied" } pre.error { (error) } }
                 }
@@ -44,11 +56,6 @@ pub fn page(applied: &Applied) -> Markup {
             }
         }
     }
-}
-
-/// Whether a plan has steps, in the text of `skep apply` (`api/manifest/src/plan/text.rs`).
-fn changes(plan: &str) -> bool {
-    plan.lines().any(|line| ["+ ", "~ ", "- "].iter().any(|sign| line.starts_with(sign)))
 }
 
 /// A line for each object, with its changed fields below it.
@@ -71,11 +78,10 @@ mod tests {
 
     #[test]
     fn only_a_plan_with_changes_can_be_applied() {
-        let shown = |plan: &str| {
-            let output = Some(Ok(plan.to_owned()));
+        let shown = |has_changes, is_done| {
+            let output = Some(Ok(Outcome { has_changes, is_done, ..Outcome::default() }));
             page(&Applied { output, ..Applied::default() }).0.contains("Apply these changes")
         };
-        assert!(shown("+ create service shop_web\n    image: <b>\nstack shop: 1 to create\n"));
-        assert!(!shown("stack shop: no changes\n"));
+        assert_eq!([shown(true, false), shown(false, false), shown(true, true)], [true, false, false]);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use skep_manifest::plan::version_of;
 use skep_manifest::stack::{Content, DeclaredFile};
 pub use skep_proto::labels::CONTENT_LABEL;
 use skep_proto::model::container::Driver;
@@ -144,14 +145,6 @@ impl Present {
     }
 
     fn number(&self, declared: &str) -> Option<u64> {
-        number(&self.annotations.name, declared)
-    }
-}
-
-/// The number in a name: 1 for `NAME`, 2 for `NAME-2`; `None` for another file.
-pub fn number(name: &str, declared: &str) -> Option<u64> {
-    match name.strip_prefix(declared)? {
-        "" => Some(1),
-        rest => rest.strip_prefix('-')?.parse().ok().filter(|number| *number > 1),
+        version_of(&self.annotations.name, declared)
     }
 }

@@ -1,14 +1,11 @@
-//! The planner: creates the services, networks, secrets and configs that the manifests of a namespace describe.
+//! The planner of Kubernetes objects: which services, networks, secrets and configs the manifests of a namespace need.
 //!
-//! [`plan`](plan::plan) is pure. [`run`] plans each namespace whose documents or services changed, but only on the
-//! leader; other managers only check whether they have become it. It runs in this crate and not in
-//! the manager, because parsing manifests belongs to the API layer.
+//! It is pure. The leader's reconciler of stacks (`manager/src/stacks`) runs it and executes its steps.
 //!
 //! Changes made to a service through Docker are preserved: the planner updates a service only when its manifests differ
 //! from those last applied ([`Applied`]).
 
 mod applied;
-mod execute;
 mod files;
 mod inputs;
 mod names;
@@ -22,115 +19,89 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::join_all;
-use skep_backend::state::{Changed, Followed, ObjectId};
-use skep_backend::{Backend, ControlPlane};
+use skep_backend::ControlError;
+use skep_backend::stacks::{Action, Draft, Failure, StackPlan, StackPlanner};
+use skep_backend::state::ClusterState;
+use skep_manifest::plan::version_of;
 use skep_manifest::stack::STACK_LABEL;
-use skep_proto::model::{Annotations, NodeId};
-use tokio::time::{Instant, timeout, timeout_at};
+use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::{Annotations, Document, DocumentId, Timestamp};
 
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
 
 pub use applied::Applied;
 pub use inputs::{Inputs, PROBLEMS};
-pub use plan::{Step, plan};
+pub use plan::plan;
 pub use revisions::missing as missing_revision;
+pub use skep_backend::stacks::Step;
 pub use skep_proto::labels::APPLIED_LABEL;
 
 use crate::view::World;
 use crate::view::origin::Origin;
 
-/// How long a namespace must be quiet: clients write a ConfigMap and the workload that uses it one after the other, and one
-/// rollout is enough.
-const QUIET: Duration = Duration::from_millis(150);
-/// Maximum delay before planning a namespace that keeps changing.
-const MAX_DELAY: Duration = Duration::from_secs(2);
-/// Retry interval for a manager that is not the leader, or whose change was refused.
-const RETRY: Duration = Duration::from_secs(2);
-/// Maximum consecutive rounds. Each depends on objects that the previous one created.
-const MAX_ROUNDS: usize = 8;
+/// Plans each namespace as the stack of its name.
+pub struct Manifests;
 
-/// Plans until the manager stops.
-pub async fn run(backend: &Backend, control: Arc<dyn ControlPlane>, node: NodeId) {
-    let Followed { state, mut changes } = control.follow();
-    let (mut world, mut settled) = (World(state), BTreeMap::new());
-    loop {
-        let is_settled = settle(backend, &*control, node, &mut world, &mut settled).await;
-        let mut deadline = (!is_settled).then(|| Instant::now() + RETRY);
-        let mut last = Instant::now() + Duration::from_secs(u32::MAX.into());
-        loop {
-            let change = match deadline {
-                Some(deadline) => match timeout_at(deadline.min(last), changes.next()).await {
-                    Ok(change) => change,
-                    Err(_) => break,
-                },
-                None => changes.next().await,
-            };
-            let Some(change) = change else { return };
-            world = World(change.state);
-            if concerns(&change.changed) {
-                last = last.min(Instant::now() + MAX_DELAY);
-                deadline = Some(Instant::now() + QUIET);
+impl StackPlanner for Manifests {
+    fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
+        fingerprints(&World(Arc::clone(state)))
+    }
+
+    /// Clients write a ConfigMap and the workload that uses it one after the other, and one rollout is enough.
+    fn quiet_period(&self) -> Duration {
+        Duration::from_millis(150)
+    }
+
+    fn plan(&self, state: &Arc<dyn ClusterState>, namespace: &str, _: Timestamp) -> StackPlan {
+        let plan::Plan { steps, waiting } = plan(&Inputs::of(&World(Arc::clone(state)), namespace));
+        let action = |step| Action { concerns: workloads_of(&step, &waiting), ..Action::from(step) };
+        StackPlan { actions: steps.into_iter().map(action).collect(), ..StackPlan::default() }
+    }
+
+    /// Stores refusals for their workloads, so that `kubectl describe` shows them on every manager.
+    fn report(
+        &self,
+        state: &Arc<dyn ClusterState>,
+        namespace: &str,
+        failures: &[Failure],
+        _: Timestamp,
+    ) -> Vec<Action> {
+        // After these, a concurrent write has won, and the next plan covers the remainder.
+        let lasts = |f: &&Failure| !matches!(f.error, ControlError::NotFound { .. } | ControlError::NameConflict(_));
+        let (world, mut actions) = (World(Arc::clone(state)), Vec::new());
+        for kind in crate::kinds::KINDS.iter().filter(|kind| kind.is_workload()) {
+            for document in world.documents(kind, Some(namespace)) {
+                let Some(failure) = failures.iter().filter(lasts).find(|f| f.concerns(document.id)) else { continue };
+                let path = plan::problem_path(kind.kind, &document);
+                let content = plan::problem(kind.kind, document.name(), &failure.error.to_string());
+                let known = state.document(&path);
+                if known.as_ref().is_none_or(|known| known.content != content) {
+                    actions.push(Step::Put(Draft::new(known.as_deref(), path, content)).into());
+                }
             }
         }
+        actions
     }
 }
 
-/// Whether a plan can be different after these changes. Tasks change often, and no plan depends on them.
-fn concerns(changed: &Changed) -> bool {
-    match changed {
-        Changed::All => true,
-        Changed::Some(objects) => objects
-            .iter()
-            .any(|object| matches!(object, ObjectId::Document(_) | ObjectId::Service(_) | ObjectId::Network(_))),
-    }
-}
-
-/// Carries out the plans of all namespaces; false when something is left to do.
-async fn settle(
-    backend: &Backend,
-    control: &dyn ControlPlane,
-    node: NodeId,
-    world: &mut World,
-    settled: &mut BTreeMap<String, u64>,
-) -> bool {
-    let (mut is_leader, mut stuck) = (false, BTreeSet::new());
-    for _ in 0..MAX_ROUNDS {
-        let mut due = fingerprints(world);
-        settled.retain(|namespace, fingerprint| due.get(namespace) == Some(fingerprint));
-        due.retain(|namespace, _| !settled.contains_key(namespace) && !stuck.contains(namespace));
-        if due.is_empty() {
-            return stuck.is_empty();
+/// The workloads that have no service, or an outdated one, when a step is refused.
+fn workloads_of(step: &Step, waiting: &[(String, DocumentId)]) -> Vec<DocumentId> {
+    let name = match step {
+        Step::CreateService(spec) | Step::UpdateService(_, _, spec) => {
+            return spec.annotations.labels.get(DOCUMENT_LABEL).and_then(|id| id.parse().ok()).into_iter().collect();
         }
-        is_leader = is_leader || leads(control, node).await;
-        if !is_leader {
-            return false;
-        }
-        let mut plans = Vec::new();
-        for (namespace, fingerprint) in due {
-            let (of, name) = (world.clone(), namespace.clone());
-            match tokio::task::spawn_blocking(move || plan(&Inputs::of(&of, &name))).await {
-                Ok(plan) if !plan.steps.is_empty() => {
-                    plans.push(plan);
-                    continue;
-                }
-                Ok(_) => {}
-                // The other namespaces continue. This one is planned again when it changes.
-                Err(error) => {
-                    tracing::error!(namespace, %error, "the manifests of a namespace cannot be planned");
-                    execute::note_failure(control, &namespace).await;
-                }
-            }
-            settled.insert(namespace, fingerprint);
-        }
-        // Concurrently, so that a busy namespace does not delay the others.
-        let running: Vec<_> = plans.into_iter().map(|plan| execute::execute(backend, control, plan)).collect();
-        stuck.extend(join_all(running).await.into_iter().flatten());
-        *world = World(control.state());
-    }
-    false
+        Step::CreateNetwork(spec) => &spec.annotations.name,
+        Step::CreateSecret(spec) => &spec.annotations.name,
+        Step::CreateConfig(spec) => &spec.annotations.name,
+        Step::Put(_)
+        | Step::RemoveDocument(..)
+        | Step::RemoveService(_)
+        | Step::RemoveNetwork(_)
+        | Step::RemoveSecret(_)
+        | Step::RemoveConfig(_) => return Vec::new(),
+    };
+    waiting.iter().filter(|(declared, _)| version_of(name, declared).is_some()).map(|(_, id)| *id).collect()
 }
 
 /// A fingerprint for each namespace that has documents, or services built from documents. It changes whenever the
@@ -142,7 +113,9 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
             (id, version).hash(hashers.entry(namespace.to_owned()).or_default());
         }
     };
-    for document in world.0.documents("") {
+    // Documents of skep's own, such as stored applies, are no objects of Kubernetes.
+    let is_read = |document: &Arc<Document>| document.resource() == PROBLEMS || !document.resource().ends_with(".skep");
+    for document in world.0.documents("").into_iter().filter(is_read) {
         let is_namespace = document.resource() == "namespaces";
         let namespace = if is_namespace { document.name() } else { document.namespace() };
         add(namespace, document.id.0, document.meta.version.0);
@@ -176,9 +149,4 @@ fn leftovers(world: &World) -> Vec<(String, u128)> {
     let secrets = state.secrets().into_iter().filter_map(|s| of(&s.spec.annotations, CONTENT_LABEL, s.id.0));
     let configs = state.configs().into_iter().filter_map(|c| of(&c.spec.annotations, CONTENT_LABEL, c.id.0));
     networks.chain(secrets).chain(configs).collect()
-}
-
-async fn leads(control: &dyn ControlPlane, node: NodeId) -> bool {
-    let managers = timeout(Duration::from_secs(10), control.managers()).await.unwrap_or_default();
-    managers.get(&node).is_some_and(|manager| manager.leader)
 }

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use skep_backend::stacks::{Draft, Step};
 use skep_manifest::stack::STACK_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::{
-    ConfigId, ConfigSpec, Document, DocumentId, Meta, NetworkId, NetworkSpec, SecretId, SecretSpec, Service, ServiceId,
-    ServiceMode, ServiceSpec, Version,
-};
+use skep_proto::model::{Document, DocumentId, NetworkId, Service, ServiceMode, ServiceSpec};
 
 use super::applied::Applied;
 use super::files::{self, Files};
@@ -24,26 +22,8 @@ use crate::view::revision;
 /// The pod name that `skep apply` uses, which is not a DNS label.
 const TASK_NAME: &str = "{{.Task.Name}}";
 
-/// A change that can be executed without reading the state again.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Step {
-    Put(Document),
-    RemoveDocument(DocumentId, Version),
-    CreateNetwork(NetworkSpec),
-    CreateSecret(SecretSpec),
-    CreateConfig(ConfigSpec),
-    CreateService(ServiceSpec),
-    UpdateService(ServiceId, Version, ServiceSpec),
-    RemoveService(ServiceId),
-    /// Refused while tasks on the network are still stopping.
-    RemoveNetwork(NetworkId),
-    RemoveSecret(SecretId),
-    RemoveConfig(ConfigId),
-}
-
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    pub namespace: String,
     pub steps: Vec<Step>,
     /// The names of networks and files that workloads wait for, with their documents.
     pub waiting: Vec<(String, DocumentId)>,
@@ -51,7 +31,7 @@ pub struct Plan {
 
 /// Compares a namespace with its manifests. Dependencies are created first; their dependents follow in the next plan.
 pub fn plan(inputs: &Inputs<'_>) -> Plan {
-    let mut plan = Plan { namespace: inputs.namespace.to_owned(), ..Plan::default() };
+    let mut plan = Plan::default();
     if is_ending(inputs) {
         plan.end(inputs);
         return plan;
@@ -193,7 +173,7 @@ impl Plan {
             (known, Some(message)) => {
                 let content = problem(kind, document.name(), message);
                 if known.is_none_or(|known| known.content != content) {
-                    self.steps.push(Step::Put(put(known.map(|known| &**known), path, content)));
+                    self.steps.push(Step::Put(Draft::new(known.map(|known| &**known), path, content)));
                 }
             }
         }
@@ -321,12 +301,6 @@ fn keep_digests(spec: &mut ServiceSpec, present: &Service) {
         }
     }
     keep_platforms(spec, present);
-}
-
-/// A new document, or the next version of a known one.
-pub fn put(known: Option<&Document>, path: String, content: SecretData) -> Document {
-    let id = known.map_or_else(|| DocumentId::random(&mut rand::rng()), |known| known.id);
-    Document { id, meta: known.map_or_else(Meta::default, |known| known.meta), path, content }
 }
 
 pub fn problem_path(kind: &str, document: &Document) -> String {

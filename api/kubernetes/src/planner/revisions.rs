@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skep_backend::stacks::{Draft, Step};
 use skep_proto::model::Document;
 use skep_proto::model::secret::SecretData;
 
 use super::inputs::Inputs;
-use super::plan::{Plan, Step, put};
+use super::plan::Plan;
 use crate::kinds;
 use crate::view::revision;
 
@@ -16,7 +17,7 @@ const HISTORY: u64 = 10;
 
 /// The revision to store if the workload's template has none, or has one without the newest number. `known` holds the
 /// workload's revisions, oldest first.
-pub fn missing(workload: &Document, object: &Value, known: &[(Arc<Document>, Value)]) -> Option<Document> {
+pub fn missing(workload: &Document, object: &Value, known: &[(Arc<Document>, Value)]) -> Option<Draft> {
     let of = revision::kind_of(object["kind"].as_str().and_then(kinds::named)?)?;
     let last = known.last().map_or(0, |(_, revision)| revision::number(revision));
     let name = format!("{}-{}", workload.name(), revision::hash(&object["spec"]["template"]));
@@ -28,7 +29,7 @@ pub fn missing(workload: &Document, object: &Value, known: &[(Arc<Document>, Val
     made["apiVersion"] = json!(of.api_version());
     made["kind"] = json!(of.kind);
     let path = Document::path(&of.resource(), workload.namespace(), &name);
-    Some(put(current.map(|(document, _)| &**document), path, SecretData(made.to_string().into())))
+    Some(Draft::new(current.map(|(document, _)| &**document), path, SecretData(made.to_string().into())))
 }
 
 impl Plan {
@@ -42,7 +43,7 @@ impl Plan {
             let known = inputs.world.revisions(kind, inputs.namespace, document.name());
             // A StatefulSet and a DaemonSet of one name may have the same template, of which there is one copy.
             let is_free =
-                |made: &Document| inputs.revisions.iter().all(|(old, _)| old.path != made.path || old.id == made.id);
+                |made: &Draft| made.replaces.is_some() || inputs.revisions.iter().all(|(old, _)| old.path != made.path);
             self.steps.extend(missing(document, object, &known).filter(is_free).map(Step::Put));
             let limit = object["spec"]["revisionHistoryLimit"].as_u64().unwrap_or(HISTORY);
             let limit = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use skep_backend::control::{ControlError, ServiceUpdate};
 use skep_backend::image_pins::Resolve;
+use skep_backend::stacks::Draft;
 use skep_backend::{Backend, ControlPlane};
 use skep_proto::model::{Document, DocumentId, NodeId, NodeSpec, ServiceId, ServiceSpec, TaskId, Version};
 
@@ -168,5 +169,5 @@ impl Sink for Managers {
 fn revision_of(world: &World, stored: &Document) -> Option<Document> {
     let object = meta::content(stored);
     let known = world.revisions(named(object["kind"].as_str()?)?, stored.namespace(), stored.name());
-    missing_revision(stored, &object, &known)
+    missing_revision(stored, &object, &known).map(Draft::into_document)
 }

@@ -8,6 +8,7 @@ use axum::body::Body;
 use serde_json::{Value, json};
 use skep_backend::ControlError;
 use skep_backend::access::{Role, Token};
+use skep_backend::stacks::Draft;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::DOCUMENT_LABEL;
 
@@ -69,7 +70,9 @@ async fn store(fake: &mut Fake, role: Role, method: &str, uri: &str, body: &Valu
     let (answer, writes) = send(fake, role, method, uri, body).await.expect("it is accepted");
     for write in writes {
         match write {
-            Write::Put(document) => fake.apply(Step::Put(document)),
+            Write::Put(document) => {
+                fake.apply(Step::Put(Draft::new(Some(&document), document.path.clone(), document.content.clone())))
+            }
             Write::UpdateService(id, at, spec) => fake.apply(Step::UpdateService(id, at, *spec)),
             other => panic!("{other:?}"),
         }

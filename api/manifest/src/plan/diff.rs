@@ -1,10 +1,10 @@
 //! Compares two specs field by field.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// A field that differs. `None` means absent.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Field {
     /// Path in the API's names.
     pub path: Vec<String>,

@@ -6,7 +6,7 @@ use super::canonical::full_image;
 
 /// Gives the images of `old` the form that they have in `new`, if only a digest was added that the files leave open.
 pub fn without_added_digests(old: &mut Value, new: &Value) {
-    each(old, |container, image| {
+    each_image(old, |container, image| {
         let (Some(wanted), Some((name, digest))) = (image_of(new, container), image.split_once('@')) else { return };
         let is_same = full_image(name) == full_image(name_of(wanted));
         match wanted.split_once('@') {
@@ -20,7 +20,7 @@ pub fn without_added_digests(old: &mut Value, new: &Value) {
 
 /// Keeps the digests of `seen` where `spec` has the same tags without one.
 pub fn keep_digests(spec: &mut Value, seen: &Value) {
-    each(spec, |container, image| {
+    each_image(spec, |container, image| {
         let before = image_of(seen, container).filter(|before| before.contains('@') && !image.contains('@'));
         if let Some(before) = before.filter(|before| full_image(name_of(before)) == full_image(image)) {
             before.clone_into(image);
@@ -33,7 +33,7 @@ fn name_of(image: &str) -> &str {
 }
 
 /// Calls `change` with the name and image of each container. Only Docker's container has no name.
-fn each(spec: &mut Value, mut change: impl FnMut(&str, &mut String)) {
+pub fn each_image(spec: &mut Value, mut change: impl FnMut(&str, &mut String)) {
     if let Some(Value::String(image)) = spec.pointer_mut("/TaskTemplate/ContainerSpec/Image") {
         change("", image);
     }

@@ -23,13 +23,15 @@ mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_docker_json::requests::each_reference;
 
 pub use canonical::{canonical, full_image, plain};
 pub use diff::{Field, at, diff, shown, value_shown};
+pub use images::each_image;
 pub use observed::{FileSeen, NetworkSeen, Observed, PortSeen, ServiceSeen};
+pub use text::{Change, Report};
 pub use wanted::{FileWanted, Wanted};
 
 use owner::Ownership;
@@ -37,7 +39,8 @@ use skep_proto::model::FileKind;
 
 use super::stack::origin_key;
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct How {
     /// Undo changes that were made outside of the files.
     pub force: bool,
@@ -45,7 +48,8 @@ pub struct How {
     pub prune: Prune,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Prune {
     #[default]
     Nothing,
@@ -104,7 +108,7 @@ pub enum Step {
 }
 
 /// A change that was made outside of the files.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Drift {
     pub service: String,
     /// `old` is the cluster's value, `new` that of the files.
@@ -112,7 +116,7 @@ pub struct Drift {
 }
 
 /// Why the plan cannot be executed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     /// Name of the service, secret or config.
     pub about: String,
@@ -435,7 +439,7 @@ impl Plan {
 }
 
 /// The version in the name of a secret or config: 1 for `NAME`, 2 for `NAME-2`.
-pub(crate) fn version_of(name: &str, file: &str) -> Option<u64> {
+pub fn version_of(name: &str, file: &str) -> Option<u64> {
     match name.strip_prefix(file)? {
         "" => Some(1),
         rest => rest.strip_prefix('-')?.parse().ok().filter(|n| *n > 1),

@@ -177,7 +177,7 @@ fn a_new_service_is_described() {
     let expected = "+ create service demo_web\n    image: nginx\n    tasks: 1\n    port 8080 of every node -> 80/tcp\n    port 53 of the task's node -> 53/udp\n\
         \x20   mount /data: /project/data of w1 or w2, created if it is missing\n    mount /v: volume demo_v, read-only\n    nodes: node.role==worker (w1 and w2)\n";
     assert!(plan.to_string().contains(expected), "{plan}");
-    let shown = plan.json();
+    let shown = json!(plan.report());
     let service = &shown["changes"][1];
     assert_eq!(service["nodes"], json!(["w1", "w2"]));
     assert!(

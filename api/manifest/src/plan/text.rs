@@ -2,11 +2,33 @@
 
 use std::fmt;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::diff::{shown, value_shown};
-use super::{Field, Plan, Step, describe};
+use super::{Drift, Field, Plan, Step, describe};
 use crate::yaml_text::escaped;
+
+/// A plan for programs.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub stack: String,
+    pub changes: Vec<Change>,
+    pub drift: Vec<Drift>,
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Change {
+    /// `create`, `change` or `remove`.
+    pub action: String,
+    /// `service`, `network`, `secret` or `config`.
+    pub kind: String,
+    pub name: String,
+    pub fields: Vec<Field>,
+    /// For a new service, the nodes on which its tasks can run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<Vec<String>>,
+}
 
 impl fmt::Display for Plan {
     /// One line for each change and each changed field, then changes outside of the files, and notes.
@@ -71,24 +93,17 @@ fn parts(step: &Step) -> (&'static str, &'static str, &str, &[Field]) {
 }
 
 impl Plan {
-    /// The plan as JSON: `{"stack", "changes": [{"action", "kind", "name", "fields"}], "drift", "notes"}`. New services
-    /// also have `nodes`, on which their tasks can run.
-    pub fn json(&self) -> Value {
+    pub fn report(&self) -> Report {
         let change = |step: &Step| {
             let (action, kind, name, fields) = parts(step);
-            let mut change = json!({"action": action, "kind": kind, "name": name, "fields": fields});
-            if let Step::MakeService { spec, nodes, .. } = step {
-                change["fields"] = json!(describe::fields(spec));
-                change["nodes"] = json!(nodes);
-            }
-            change
+            let (fields, nodes) = match step {
+                Step::MakeService { spec, nodes, .. } => (describe::fields(spec), Some(nodes.clone())),
+                _ => (fields.to_vec(), None),
+            };
+            Change { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
         };
-        json!({
-            "stack": self.stack,
-            "changes": self.steps.iter().map(change).collect::<Vec<_>>(),
-            "drift": self.drift,
-            "notes": self.notes,
-        })
+        let changes = self.steps.iter().map(change).collect();
+        Report { stack: self.stack.clone(), changes, drift: self.drift.clone(), notes: self.notes.clone() }
     }
 
     /// The numbers of created, changed and removed objects, for the history.

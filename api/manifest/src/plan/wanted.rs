@@ -1,6 +1,6 @@
 //! The wanted state in the API's format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use skep_proto::model::FileKind;
 
 use crate::stack::{Follower, Object, Stack};
 
-/// A stack in the API's format. Revisions store it in serialized form, so fields may only be added.
+/// A stack in the API's format. Clients send it and revisions store it, so fields may only be added.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Wanted {
     pub name: String,
@@ -30,16 +30,16 @@ pub struct Wanted {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<String, Vec<String>>,
     /// The given files and folders.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scope: Vec<String>,
     /// The stack comes from an earlier revision, so the objects of later ones may be removed.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_return: bool,
     /// Services of earlier files that the given files change, by name: (spec before, spec after).
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub followers: BTreeMap<String, (Value, Value)>,
     /// Aliases that are no reason to replace tasks that another client created.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_names: BTreeMap<String, Vec<String>>,
 }
 
@@ -99,6 +99,15 @@ pub fn references(spec: &Value) -> Vec<(FileKind, String)> {
 }
 
 impl Wanted {
+    /// The images of its services, and of those that it changes.
+    pub fn images(&self) -> BTreeSet<String> {
+        let mut images = BTreeSet::new();
+        for spec in self.services.values().chain(self.followers.values().map(|(_, now)| now)) {
+            super::each_image(&mut spec.clone(), |_, image| images.extend([image.clone()]));
+        }
+        images
+    }
+
     /// Secrets and configs that its services and objects refer to.
     pub fn references(&self) -> impl Iterator<Item = (FileKind, String)> + '_ {
         self.services.values().flat_map(references).chain(self.objects.iter().flat_map(Object::references))

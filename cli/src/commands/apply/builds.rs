@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use serde_json::Value;
+use skep_docker_json::types::image::Distribution;
 use skep_manifest::Stack;
 use skep_manifest::stack::{ImageBuild, StackService};
 
@@ -69,10 +69,8 @@ async fn pin(client: &Client, service: &mut StackService, image: &str) -> anyhow
 ///
 /// # Errors
 /// When neither a node nor a registry has the image.
-pub async fn digest_of(client: &Client, image: &str) -> anyhow::Result<String> {
-    let found: Value = client.get(&format!("/distribution/{}/json", encode_path(image))).await?;
-    let digest = found["Descriptor"]["digest"].as_str().context("the daemon does not name the digest of the image")?;
-    Ok(digest.to_owned())
+async fn digest_of(client: &Client, image: &str) -> anyhow::Result<String> {
+    Ok(client.get::<Distribution>(&format!("/distribution/{}/json", encode_path(image))).await?.descriptor.digest)
 }
 
 fn encode_path(image: &str) -> String {

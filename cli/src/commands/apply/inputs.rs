@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use serde_json::Value;
-use skep_manifest::reader::{MOST_FILES, STANDARD_INPUT};
+use serde::de::IgnoredAny;
+use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
 
 /// Flags that choose the files of a stack
@@ -56,15 +56,6 @@ impl Disk for RealDisk {
     }
 }
 
-/// A file system without files.
-struct NoDisk;
-
-impl Disk for NoDisk {
-    fn read(&self, _: &Path, _: usize) -> std::io::Result<Vec<u8>> {
-        Err(std::io::Error::other("other files cannot be read here: run `skep apply` where they are"))
-    }
-}
-
 /// The text of the files, and the options for reading them.
 pub struct InputFiles {
     inputs: Vec<Input>,
@@ -75,7 +66,7 @@ pub struct InputFiles {
 impl InputFiles {
     /// Determines the name of the stack.
     pub fn open(&self) -> Opened<'_> {
-        let disk: &dyn Disk = if self.isolated { &NoDisk } else { &RealDisk };
+        let disk: &dyn Disk = if self.isolated { &Isolated } else { &RealDisk };
         skep_manifest::open(&self.inputs, &self.options, disk)
     }
 }
@@ -170,9 +161,11 @@ const COMPOSE_KEYS: [&str; 6] = ["services", "include", "networks", "volumes", "
 
 /// Whether a text looks like a manifest. Malformed text does, so that its errors are reported.
 fn is_manifest(text: &str) -> bool {
-    let keys: Vec<String> = match serde_json::from_str::<Value>(text) {
-        Ok(json) => json.as_object().into_iter().flat_map(|json| json.keys().cloned()).collect(),
-        Err(_) if text.trim_start().starts_with('{') => return true,
+    let keys: Vec<String> = match serde_json::from_str::<BTreeMap<String, IgnoredAny>>(text) {
+        Ok(json) => json.into_keys().collect(),
+        Err(_) if text.trim_start().starts_with('{') || serde_json::from_str::<IgnoredAny>(text).is_ok() => {
+            return true;
+        }
         Err(_) => {
             let top = text.lines().filter(|line| !line.starts_with([' ', '\t', '-', '#']));
             top.filter_map(|line| Some(line.split_once(':')?.0.trim_matches(['"', '\'']).to_owned())).collect()

@@ -1,38 +1,27 @@
 //! `skep apply`: changes the cluster to match files.
 //!
-//! `inputs` reads the files into a stack, `observe` reads the state of the cluster, `skep_manifest::plan` compares them
-//! (pure), `execute` carries out the plan, `revisions` stores what was applied, and `wait` waits for the services. `watch`
-//! repeats all of it.
+//! `inputs` reads the files into a stack, and `builds` makes its images. `cluster` sends it to a manager, which plans and
+//! stores it, and follows the leader's progress. `wait` waits for the services. `watch` repeats all of it.
 mod builds;
-mod execute;
+pub mod cluster;
 pub mod export;
 mod inputs;
 mod interrupt;
-mod logins;
-mod observe;
-mod pins;
-pub mod revisions;
 mod wait;
 mod watch;
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
 use skep_manifest::Stack;
-use skep_manifest::plan::{How, Plan, Prune, Refusal, Step, Wanted, plan, remembered};
-use skep_manifest::stack::DeclaredFile;
-use skep_proto::labels::FILE_LABEL;
+use skep_manifest::plan::{How, Prune};
+use skep_stack::{Accepted, Answer, Request, ResolveImage, Revision};
 
 use crate::client::Client;
-pub use execute::{MAX_PARALLEL, remove_when_unused};
 pub use inputs::InputFlags;
 use inputs::reading_error;
 use interrupt::Interrupt;
-use logins::Logins;
-use observe::{ClusterState, observe};
-pub use pins::ResolveImage;
-use revisions::{Revision, StackHistory};
 use wait::Show;
 
 /// Change the cluster to match files: one or more merged Compose files, or Kubernetes manifests
@@ -126,6 +115,11 @@ impl ApplyOptions {
         Self { quiet, ..self }
     }
 
+    /// Waits until no other apply of the stack is in progress, so that its revision can be read.
+    pub async fn until_idle(&self, client: &Client, stack: &str) -> anyhow::Result<()> {
+        cluster::until_idle(client, stack, self.quiet || self.output == Output::Json).await
+    }
+
     fn how(&self) -> How {
         let prune = match (self.prune, self.no_prune) {
             (true, _) => Prune::Labelled,
@@ -150,192 +144,152 @@ pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
     if command.watch {
         return watch::run(&command, client).await;
     }
-    let (mut stack, earlier) = read(&command.inputs, client, command.how.how()).await?;
+    let ApplyCommand { inputs, how: flags, .. } = &command;
     if command.dry_run {
-        pins::run(client, &mut stack, command.how.resolve).await?;
-        return show_plan(client, &stack, &earlier, command.how.how(), command.how.output).await;
+        return show_plan(client, inputs, flags.how(), flags.output).await;
     }
-    apply(&command, client, stack, earlier).await
-}
-
-/// Builds what the stack needs, and applies it.
-async fn apply(command: &ApplyCommand, client: &Client, mut stack: Stack, earlier: StackHistory) -> anyhow::Result<()> {
-    if !command.how.no_build {
-        builds::run(client, &mut stack, command.how.quiet).await?;
-    }
-    pins::run(client, &mut stack, command.how.resolve).await?;
-    let wanted = Wanted::from(&stack);
-    let apply = Apply { wanted: &wanted, stack: Some(&stack), source: &command.inputs.names().join(", ") };
-    apply.run(client, earlier, &command.how).await
+    let (stack, last) = read(inputs, client, flags.how(), Some(flags)).await?;
+    build_and_apply(&command, client, stack, last).await
 }
 
 pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
-    let how = How { force: false, prune: Prune::Owned };
-    let (mut stack, earlier) = read(&flags.inputs, client, how).await?;
-    pins::run(client, &mut stack, ResolveImage::default()).await?;
-    show_plan(client, &stack, &earlier, how, flags.output).await
+    show_plan(client, &flags.inputs, How { force: false, prune: Prune::Owned }, flags.output).await
 }
 
-/// Reads the files, with the objects of earlier revisions for reference. Prints warnings to standard error.
-async fn read(inputs: &InputFlags, client: &Client, how: How) -> anyhow::Result<(Stack, StackHistory)> {
+async fn show_plan(client: &Client, inputs: &InputFlags, how: How, output: Output) -> anyhow::Result<()> {
+    let (stack, last) = read(inputs, client, how, None).await?;
+    let request = Request { how, dry_run: true, ..Request::of(&stack, String::new(), last.as_ref()) };
+    let answer = cluster::submit(client, &request).await?;
+    print(&answer, output)?;
+    refuse(Some(&stack), &answer)
+}
+
+/// Reads the files, with the objects of the last revision for reference. Prints warnings to standard error. `applying` is
+/// `None` if only the plan is wanted.
+async fn read(
+    inputs: &InputFlags,
+    client: &Client,
+    how: How,
+    applying: Option<&ApplyOptions>,
+) -> anyhow::Result<(Stack, Option<Revision>)> {
     let given = inputs.gather()?;
     let opened = given.open();
-    let earlier =
-        if opened.is_sound() { StackHistory::of(client, &opened.name).await } else { Ok(StackHistory::default()) };
+    let last = if opened.is_sound() { last_revision(client, &opened.name, applying).await } else { Ok(None) };
     // With `--prune`, objects that came from other files are removed, so they must not be referenced.
-    let last =
-        earlier.as_ref().ok().and_then(|earlier| earlier.revisions.last()).filter(|_| how.prune != Prune::Labelled);
-    let objects = last.map(|last| last.wanted.objects.clone()).unwrap_or_default();
+    let objects =
+        last.iter().flatten().next().filter(|_| how.prune != Prune::Labelled).map(|last| &last.wanted.objects[..]);
     // Problems in the files are reported before those of reaching the cluster.
-    let stack = opened.read(&objects).map_err(|problems| reading_error(&problems))?;
+    let stack = opened.read(objects.unwrap_or_default()).map_err(|problems| reading_error(&problems))?;
     stack.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
-    Ok((stack, earlier?))
+    Ok((stack, last?))
 }
 
-async fn show_plan(
+async fn last_revision(
     client: &Client,
-    stack: &Stack,
-    earlier: &StackHistory,
-    how: How,
-    output: Output,
-) -> anyhow::Result<()> {
-    let wanted = Wanted::from(stack);
-    let seen = observe(client, &wanted, &stack.parts.files, earlier).await?;
-    let plan = plan(&wanted, &seen.observed, how);
-    print(&plan, output);
-    refuse(Some(stack), seen.missing, &plan)
+    stack: &str,
+    applying: Option<&ApplyOptions>,
+) -> anyhow::Result<Option<Revision>> {
+    if let Some(flags) = applying {
+        flags.until_idle(client, stack).await?;
+    }
+    cluster::last_revision(client, stack).await
 }
 
-fn print(plan: &Plan, output: Output) {
-    match output {
-        Output::Text => print!("{plan}"),
-        Output::Json => println!("{}", plan.json()),
+async fn build_and_apply(
+    command: &ApplyCommand,
+    client: &Client,
+    mut stack: Stack,
+    last: Option<Revision>,
+) -> anyhow::Result<()> {
+    if !command.how.no_build {
+        builds::run(client, &mut stack, command.how.quiet).await?;
     }
+    let request = Request::of(&stack, command.inputs.names().join(", "), last.as_ref());
+    apply(client, request, Some(&stack), &command.how).await
+}
+
+/// Has the cluster apply a stack, and waits for it and for the services. `files` is `None` for a rollback.
+///
+/// # Errors
+/// Refused steps, errors of the cluster, and services that do not converge.
+pub async fn apply(
+    client: &Client,
+    request: Request,
+    files: Option<&Stack>,
+    flags: &ApplyOptions,
+) -> anyhow::Result<()> {
+    let timeout: jiff::SignedDuration = flags
+        .timeout
+        .parse()
+        .with_context(|| format!("--timeout {}: write a duration like 90s or 5m", flags.timeout))?;
+    let timeout = Duration::try_from(timeout).context("--timeout must not be negative")?;
+    let how = flags.how();
+    let mut request = Request {
+        how,
+        resolve: flags.resolve,
+        user_credentials: if flags.with_registry_auth { cluster::user_credentials(&request)? } else { String::new() },
+        stop_at_doubts: how.prune == Prune::Owned && flags.output == Output::Text && crate::terminal::can_ask(),
+        ..request
+    };
+    let mut answer = cluster::submit(client, &request).await?;
+    if answer.accepted.is_none() && answer.refusals.is_empty() {
+        request.how.prune = if may_remove(&answer.doubts)? { Prune::Doubtful } else { Prune::Owned };
+        request.stop_at_doubts = false;
+        answer = cluster::submit(client, &request).await?;
+    }
+    refuse(files, &answer)?;
+    let mut interrupt = Interrupt::new()?;
+    if !flags.quiet {
+        print(&answer, flags.output)?;
+    }
+    answer.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
+    let Accepted { apply, revision, is_retry, awaited } =
+        answer.accepted.context("the daemon did not accept the apply")?;
+    let show = match flags.output {
+        _ if flags.quiet => Show::Nothing,
+        Output::Json => Show::Json,
+        Output::Text => Show::Text,
+    };
+    let stack = &request.wanted.name;
+    if let Some(number) = apply {
+        let stopped = || "stopped waiting; the cluster has stored the apply, and completes it".to_owned();
+        let failures = interrupt.or(cluster::until_ended(client, stack, number, show != Show::Text), stopped).await?;
+        ensure!(failures.is_empty(), "{}\nthe apply is incomplete; the next one does the rest", failures.join("\n"));
+    }
+    if !flags.wait || flags.detach {
+        return Ok(());
+    }
+    let converged = wait::wait(client, stack, &awaited, timeout, show, &mut interrupt).await?;
+    let recorded = match converged.is_err() == is_retry {
+        true => Ok(()),
+        false => cluster::mark(client, stack, revision, converged.is_err()).await,
+    };
+    converged.and(recorded)
+}
+
+fn print(answer: &Answer, output: Output) -> anyhow::Result<()> {
+    match output {
+        Output::Text => print!("{}", answer.text),
+        Output::Json => println!("{}", serde_json::to_string(&answer.plan)?),
+    }
+    Ok(())
 }
 
 /// Fails with all refusals, each with its location in the files.
-fn refuse(stack: Option<&Stack>, missing: Vec<Refusal>, plan: &Plan) -> anyhow::Result<()> {
-    let all: Vec<Refusal> = missing.into_iter().chain(plan.refusals.iter().cloned()).collect();
-    if all.is_empty() {
-        return Ok(());
-    }
-    let message = match stack {
-        Some(stack) => {
-            let mut problems = stack.sources.clone();
-            all.into_iter().for_each(|refusal| problems.add(stack.location_of(&refusal.about), refusal.message));
-            problems.into_error().to_string()
-        }
-        None => all.into_iter().map(|refusal| refusal.message).collect::<Vec<_>>().join("\n"),
+fn refuse(files: Option<&Stack>, answer: &Answer) -> anyhow::Result<()> {
+    let message = match files {
+        _ if answer.refusals.is_empty() => return Ok(()),
+        Some(files) => files.locate(&answer.refusals),
+        None => answer.refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("\n"),
     };
     bail!("this cannot be done; nothing was changed\n{message}")
 }
 
-/// One application of a stack.
-pub struct Apply<'a> {
-    pub wanted: &'a Wanted,
-    /// The parsed files; `None` for a rollback.
-    pub stack: Option<&'a Stack>,
-    /// Names of the files or the revision, for the history.
-    pub source: &'a str,
-}
-
-impl Apply<'_> {
-    /// Applies the stack, stores a revision, and waits for the services.
-    ///
-    /// # Errors
-    /// Refused steps, errors of the cluster, and services that do not converge.
-    pub async fn run(&self, client: &Client, earlier: StackHistory, flags: &ApplyOptions) -> anyhow::Result<()> {
-        let Self { wanted, stack, source } = *self;
-        let contents = stack.map_or(&[][..], |stack| &stack.parts.files);
-        let logins = Logins::of(stack, flags.with_registry_auth, flags.resolve);
-        let timeout: jiff::SignedDuration = flags
-            .timeout
-            .parse()
-            .with_context(|| format!("--timeout {}: write a duration like 90s or 5m", flags.timeout))?;
-        let timeout = Duration::try_from(timeout).context("--timeout must not be negative")?;
-        let ClusterState { observed, missing, mut ids, unfinished } =
-            observe(client, wanted, contents, &earlier).await?;
-        let mut how = flags.how();
-        let mut plan = plan(wanted, &observed, how);
-        if how.prune == Prune::Owned && flags.output == Output::Text && may_remove(&plan.doubts)? {
-            how.prune = Prune::Doubtful;
-            plan = skep_manifest::plan::plan(wanted, &observed, how);
-        }
-        refuse(stack, missing, &plan)?;
-        let mut interrupt = Interrupt::new()?;
-        if !flags.quiet {
-            print(&plan, flags.output);
-        }
-        let mut awaited = execute::execute(client, &plan, contents, &logins, &mut ids, &mut interrupt).await?;
-        let whole = remembered(wanted, &plan, &observed);
-        let is_kept = observed.last.as_ref().is_some_and(|last| revisions::are_same(last, &whole));
-        // The same files again succeed only when their release does. Attempts share a revision, or they would displace the
-        // good ones.
-        let last = earlier.revisions.last().filter(|_| is_kept);
-        let is_retry = last.is_some_and(|last| last.failed);
-        if is_retry {
-            awaited.extend(wanted.services.keys().filter_map(|name| Some(observed.services.get(name)?.id.clone())));
-        } else if is_kept && plan.drift.is_empty() {
-            awaited.extend(unfinished);
-        }
-        awaited.sort();
-        awaited.dedup();
-        let same = last.filter(|_| plan.is_empty() || is_retry);
-        let number = same.map_or_else(|| earlier.revisions.next_number(), |same| same.number);
-        if same.is_none() {
-            let revision = Revision {
-                number,
-                failed: false,
-                at: jiff::Timestamp::now().to_string(),
-                source: source.to_owned(),
-                summary: plan.summary(),
-                wanted: whole,
-            };
-            let keep = async {
-                if revisions::store(client, &earlier.revisions, &revision).await? {
-                    collect(client, wanted, contents, how).await?;
-                }
-                Ok(())
-            };
-            let stopped = "stopped while storing the revision; the cluster has all changes, apply again to store it";
-            interrupt.or(keep, || stopped.to_owned()).await?;
-        }
-        if flags.wait && !flags.detach {
-            let show = match flags.output {
-                _ if flags.quiet => Show::Nothing,
-                Output::Json => Show::Json,
-                Output::Text => Show::Text,
-            };
-            let converged = wait::wait(client, &awaited, timeout, show, &mut interrupt).await?;
-            let recorded = match converged.is_err() == is_retry {
-                true => Ok(()),
-                false => revisions::set_failed(client, &wanted.name, number, converged.is_err()).await,
-            };
-            converged.and(recorded)?;
-        }
-        Ok(())
-    }
-}
-
-/// Asks whether to remove services that may come from earlier versions of these files, or from others. Without a
-/// terminal they are kept.
+/// Asks whether to remove services that may come from earlier versions of these files, or from others.
 fn may_remove(doubts: &[String]) -> anyhow::Result<bool> {
-    if doubts.is_empty() || !crate::terminal::can_ask() {
-        return Ok(false);
-    }
     let warning = format!(
         "The stack has services that are not in these files, and may be from others:\n  {}\nThey will be removed.",
         doubts.join("\n  ")
     );
     super::confirm(&warning)
-}
-
-/// Removes secrets and configs that only a deleted revision needed.
-async fn collect(client: &Client, wanted: &Wanted, contents: &[DeclaredFile], how: How) -> anyhow::Result<()> {
-    let earlier = StackHistory::of(client, &wanted.name).await?;
-    let ClusterState { observed, mut ids, .. } = observe(client, wanted, contents, &earlier).await?;
-    let mut rest = plan(wanted, &observed, how);
-    rest.steps.retain(|step| matches!(step, Step::RemoveFile { .. }));
-    let logins = Logins::default();
-    execute::execute(client, &rest, contents, &logins, &mut ids, &mut Interrupt::new()?).await.map(drop)
 }

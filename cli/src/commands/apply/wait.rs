@@ -1,14 +1,17 @@
 //! Waits until services have converged, and shows their progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use http::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde_json::{Value, json};
-use skep_proto::labels::{DEPENDS_ON_LABEL, SCHEDULE_LABEL};
+use serde::Serialize;
+use skep_docker_json::types::service::Service;
+use skep_docker_json::types::task::Task;
+use skep_manifest::stack::STACK_LABEL;
+use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::finding::Subject;
 use skep_proto::model::top::Top;
 use skep_proto::text::printable;
@@ -17,16 +20,16 @@ use tokio::time::Instant;
 use super::interrupt::Interrupt;
 use crate::client::output::Demultiplexer;
 use crate::client::{Client, collect, whole};
+use crate::commands::filters;
 use crate::commands::service::outcome;
-use crate::commands::{filters, text};
 
-const POLL: Duration = Duration::from_millis(200);
+pub const POLL: Duration = Duration::from_millis(200);
 /// How long a service must stay converged, as with Docker's client.
 const STABLE: Duration = Duration::from_secs(5);
 /// Services named in one request: the request line may have 64 KiB, and each service takes 40 bytes.
 const SERVICES_PER_REQUEST: usize = 500;
 /// How long the cluster may be unreachable.
-const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
+pub const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Lines shown of the log of a failed task.
 const LOG_LINES: usize = 10;
 
@@ -69,40 +72,30 @@ pub struct ServiceProgress {
 
 impl ServiceProgress {
     /// From the API's view of a service, and its tasks of the current spec.
-    fn of(service: &Value, tasks: &[&Value]) -> Self {
-        let mode = &service["Spec"]["Mode"];
-        let is_job = mode["ReplicatedJob"].is_object() || mode["GlobalJob"].is_object();
-        let is_scheduled = is_job && service["Spec"]["Labels"][SCHEDULE_LABEL].is_string();
-        let is_done = |t: &&&Value| t["Status"]["State"] == "complete" && t["DesiredState"] != "remove";
-        let is_up = |t: &&&Value| t["DesiredState"] == "running" && t["Status"]["State"] == "running";
-        let live: Vec<&&Value> = tasks
-            .iter()
-            .filter(|t| ["running", "ready", "complete"].contains(&t["DesiredState"].as_str().unwrap_or_default()))
-            .collect();
-        let counted = mode["Replicated"]["Replicas"].as_u64().or(mode["ReplicatedJob"]["TotalCompletions"].as_u64());
+    fn of(service: &Service, tasks: &[&Task]) -> Self {
+        let is_job = outcome::is_job(service);
+        let is_done = |task: &Task| task.status.state == "complete" && task.desired_state != "remove";
+        let is_up = |task: &Task| task.desired_state == "running" && task.status.state == "running";
+        let is_live = |task: &&&Task| ["running", "ready", "complete"].contains(&task.desired_state.as_str());
+        let live: Vec<&&Task> = tasks.iter().filter(is_live).collect();
         // A task that has completed counts, too.
-        let slots: std::collections::BTreeSet<String> = tasks
-            .iter()
-            .filter(|t| is_done(t) || (!is_job && is_up(t)))
-            .map(|t| format!("{}/{}", t["Slot"], if t["Slot"].is_null() { text(&t["NodeID"]) } else { String::new() }))
-            .collect();
-        let error_of = |t: &&&Value| t["Status"]["Err"].as_str().filter(|e| !e.is_empty()).map(str::to_owned);
+        let ready = tasks.iter().filter(|task| is_done(task) || (!is_job && is_up(task)));
+        let slots: BTreeSet<_> = ready.map(|task| (task.slot, (task.slot == 0).then_some(&task.node_id))).collect();
         let failed = outcome::failed(tasks);
-        let error = live.iter().rev().find_map(error_of).filter(|_| failed.is_none());
-        let error = error.or_else(|| failed.map(outcome::end_of));
-        let waits = text(&service["Spec"]["Labels"][DEPENDS_ON_LABEL]);
-        let is_waiting = !waits.is_empty() && live.iter().any(|t| t["DesiredState"] == "ready");
-        let waits = is_waiting.then(|| format!("waits for {}", waits.replace(',', ", ")));
+        let error = live.iter().rev().map(|task| task.status.err.clone()).find(|error| !error.is_empty());
+        let waits =
+            service.spec.labels.get(DEPENDS_ON_LABEL).filter(|_| live.iter().any(|task| task.desired_state == "ready"));
+        let waits = waits.map(|others| format!("waits for {}", others.replace(',', ", ")));
         Self {
-            name: text(&service["Spec"]["Name"]),
-            wanted: counted.map_or(live.len().max(1), |n| usize::try_from(n).unwrap_or(usize::MAX)),
+            name: service.spec.name.clone(),
+            wanted: outcome::wanted(service, live.len()),
             ready: slots.len(),
             is_job,
-            is_scheduled,
-            update: text(&service["UpdateStatus"]["State"]),
-            update_message: text(&service["UpdateStatus"]["Message"]),
-            trouble: error.or(waits).unwrap_or_default(),
-            failed: failed.map(|task| text(&task["ID"])).unwrap_or_default(),
+            is_scheduled: outcome::is_scheduled(service),
+            update: service.update_status.as_ref().map(|update| update.state.clone()).unwrap_or_default(),
+            update_message: service.update_status.as_ref().map(|update| update.message.clone()).unwrap_or_default(),
+            trouble: failed.map(outcome::end_of).or(error).or(waits).unwrap_or_default(),
+            failed: failed.map(|task| task.id.clone()).unwrap_or_default(),
             given_up: outcome::given_up(service, tasks),
             restarts_after_success: outcome::restarts_after_success(service, tasks),
         }
@@ -134,10 +127,18 @@ impl ServiceProgress {
         format!("{}: {}/{} tasks {what}{trouble}", self.name, self.ready, self.wanted)
     }
 
-    fn json(&self) -> Value {
-        json!({
-            "service": self.name, "ready": self.ready, "wanted": self.wanted, "update": self.update, "message": self.trouble,
-        })
+    fn json(&self) -> String {
+        #[derive(Serialize)]
+        struct Line<'a> {
+            message: &'a str,
+            ready: usize,
+            service: &'a str,
+            update: &'a str,
+            wanted: usize,
+        }
+        let Self { name, ready, wanted, update, trouble, .. } = self;
+        let line = Line { message: trouble, ready: *ready, service: name, update, wanted: *wanted };
+        serde_json::to_string(&line).expect("texts and numbers can be encoded")
     }
 }
 
@@ -148,13 +149,14 @@ impl ServiceProgress {
 /// A signal.
 pub async fn wait(
     client: &Client,
-    services: &[String],
+    stack: &str,
+    services: &BTreeSet<String>,
     timeout: Duration,
     show: Show,
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<anyhow::Result<()>> {
     let mut progress = Progress::new(show);
-    let waited = async { Ok(until_ready(client, services, timeout, &mut progress).await) };
+    let waited = async { Ok(until_ready(client, stack, services, timeout, &mut progress).await) };
     let stopped = || "stopped waiting; the cluster has all changes, and continues to apply them".to_owned();
     let ended = interrupt.or(waited, stopped).await;
     progress.end();
@@ -163,7 +165,8 @@ pub async fn wait(
 
 async fn until_ready(
     client: &Client,
-    services: &[String],
+    stack: &str,
+    services: &BTreeSet<String>,
     timeout: Duration,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
@@ -172,7 +175,7 @@ async fn until_ready(
     let mut seen = start;
     loop {
         let began = Instant::now();
-        let mut states = match fetch_progress(client, services).await {
+        let mut states = match fetch_progress(client, stack, services).await {
             Ok(states) => states,
             // An election or a restart of the daemon is short, and the cluster continues meanwhile.
             Err(_) if seen.elapsed() < UNREACHABLE_TIMEOUT => {
@@ -183,7 +186,8 @@ async fn until_ready(
         };
         seen = Instant::now();
         // A removed service will never be ready.
-        if let Some(gone) = services.iter().find(|id| !states.contains_key(*id)) {
+        let present: BTreeSet<&String> = states.values().map(|state| &state.name).collect();
+        if let Some(gone) = services.iter().find(|name| !present.contains(name)) {
             bail!("the service {gone} was removed while waiting for it");
         }
         failure_logs.add(client, &mut states).await;
@@ -247,21 +251,25 @@ impl FailureLogs {
     }
 }
 
-async fn fetch_progress(client: &Client, services: &[String]) -> anyhow::Result<BTreeMap<String, ServiceProgress>> {
+/// The states of the services with these names, by id.
+async fn fetch_progress(
+    client: &Client,
+    stack: &str,
+    names: &BTreeSet<String>,
+) -> anyhow::Result<BTreeMap<String, ServiceProgress>> {
+    let query = filters(&[("label", &[format!("{STACK_LABEL}={stack}")])]);
+    let mut found: Vec<Service> = client.get(&format!("/services?filters={query}")).await?;
+    found.retain(|service| names.contains(&service.spec.name));
     let mut states = BTreeMap::new();
-    for services in services.chunks(SERVICES_PER_REQUEST) {
-        let found: Vec<Value> = client.get(&format!("/services?filters={}", filters(&[("id", services)]))).await?;
-        let query = filters(&[("service", services), ("_up-to-date", &["true".to_owned()])]);
-        let tasks: Vec<Value> = client.get(&format!("/tasks?filters={query}")).await?;
-        let mut of_service: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
-        for task in &tasks {
-            of_service.entry(task["ServiceID"].as_str().unwrap_or_default()).or_default().push(task);
-        }
-        for service in &found {
-            let id = text(&service["ID"]);
-            let tasks = of_service.get(id.as_str()).map(Vec::as_slice).unwrap_or_default();
-            let state = ServiceProgress::of(service, tasks);
-            states.insert(id, state);
+    for services in found.chunks(SERVICES_PER_REQUEST) {
+        let ids: Vec<String> = services.iter().map(|service| service.id.clone()).collect();
+        let query = filters(&[("service", &ids[..]), ("_up-to-date", &["true".to_owned()])]);
+        let tasks: Vec<Task> = client.get(&format!("/tasks?filters={query}")).await?;
+        let mut of_service: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
+        tasks.iter().for_each(|task| of_service.entry(&task.service_id).or_default().push(task));
+        for service in services {
+            let tasks = of_service.get(service.id.as_str()).map(Vec::as_slice).unwrap_or_default();
+            states.insert(service.id.clone(), ServiceProgress::of(service, tasks));
         }
     }
     Ok(states)
@@ -284,14 +292,10 @@ async fn advice(client: &Client, name: &str) -> anyhow::Result<String> {
 
 async fn report(client: &Client, service: &str) -> anyhow::Result<Option<String>> {
     let query = filters(&[("service", &[service.to_owned()])]);
-    let tasks: Vec<Value> = client.get(&format!("/tasks?filters={query}")).await?;
-    let has_failed = |t: &&Value| ["failed", "rejected"].contains(&t["Status"]["State"].as_str().unwrap_or_default());
-    let Some(task) = tasks.iter().filter(has_failed).max_by_key(|t| text(&t["Status"]["Timestamp"])) else {
-        return Ok(None);
-    };
-    let id = text(&task["ID"]);
-    let mut report = format!("\n  task {} {}: {}", id, text(&task["Status"]["State"]), text(&task["Status"]["Err"]));
-    if let Ok(lines) = log(client, &id, LOG_LINES).await
+    let tasks: Vec<Task> = client.get(&format!("/tasks?filters={query}")).await?;
+    let Some(Task { id, status, .. }) = outcome::newest_failed(tasks.iter()) else { return Ok(None) };
+    let mut report = format!("\n  task {id} {}: {}", status.state, status.err);
+    if let Ok(lines) = log(client, id, LOG_LINES).await
         && !lines.is_empty()
     {
         report.push_str("\n  the last lines of its log:");
@@ -332,8 +336,7 @@ impl Progress {
     }
 
     fn report(&mut self, state: &ServiceProgress) {
-        let line =
-            if self.show == Show::Json { state.json().to_string() } else { printable(&state.line()).into_owned() };
+        let line = if self.show == Show::Json { state.json() } else { printable(&state.line()).into_owned() };
         if self.reported.get(&state.name) == Some(&line) {
             return;
         }
@@ -373,23 +376,29 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
-    fn task(desired: &str, state: &str, slot: u64, error: &str) -> Value {
-        json!({"DesiredState": desired, "Slot": slot, "Status": {"State": state, "Err": error}})
+    fn task(desired: &str, state: &str, slot: u64, error: &str) -> Task {
+        from_value(json!({"DesiredState": desired, "Slot": slot, "Status": {"State": state, "Err": error}})).unwrap()
+    }
+
+    macro_rules! service {
+        ($($json:tt)+) => { from_value::<Service>(json!($($json)+)).unwrap() };
     }
 
     #[test]
     fn a_service_is_ready_when_all_its_tasks_run_or_have_completed() {
-        let service = json!({"Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 2}}}});
+        let service = service!({"Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 2}}}});
         let (up, done) = (task("running", "running", 1, ""), task("running", "complete", 2, ""));
         let failed = task("shutdown", "failed", 2, "no such file");
         assert!(ServiceProgress::of(&service, &[&up, &done]).is_ready());
         let half = ServiceProgress::of(&service, &[&up, &failed, &task("running", "starting", 2, "")]);
         assert_eq!((half.is_ready(), half.line().as_str()), (false, "web: 1/2 tasks running, no such file"));
-        let updating = json!({"Spec": service["Spec"], "UpdateStatus": {"State": "updating"}});
+        let updating = service!({"Spec": service.spec, "UpdateStatus": {"State": "updating"}});
         assert!(!ServiceProgress::of(&updating, &[&up, &done]).is_ready());
-        let job = json!({"Spec": {"Name": "job", "Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}});
+        let job = service!({"Spec": {"Name": "job", "Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}});
         assert!(!ServiceProgress::of(&job, &[&up]).is_ready() && ServiceProgress::of(&job, &[&done]).is_ready());
     }
 
@@ -397,7 +406,7 @@ mod tests {
     fn a_job_with_a_schedule_is_not_waited_for() {
         let spec = json!({"Name": "night", "Mode": {"ReplicatedJob": {"TotalCompletions": 1}}, "Labels": {"skep.schedule": "@daily"}});
         let update = json!({"State": "completed", "Message": "runs by its schedule, next at 2026-11-22T00:00:00Z"});
-        let state = ServiceProgress::of(&json!({"Spec": spec, "UpdateStatus": update}), &[]);
+        let state = ServiceProgress::of(&service!({"Spec": spec, "UpdateStatus": update}), &[]);
         assert!(state.is_ready() && state.failure().is_none());
         assert_eq!(state.line(), "night: runs by its schedule, next at 2026-11-22T00:00:00Z");
     }
@@ -405,7 +414,7 @@ mod tests {
     #[test]
     fn the_dependencies_that_a_service_waits_for_are_shown() {
         let spec = json!({"Name": "web", "Mode": {"Replicated": {"Replicas": 1}}, "Labels": {"skep.depends-on": "db:service_healthy"}});
-        let state = ServiceProgress::of(&json!({"Spec": spec}), &[&task("ready", "ready", 1, "")]);
+        let state = ServiceProgress::of(&service!({"Spec": spec}), &[&task("ready", "ready", 1, "")]);
         assert_eq!(state.line(), "web: 0/1 tasks running, waits for db:service_healthy");
     }
 }

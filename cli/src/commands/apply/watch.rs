@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use http::StatusCode;
 use skep_manifest::Stack;
 use skep_proto::glob::Ignore;
 
 use super::interrupt::{self, Interrupt};
-use super::{ApplyCommand, apply, builds, read};
-use crate::client::Client;
+use super::{ApplyCommand, build_and_apply, builds, read};
+use crate::client::{ApiError, Client};
 use crate::commands::build::ignored;
 use crate::output::Status;
 
@@ -42,21 +43,23 @@ pub async fn run(command: &ApplyCommand, client: &Client) -> anyhow::Result<()> 
     let stopped = || "stopped watching; the services continue to run".to_owned();
     let mut sources = Sources { files, folders: Vec::new() };
     loop {
-        let read = interrupt.or(read(&command.inputs, client, command.how.how()), stopped).await;
+        let read = interrupt.or(read(&command.inputs, client, command.how.how(), Some(&command.how)), stopped).await;
         if let Ok((stack, _)) = &read {
             sources = Sources::of(command.inputs.paths()?, stack);
         }
         // From before the build, so that a change during it counts.
         let before = sources.look().await?.0;
         let applied = async {
-            let (stack, earlier) = read?;
-            apply(command, client, stack, earlier).await
+            let (stack, last) = read?;
+            build_and_apply(command, client, stack, last).await
         };
         let work = async {
             tokio::select! {
                 applied = applied => {
                     match applied {
                         Err(error) if error.downcast_ref::<Status>().is_some_and(|status| status.code == interrupt::CODE) => return Err(error),
+                        // The apply that was out of date has been stored after all.
+                        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|e| e.status == StatusCode::CONFLICT) => return Ok(()),
                         Err(error) => eprintln!("error: {error:#}"),
                         Ok(()) => {}
                     }

@@ -36,7 +36,6 @@ use flags::{CreateFlags, UpdateFlags};
 
 use progress::WaitFlags;
 pub use progress::wait_until_converged;
-pub use registry::print_warnings;
 pub use values::bytes;
 
 const POLL: Duration = Duration::from_millis(200);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
-use crate::commands::text;
+use skep_docker_json::types::service::{RestartPolicy, Service};
+use skep_docker_json::types::task::Task;
+use skep_proto::labels::SCHEDULE_LABEL;
 
 /// Final states of a task.
 const ENDED: [&str; 6] = ["complete", "shutdown", "failed", "rejected", "remove", "orphaned"];
@@ -13,77 +13,96 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Default delay of the restart policy.
 const DELAY: Duration = Duration::from_secs(5);
 
-fn state(task: &Value) -> &str {
-    task["Status"]["State"].as_str().unwrap_or_default()
+pub fn is_job(service: &Service) -> bool {
+    service.spec.mode.replicated_job.is_some() || service.spec.mode.global_job.is_some()
 }
 
-fn has_failed(task: &&&Value) -> bool {
-    matches!(state(task), "failed" | "rejected")
+/// Whether it is a job with a schedule, which decides when it runs.
+pub fn is_scheduled(service: &Service) -> bool {
+    is_job(service) && service.spec.labels.contains_key(SCHEDULE_LABEL)
+}
+
+/// The tasks that must run or complete. A global service needs those that are `live`.
+pub fn wanted(service: &Service, live: usize) -> usize {
+    let mode = &service.spec.mode;
+    let replicas = mode.replicated.as_ref().and_then(|mode| mode.replicas);
+    let counted = replicas.or(mode.replicated_job.as_ref().and_then(|mode| mode.total_completions));
+    counted.map_or(live.max(1), |count| usize::try_from(count).unwrap_or(usize::MAX))
+}
+
+fn restart_policy(service: &Service) -> RestartPolicy {
+    service.spec.task_template.restart_policy.clone().unwrap_or_default()
+}
+
+fn has_failed(task: &Task) -> bool {
+    matches!(task.status.state.as_str(), "failed" | "rejected")
+}
+
+pub fn newest_failed<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<&'a Task> {
+    tasks.filter(|task| has_failed(task)).max_by_key(|task| task.status.timestamp.parse::<jiff::Timestamp>().ok())
 }
 
 /// The newest failed task, unless another one runs in its slot.
-pub fn failed<'a>(tasks: &[&'a Value]) -> Option<&'a Value> {
-    let at = |task: &&&Value| text(&task["Status"]["Timestamp"]);
-    let newest = tasks.iter().filter(has_failed).max_by_key(at).copied()?;
-    let runs = |task: &&Value| {
-        state(task) == "running" && task["Slot"] == newest["Slot"] && task["NodeID"] == newest["NodeID"]
-    };
+pub fn failed<'a>(tasks: &[&'a Task]) -> Option<&'a Task> {
+    let newest = newest_failed(tasks.iter().copied())?;
+    let runs =
+        |task: &&Task| task.status.state == "running" && task.slot == newest.slot && task.node_id == newest.node_id;
     (!tasks.iter().any(runs)).then_some(newest)
 }
 
 /// A short reason for the end of a failed task.
-pub fn end_of(task: &Value) -> String {
-    let error = text(&task["Status"]["Err"]);
-    match task["Status"]["ContainerStatus"]["ExitCode"].as_i64().filter(|code| *code != 0) {
-        Some(code) if error.is_empty() || error.contains("non-zero exit") => format!("exited with {code}"),
-        _ => error,
+pub fn end_of(task: &Task) -> String {
+    let (error, code) = (&task.status.err, task.status.container_status.as_ref().map_or(0, |status| status.exit_code));
+    if code != 0 && (error.is_empty() || error.contains("non-zero exit")) {
+        format!("exited with {code}")
+    } else {
+        error.clone()
     }
 }
 
 /// The time without a new task after which the restart policy allows no further attempt. `None` while another attempt
 /// is possible.
-pub fn given_up(service: &Value, tasks: &[&Value]) -> Option<Duration> {
-    let is_over = |task: &&Value| ENDED.contains(&state(task));
-    if !tasks.iter().any(|task| has_failed(&task)) || !tasks.iter().all(is_over) {
+pub fn given_up(service: &Service, tasks: &[&Task]) -> Option<Duration> {
+    let is_over = |task: &&Task| ENDED.contains(&task.status.state.as_str());
+    if !tasks.iter().any(|task| has_failed(task)) || !tasks.iter().all(is_over) {
         return None;
     }
-    let policy = &service["Spec"]["TaskTemplate"]["RestartPolicy"];
-    if policy["Condition"] == "none" {
+    let policy = restart_policy(service);
+    if policy.condition == "none" {
         return Some(Duration::ZERO);
     }
     // Without a limit, attempts never end.
-    policy["MaxAttempts"].as_u64().filter(|most| *most > 0)?;
-    Some(policy["Delay"].as_u64().map_or(DELAY, Duration::from_nanos) + GRACE)
+    policy.max_attempts.filter(|most| *most > 0)?;
+    Some(policy.delay.and_then(|nanos| u64::try_from(nanos).ok()).map_or(DELAY, Duration::from_nanos) + GRACE)
 }
 
 /// Whether tasks of a service that is no job exit successfully, and are started again each time.
-pub fn restarts_after_success(service: &Value, tasks: &[&Value]) -> bool {
-    let spec = &service["Spec"];
-    let is_job = spec["Mode"]["ReplicatedJob"].is_object() || spec["Mode"]["GlobalJob"].is_object();
-    let condition = spec["TaskTemplate"]["RestartPolicy"]["Condition"].as_str().unwrap_or("any");
-    !is_job && condition == "any" && tasks.iter().any(|task| state(task) == "complete")
+pub fn restarts_after_success(service: &Service, tasks: &[&Task]) -> bool {
+    let always = matches!(restart_policy(service).condition.as_str(), "" | "any");
+    !is_job(service) && always && tasks.iter().any(|task| task.status.state == "complete")
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, from_value, json};
 
     use super::*;
 
-    fn task(state: &str, slot: u64, code: i64) -> Value {
-        json!({"Slot": slot, "Status": {"State": state, "Err": "task: non-zero exit (64)", "Timestamp": slot.to_string(), "ContainerStatus": {"ExitCode": code}}})
+    fn task(state: &str, slot: u64, code: i64) -> Task {
+        let status = json!({"State": state, "Err": "task: non-zero exit (64)", "ContainerStatus": {"ExitCode": code}});
+        from_value(json!({"Slot": slot, "Status": status})).unwrap()
     }
 
-    fn service(policy: Value) -> Value {
-        json!({"Spec": {"Mode": {"ReplicatedJob": {}}, "TaskTemplate": {"RestartPolicy": policy}}})
+    fn service(policy: Value) -> Service {
+        from_value(json!({"Spec": {"Mode": {"ReplicatedJob": {}}, "TaskTemplate": {"RestartPolicy": policy}}})).unwrap()
     }
 
     #[test]
     fn a_failed_task_is_reported_until_another_one_runs_in_its_slot() {
         let (bad, up) = (task("failed", 1, 64), task("running", 1, 0));
         assert_eq!(failed(&[&bad]).map(end_of).as_deref(), Some("exited with 64"));
-        assert_eq!(failed(&[&bad, &up]), None);
-        assert_eq!(failed(&[&up]), None);
+        assert!(failed(&[&bad, &up]).is_none());
+        assert!(failed(&[&up]).is_none());
     }
 
     #[test]

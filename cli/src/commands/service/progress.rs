@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::Value;
-use skep_proto::labels::SCHEDULE_LABEL;
+use skep_docker_json::types::service::Service;
+use skep_docker_json::types::task::Task;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::commands::{filters, text};
+use crate::commands::filters;
 
 use super::outcome;
 
@@ -133,30 +133,23 @@ async fn wait(client: &Client, service: &str, shown: bool) -> anyhow::Result<()>
 }
 
 async fn fetch_progress(client: &Client, service: &str) -> anyhow::Result<ServiceProgress> {
-    let found: Value = client.get(&format!("/services/{service}")).await?;
-    let id = [text(&found["ID"])];
-    let query = filters(&[("service", &id), ("_up-to-date", &["true".to_owned()])]);
-    let tasks: Vec<Value> = client.get(&format!("/tasks?filters={query}")).await?;
-    let mode = &found["Spec"]["Mode"];
-    let is_job = mode["ReplicatedJob"].is_object() || mode["GlobalJob"].is_object();
-    let is_scheduled = is_job && found["Spec"]["Labels"][SCHEDULE_LABEL].is_string();
-    let goal = if is_job { "complete" } else { "running" };
-    let all: Vec<&Value> = tasks.iter().collect();
-    let live: Vec<&Value> = tasks.iter().filter(|t| t["DesiredState"] == goal).collect();
-    let counted = mode["Replicated"]["Replicas"].as_u64().or(mode["ReplicatedJob"]["TotalCompletions"].as_u64());
-    let wanted = match counted {
-        Some(count) => usize::try_from(count)?,
-        None => live.len().max(1),
-    };
-    let error_of = |task: &&Value| Some(outcome::end_of(task)).filter(|error| !error.is_empty());
+    let found: Service = client.get(&format!("/services/{service}")).await?;
+    let query = filters(&[("service", std::slice::from_ref(&found.id)), ("_up-to-date", &["true".to_owned()])]);
+    let tasks: Vec<Task> = client.get(&format!("/tasks?filters={query}")).await?;
+    let goal = if outcome::is_job(&found) { "complete" } else { "running" };
+    let all: Vec<&Task> = tasks.iter().collect();
+    let live: Vec<&Task> = tasks.iter().filter(|task| task.desired_state == goal).collect();
+    let error_of = |task: &&Task| Some(outcome::end_of(task)).filter(|error| !error.is_empty());
+    let update = found.update_status.as_ref();
     Ok(ServiceProgress {
-        name: text(&found["Spec"]["Name"]),
-        wanted,
-        running: live.iter().filter(|t| t["Status"]["State"] == goal).count(),
+        name: found.spec.name.clone(),
+        wanted: outcome::wanted(&found, live.len()),
+        running: live.iter().filter(|task| task.status.state == goal).count(),
         trouble: live.iter().find_map(error_of).or_else(|| outcome::failed(&all).map(outcome::end_of)),
         given_up: outcome::given_up(&found, &all),
-        update: found["UpdateStatus"]["State"].as_str().map(str::to_owned),
-        is_job,
-        schedule: is_scheduled.then(|| text(&found["UpdateStatus"]["Message"])),
+        update: update.map(|update| update.state.clone()),
+        is_job: outcome::is_job(&found),
+        schedule: outcome::is_scheduled(&found)
+            .then(|| update.map(|update| update.message.clone()).unwrap_or_default()),
     })
 }

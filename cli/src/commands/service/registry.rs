@@ -48,7 +48,7 @@ impl RegistryFlags {
 }
 
 /// Prints the warnings of an answer to a request that created or changed a service.
-pub fn print_warnings(answer: &[u8]) {
+fn print_warnings(answer: &[u8]) {
     let answer: ServiceUpdated = parse(answer).unwrap_or_default();
     answer.warnings.iter().flatten().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
 }

@@ -1,0 +1,104 @@
+//! `/skep/stacks`: plans, applies and revisions of stacks. Docker has no such routes: its client deploys a stack object by
+//! object.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Path;
+use axum::routing::{delete, get, post};
+use axum::{Json, Router};
+use http::StatusCode;
+use serde::Deserialize;
+use skep_stack::{
+    Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult, Stacks,
+};
+
+use crate::error::ApiError;
+use crate::extract::{self, Flag, Query};
+use crate::state::App;
+
+/// How long a request for progress waits for the end of the apply.
+const WAIT: Duration = Duration::from_millis(500);
+
+pub(crate) fn routes() -> Router<App> {
+    Router::new()
+        .route("/skep/stacks/apply", post(apply))
+        .route("/skep/stacks/{name}/progress", get(progress))
+        .route("/skep/stacks/{name}/apply", delete(cancel))
+        .route("/skep/stacks/{name}/revisions", get(revisions))
+        .route("/skep/stacks/{name}/revisions/{number}/result", post(mark))
+        .route("/skep/stacks/{name}/export", get(export))
+}
+
+/// `POST /skep/stacks/apply`: returns the plan of a stack, and stores it for the leader (`skep apply`).
+async fn apply(app: App, body: Body) -> Result<Json<Answer>, ApiError> {
+    let stacks = Stacks::new(app.backend)?;
+    let bytes = extract::read_up_to(body, MAX_REQUEST_BYTES).await?;
+    let request: Request =
+        serde_json::from_slice(&bytes).map_err(|error| ApiError::bad_request(format!("invalid request: {error}")))?;
+    drop(bytes);
+    Ok(Json(stacks.apply(request).await?))
+}
+
+#[derive(Deserialize)]
+struct ProgressQuery {
+    apply: Option<u64>,
+}
+
+/// `GET /skep/stacks/{name}/progress`: how far the leader is with an apply, by default the last; `null` without one.
+async fn progress(
+    app: App,
+    Path(name): Path<String>,
+    Query(query): Query<ProgressQuery>,
+) -> Result<Json<Option<Progress>>, ApiError> {
+    Ok(Json(Stacks::new(app.backend)?.progress(&name, query.apply, WAIT).await?))
+}
+
+/// `DELETE /skep/stacks/{name}/apply`: stops the apply that is in progress.
+async fn cancel(app: App, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
+    Stacks::new(app.backend)?.cancel(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize)]
+struct RevisionsQuery {
+    #[serde(default)]
+    last: Flag,
+}
+
+/// `GET /skep/stacks/{name}/revisions`: the history of a stack, oldest first.
+async fn revisions(
+    app: App,
+    Path(name): Path<String>,
+    Query(query): Query<RevisionsQuery>,
+) -> Result<Json<Vec<Revision>>, ApiError> {
+    let mut all = Stacks::new(app.backend)?.revisions(&name).await?;
+    Ok(Json(if query.last.0 { all.pop().into_iter().collect() } else { all }))
+}
+
+/// `POST /skep/stacks/{name}/revisions/{number}/result`: records whether the services of a revision converged.
+async fn mark(
+    app: App,
+    Path((name, number)): Path<(String, String)>,
+    extract::Json(result): extract::Json<RevisionResult>,
+) -> Result<StatusCode, ApiError> {
+    let number =
+        number.parse().map_err(|_| ApiError::bad_request(format!("{number:?} is not the number of a revision")))?;
+    Stacks::new(app.backend)?.mark(&name, number, result.failed).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize)]
+struct ExportQuery {
+    #[serde(default)]
+    format: ExportFormat,
+}
+
+/// `GET /skep/stacks/{name}/export`: a stack as a Compose file or as Kubernetes manifests.
+async fn export(
+    app: App,
+    Path(name): Path<String>,
+    Query(query): Query<ExportQuery>,
+) -> Result<Json<Exported>, ApiError> {
+    Ok(Json(Stacks::new(app.backend)?.export(&name, query.format).await?))
+}

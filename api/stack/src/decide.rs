@@ -1,0 +1,193 @@
+//! Decides what an apply is to do: the plan for the user, and the targets for the leader. Pure.
+
+use std::mem::discriminant;
+
+use skep_backend::state::ClusterState;
+use skep_docker_json::credentials::Credentials;
+use skep_docker_json::requests::{read_network, read_service_spec};
+use skep_docker_json::spec::validate;
+use skep_docker_json::time::rfc3339;
+use skep_manifest::plan::{Observed, Plan, Refusal, Step, Wanted, plan, remembered};
+use skep_manifest::reader::is_stack_name;
+use skep_proto::convert::{WireForm, encode};
+use skep_proto::labels::FILE_LABEL;
+use skep_proto::model::secret::EMPTY_LABEL;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::{FileKind, ServiceSpec, Timestamp};
+
+use crate::StackError;
+use crate::messages::{Accepted, Answer, Base64, Request};
+use crate::observe;
+use crate::record::{Object, Spec, Target, digest};
+use crate::revisions::{self, History, Revision};
+
+/// Services in one apply: their names must fit into its record.
+const MAX_SERVICES: usize = 10_000;
+
+pub struct Decision {
+    pub answer: Answer,
+    /// In order of execution.
+    pub targets: Vec<Target>,
+}
+
+/// Checks what the readers of files guarantee, since any program may send a request.
+pub fn check(request: &Request) -> Result<(), StackError> {
+    let Wanted { name, services, followers, .. } = &request.wanted;
+    let invalid = |text| Err(StackError::Invalid(text));
+    if !is_stack_name(name) {
+        return invalid(format!("{name:?} is not a valid name of a stack"));
+    }
+    if services.len() > MAX_SERVICES {
+        let count = services.len();
+        return invalid(format!("the files have {count} services, the limit is {MAX_SERVICES}: apply them in parts"));
+    }
+    let followers = followers.iter().flat_map(|(name, (before, now))| [(name, before), (name, now)]);
+    for (name, spec) in services.iter().chain(followers) {
+        match read_service_spec(spec.clone()) {
+            Ok(read) if read.annotations.name == *name && spec["TaskTemplate"].is_object() => {}
+            Ok(_) => return invalid(format!("the spec of the service {name} needs this Name, and a TaskTemplate")),
+            Err(why) => return invalid(format!("the service {name}: {why}")),
+        }
+    }
+    Ok(())
+}
+
+pub fn decide(request: &Request, state: &dyn ClusterState, now: Timestamp) -> Result<Decision, StackError> {
+    let wanted = &request.wanted;
+    let mut history = History::of(state, &wanted.name)?;
+    let mut observed = observe::observe(state, wanted, &request.contents, &history);
+    let plan = plan(wanted, &observed, request.how);
+    let mut answer =
+        Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
+    answer.refusals = [observe::missing(state, wanted), plan.refusals.clone()].concat();
+    let mut targets = Targets::default();
+    for step in &plan.steps {
+        match target(step, request, state) {
+            (name, Ok(object)) => targets.push(name, object),
+            (name, Err(message)) => answer.refusals.push(Refusal { about: name.clone(), message }),
+        }
+    }
+    if request.dry_run || !answer.refusals.is_empty() || (request.stop_at_doubts && !plan.doubts.is_empty()) {
+        return Ok(Decision { answer, targets: Vec::new() });
+    }
+    if history.last().map_or(0, |last| last.number) != request.last_revision {
+        return Err(StackError::Conflict(wanted.name.clone()));
+    }
+    let whole = remembered(wanted, &plan, &observed);
+    // The same files again succeed only when their release does. Attempts share a revision, or they would displace the
+    // good ones.
+    let last = history.last().filter(|last| revisions::are_same(&last.wanted, &whole));
+    let mut accepted = awaited(wanted, &plan, last, state);
+    match last.filter(|last| plan.is_empty() || last.failed) {
+        Some(same) => accepted.revision = same.number,
+        None => {
+            accepted.revision = history.next_number();
+            let (at, source, summary) = (rfc3339(now), request.source.clone(), plan.summary());
+            let revision = Revision { number: accepted.revision, at, source, summary, failed: false, wanted: whole };
+            targets.add_revision(revision, &mut history, &mut observed, request);
+        }
+    }
+    answer.accepted = Some(accepted);
+    Ok(Decision { answer, targets: targets.all })
+}
+
+/// The services to wait for. `same` is the last revision, if the files are as they were then.
+fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn ClusterState) -> Accepted {
+    let is_retry = same.is_some_and(|same| same.failed);
+    let is_unfinished = |name: &str| {
+        let update = state.service_named(name).and_then(|service| Some(service.update_status.as_ref()?.state));
+        same.is_some() && plan.drift.is_empty() && matches!(update, Some(UpdateState::Updating | UpdateState::Paused))
+    };
+    let written = plan.steps.iter().filter_map(|step| match step {
+        Step::MakeService { name, .. } | Step::ChangeService { name, .. } => Some(name),
+        _ => None,
+    });
+    let others = wanted.services.keys().filter(|name| is_retry || is_unfinished(name));
+    Accepted { is_retry, awaited: written.chain(others).cloned().collect(), ..Accepted::default() }
+}
+
+/// The name of a step's object, and how it is to be.
+fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&'a String, Result<Object, String>) {
+    match step {
+        Step::MakeNetwork { name, body } => {
+            let checked = read_network(name, body.clone()).map_err(|why| format!("the network {name}: {why}"));
+            (name, checked.map(|_| Object::Network(body.clone())))
+        }
+        Step::MakeFile { kind, name, file } => (name, new_file(*kind, name, *file, request)),
+        Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
+            let replaces = state.service_named(name).map(|present| Base64(digest(&present.spec)));
+            let spec = service(spec, request).map_err(|why| format!("the service {name}: {why}"));
+            (name, spec.map(|spec| Object::Service { spec: Box::new(Spec(spec)), replaces }))
+        }
+        Step::RemoveService { name, id } => (name, Ok(Object::NoService(id.clone()))),
+        Step::RemoveNetwork { name, id } => (name, Ok(Object::NoNetwork(id.clone()))),
+        Step::RemoveFile { kind, name, id } => (name, Ok(Object::NoFile(*kind, id.clone()))),
+    }
+}
+
+fn new_file(kind: FileKind, name: &str, position: usize, request: &Request) -> Result<Object, String> {
+    let (word, limit) = (kind.word(), kind.limit());
+    let content = request.contents.get(position).cloned().flatten();
+    let mut content = content.ok_or_else(|| format!("the request has no content for the {word} {name}"))?;
+    if content.data.0.len() >= limit {
+        return Err(format!("the {word} {name} has {} bytes, and must have less than {limit}", content.data.0.len()));
+    }
+    content.labels.insert(FILE_LABEL.to_owned(), request.wanted.files[position].key.clone());
+    content.labels.extend(content.data.0.is_empty().then(|| (EMPTY_LABEL.to_owned(), "true".to_owned())));
+    Ok(Object::File(kind, content))
+}
+
+/// Reads a spec as `POST /services/create` does. Each container gets the credentials for its own image only.
+fn service(spec: &serde_json::Value, request: &Request) -> Result<ServiceSpec, String> {
+    let mut spec = read_service_spec(spec.clone())?;
+    validate::service(&spec).map_err(|error| error.to_string())?;
+    let headers = request.credentials.get(&spec.annotations.name).into_iter().chain([&request.user_credentials]);
+    let all: Vec<Credentials> = headers.filter_map(|header| Credentials::from_header(header)).collect();
+    for container in &mut spec.task.containers {
+        container.registry_auth = all.iter().find_map(|credentials| credentials.for_image(&container.image));
+    }
+    match encode(&spec).len() {
+        bytes if bytes > ServiceSpec::MAX_BYTES => {
+            Err(format!("its spec has {bytes} bytes: put large data into a config"))
+        }
+        _ => Ok(spec),
+    }
+}
+
+#[derive(Default)]
+struct Targets {
+    all: Vec<Target>,
+    phase: usize,
+}
+
+impl Targets {
+    /// Each kind of change begins a phase.
+    fn push(&mut self, name: &str, wanted: Object) {
+        if self.all.last().is_some_and(|last| discriminant(&last.wanted) != discriminant(&wanted)) {
+            self.phase += 1;
+        }
+        self.all.push(Target { phase: self.phase, name: name.to_owned(), wanted });
+    }
+
+    /// Stores a revision, and removes the oldest ones with the secrets and configs that only they needed.
+    fn add_revision(&mut self, revision: Revision, history: &mut History, observed: &mut Observed, request: &Request) {
+        self.phase += 1;
+        for (name, content) in revisions::pack(&revision) {
+            self.push(&name, Object::File(FileKind::Config, content));
+        }
+        let dropped = history.push(revision);
+        for config in &dropped {
+            self.push(&config.spec.annotations.name, Object::NoFile(FileKind::Config, config.id.to_string()));
+        }
+        if dropped.is_empty() {
+            return;
+        }
+        observed.held = observe::held(history);
+        // Those that the plan has removed by then are no step.
+        for step in plan(&request.wanted, observed, request.how).steps {
+            if let Step::RemoveFile { kind, name, id } = step {
+                self.push(&name, Object::NoFile(kind, id));
+            }
+        }
+    }
+}

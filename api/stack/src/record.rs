@@ -1,0 +1,216 @@
+//! An apply in the store: its record, `applies.skep/STACK/NUMBER`, and a target for each object that is not yet as
+//! wanted, `targets.skep/STACK/NUMBER.POSITION`. Both formats are those of cluster version 5; fields may only be added.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use skep_backend::stacks::Draft;
+use skep_backend::state::ClusterState;
+use skep_proto::convert::{decode, encode};
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::{Document, FileKind, ServiceSpec};
+
+use crate::messages::{Base64, FileContent, Progress};
+
+const RECORDS: &str = "applies.skep";
+const TARGETS: &str = "targets.skep";
+/// Failures that a record keeps.
+const MAX_FAILURES: usize = 20;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    pub stage: Stage,
+    pub author: Option<String>,
+    pub targets: usize,
+    /// The services of the files. If one of them is removed meanwhile, the stack is being taken down.
+    pub services: BTreeSet<String>,
+    pub failures: Vec<String>,
+    /// The phase in which a target failed. No later one begins.
+    pub failed_phase: Option<usize>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// Its targets are being written.
+    Storing,
+    Running,
+    #[default]
+    Ended,
+}
+
+impl Record {
+    pub fn fail(&mut self, text: &str) {
+        match self.failures.len() {
+            ..MAX_FAILURES => self.failures.push(skep_proto::text::clip(text).to_owned()),
+            MAX_FAILURES => self.failures.push("further failures are not listed".to_owned()),
+            _ => {}
+        }
+    }
+}
+
+/// A record with its place in the store.
+#[derive(Debug, Clone)]
+pub struct Apply {
+    pub number: u64,
+    pub document: Arc<Document>,
+    pub record: Record,
+}
+
+impl Apply {
+    /// The applies of a stack, oldest first. One that cannot be read has ended.
+    pub fn all(state: &dyn ClusterState, stack: &str) -> Vec<Self> {
+        state.documents(&format!("{RECORDS}/{stack}/")).into_iter().map(Self::read).collect()
+    }
+
+    pub fn read(document: Arc<Document>) -> Self {
+        let unreadable = |_| Record { failures: vec!["its record cannot be read".into()], ..Record::default() };
+        let record = serde_json::from_slice(&document.content.0).unwrap_or_else(unreadable);
+        Self { number: document.name().parse().unwrap_or_default(), document, record }
+    }
+
+    pub fn create(stack: &str, number: u64, record: &Record) -> Draft {
+        Draft::new(None, Document::path(RECORDS, stack, &format!("{number:012}")), content(record))
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.record.stage != Stage::Ended
+    }
+
+    /// The next version of its document.
+    pub fn draft(&self) -> Draft {
+        Draft::new(Some(&self.document), self.document.path.clone(), content(&self.record))
+    }
+
+    /// The last version of its document.
+    pub fn end(mut self, failure: Option<&str>) -> Draft {
+        failure.into_iter().for_each(|text| self.record.fail(text));
+        self.record.stage = Stage::Ended;
+        self.record.services.clear();
+        self.draft()
+    }
+
+    /// The documents of its remaining targets, in order.
+    pub fn targets(&self, state: &dyn ClusterState) -> Vec<Arc<Document>> {
+        state.documents(&self.prefix())
+    }
+
+    pub fn owns(&self, target: &Document) -> bool {
+        target.path.starts_with(&self.prefix())
+    }
+
+    /// The path of a target that creates a service ends with its name, so that those are known without reading them.
+    pub fn target(&self, position: usize, target: &Target) -> Draft {
+        let is_new = matches!(target.wanted, Object::Service { replaces: None, .. });
+        let path = format!("{}{position:08}.{}", self.prefix(), if is_new { target.name.as_str() } else { "" });
+        Draft::new(None, path, content(target))
+    }
+
+    fn prefix(&self) -> String {
+        Document::path(TARGETS, self.document.namespace(), &format!("{}.", self.number))
+    }
+
+    pub fn progress(&self, state: &dyn ClusterState) -> Progress {
+        let Record { stage, targets, failures, .. } = &self.record;
+        let pending = if *stage == Stage::Storing { *targets } else { self.targets(state).len() };
+        Progress {
+            apply: self.number,
+            steps: *targets,
+            pending,
+            has_ended: !self.is_open(),
+            failures: failures.clone(),
+        }
+    }
+}
+
+/// The stacks that have records or targets, each with the sum of their versions.
+pub fn versions(state: &dyn ClusterState) -> BTreeMap<String, u64> {
+    let mut sums: BTreeMap<String, u64> = BTreeMap::new();
+    for document in [RECORDS, TARGETS].iter().flat_map(|resource| state.documents(&format!("{resource}/"))) {
+        // With the id, since a sum of versions alone can repeat.
+        let sum = sums.entry(document.namespace().to_owned()).or_default();
+        *sum = sum.wrapping_add(document.meta.version.0).wrapping_add(document.id.0 as u64);
+    }
+    sums
+}
+
+/// The targets of all applies of a stack.
+pub fn all_targets(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Document>> {
+    state.documents(&format!("{TARGETS}/{stack}/"))
+}
+
+/// The service that a target creates.
+pub fn created_service(target: &Document) -> Option<&str> {
+    target.name().splitn(3, '.').nth(2).filter(|name| !name.is_empty())
+}
+
+/// How one object is to be.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Target {
+    /// Targets of one phase do not depend on each other, and wait for those of earlier phases.
+    pub phase: usize,
+    pub name: String,
+    pub wanted: Object,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Object {
+    /// The body of `POST /networks/create`.
+    Network(Value),
+    File(FileKind, FileContent),
+    /// Secrets and configs are referred to by name. `replaces` is the [`digest`] of the spec that the user saw.
+    Service {
+        spec: Box<Spec>,
+        replaces: Option<Base64>,
+    },
+    /// With the id of the object to remove.
+    NoService(String),
+    NoNetwork(String),
+    NoFile(FileKind, String),
+}
+
+impl Target {
+    /// What reaching it takes, for messages.
+    pub fn describe(&self) -> String {
+        let (verb, kind) = match &self.wanted {
+            Object::Network(_) => ("creating", "network"),
+            Object::File(kind, _) => ("creating", kind.word()),
+            Object::Service { replaces: None, .. } => ("creating", "service"),
+            Object::Service { replaces: Some(_), .. } => ("changing", "service"),
+            Object::NoService(_) => ("removing", "service"),
+            Object::NoNetwork(_) => ("removing", "network"),
+            Object::NoFile(kind, _) => ("removing", kind.word()),
+        };
+        format!("{verb} the {kind} {}", self.name)
+    }
+}
+
+/// A spec in the store's own encoding, which unlike the API's has its registry credentials.
+#[derive(Clone)]
+pub struct Spec(pub ServiceSpec);
+
+impl Serialize for Spec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Base64(encode(&self.0).into()).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Spec {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        decode(&Base64::deserialize(deserializer)?.0).map(Self).map_err(serde::de::Error::custom)
+    }
+}
+
+/// Identifies a spec. The version of a service would not do: the cluster changes it too.
+pub fn digest(spec: &ServiceSpec) -> Vec<u8> {
+    Sha256::digest(encode(spec)).to_vec()
+}
+
+fn content(value: &impl Serialize) -> SecretData {
+    SecretData(serde_json::to_vec(value).expect("records have no key that is not text").into())
+}

@@ -1,0 +1,245 @@
+//! What clients can ask of a manager about stacks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use skep_backend::image_pins::Resolve;
+use skep_backend::stacks::APPLIES_VERSION;
+use skep_backend::state::{ClusterState, Followed};
+use skep_backend::{Backend, ControlError, ControlPlane};
+use skep_manifest::export::{Export, Exported};
+use skep_manifest::plan::Wanted;
+use skep_manifest::{compose, kube};
+use skep_proto::labels::FAILED_LABEL;
+use skep_proto::model::NodeId;
+
+use crate::decide::{self, Decision};
+use crate::pins::OpenImages;
+use crate::record::{Apply, Object, Record, Stage, Target};
+use crate::revisions::{self, History};
+use crate::{Answer, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, observe};
+
+/// Services whose images are looked up at a time.
+const PARALLEL_PINS: usize = 16;
+/// Documents that are written at a time. Managers put many into one entry of the log.
+const PARALLEL_WRITES: usize = 64;
+
+/// The stacks of the cluster, as one manager serves them.
+pub struct Stacks {
+    backend: Backend,
+    control: Arc<dyn ControlPlane>,
+}
+
+impl Stacks {
+    /// # Errors
+    /// When this node is not a manager.
+    pub fn new(backend: Backend) -> Result<Self, StackError> {
+        Ok(Self { control: backend.control()?, backend })
+    }
+
+    /// Returns the plan, and unless the request or a refusal says otherwise, stores it for the leader.
+    ///
+    /// # Cancel safety
+    /// The apply is stored as a whole or not at all.
+    pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
+        let stack = request.wanted.name.clone();
+        let (mut request, open) = self
+            .compute(move |state| {
+                decide::check(&request)?;
+                let open = OpenImages::of(&request.wanted, state);
+                Ok((request, open))
+            })
+            .await?;
+        let resolve = request.resolve;
+        // A revision has the digests that it had.
+        if !request.wanted.is_return {
+            open.pin(&self.backend, &mut request.wanted, resolve).await;
+        }
+        let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.backend.clock)());
+        let (Decision { mut answer, mut targets }, index) = self
+            .compute(move |state| {
+                if !request.dry_run {
+                    next_number(state, &request.wanted.name, state.index())?;
+                }
+                Ok((decide::decide(&request, state, now)?, state.index()))
+            })
+            .await?;
+        if targets.is_empty() {
+            return Ok(answer);
+        }
+        check_managers(&*self.control.state(), self.backend.node())?;
+        if resolve != ResolveImage::Never {
+            answer.warnings = self.pin(&mut targets).await;
+        }
+        let author = self.backend.author.as_deref().map(str::to_owned);
+        let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
+        let storing = tokio::spawn(store(Arc::clone(&self.control), stack, index, record, targets));
+        let number = storing.await.map_err(internal)??;
+        answer.accepted.iter_mut().for_each(|accepted| accepted.apply = Some(number));
+        Ok(answer)
+    }
+
+    /// Pins the images of new and changed services, here and not on the leader: what a name stands for depends on the
+    /// node that the user works on. Returns warnings.
+    async fn pin(&self, targets: &mut [Target]) -> Vec<String> {
+        let mut searches = Vec::new();
+        for Target { name, wanted, .. } in targets {
+            if let Object::Service { spec, replaces } = wanted {
+                let changed = replaces.is_some().then_some(name.as_str());
+                searches.push(self.backend.pin_images(&mut spec.0, changed, Resolve::Changed));
+            }
+        }
+        let mut warnings = stream::iter(searches).buffered(PARALLEL_PINS).concat().await;
+        warnings.sort();
+        warnings.dedup();
+        warnings
+    }
+
+    /// The progress of an apply, or without a number of the last one. Waits up to `wait` for its end.
+    pub async fn progress(
+        &self,
+        stack: &str,
+        number: Option<u64>,
+        wait: Duration,
+    ) -> Result<Option<Progress>, StackError> {
+        let find = |state: &dyn ClusterState, number: Option<u64>| {
+            Apply::all(state, stack).into_iter().rfind(|apply| number.is_none_or(|number| apply.number == number))
+        };
+        let Some(mut apply) = find(&*self.control.current_state().await?, number) else { return Ok(None) };
+        let Followed { mut state, changes } = self.control.follow();
+        let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(wait)));
+        loop {
+            match state.document(&apply.document.path) {
+                Some(document) if document.meta.version != apply.document.meta.version => apply = Apply::read(document),
+                _ => {}
+            }
+            match if apply.is_open() { changes.next().await } else { None } {
+                Some(change) => state = change.state,
+                None => return Ok(Some(apply.progress(&*state))),
+            }
+        }
+    }
+
+    /// Stops the apply that is in progress. Once this returns, it changes nothing more.
+    pub async fn cancel(&self, stack: &str) -> Result<(), StackError> {
+        loop {
+            let state = self.control.current_state().await?;
+            let Some(apply) = Apply::all(&*state, stack).into_iter().find(Apply::is_open) else { return Ok(()) };
+            let targets = apply.targets(&*state);
+            match self.control.put_document(apply.end(Some("the apply was cancelled")).into_document()).await {
+                Err(ControlError::OutOfSequence) => continue,
+                ended => drop(ended?),
+            }
+            // Steps that the leader has planned already are refused without their targets.
+            let removals: Vec<_> = targets.iter().map(|t| self.control.remove_document(t.id, t.meta.version)).collect();
+            let mut results: Vec<_> = stream::iter(removals).buffer_unordered(PARALLEL_WRITES).collect().await;
+            results.retain(|result| !matches!(result, Err(ControlError::NotFound { .. })));
+            return Ok(results.into_iter().collect::<Result<(), _>>()?);
+        }
+    }
+
+    /// The complete revisions, oldest first.
+    pub async fn revisions(&self, stack: &str) -> Result<Vec<Revision>, StackError> {
+        let stack = stack.to_owned();
+        self.compute(move |state| Ok(History::of(state, &stack)?.revisions)).await
+    }
+
+    /// Records whether the services of a revision converged.
+    pub async fn mark(&self, stack: &str, revision: u64, has_failed: bool) -> Result<(), StackError> {
+        let config = self.control.config(&revisions::config_name(stack, revision, 1)).await?;
+        let mut spec = config.spec.clone();
+        spec.annotations.labels.insert(FAILED_LABEL.to_owned(), has_failed.to_string());
+        Ok(self.control.update_config(&config.id.to_string(), config.meta.version, spec).await?)
+    }
+
+    /// Writes what the cluster has of a stack as a file. Applying it changes nothing.
+    pub async fn export(&self, stack: &str, format: ExportFormat) -> Result<Exported, StackError> {
+        let wanted = Wanted { name: stack.to_owned(), ..Wanted::default() };
+        self.compute(move |state| {
+            let (stack, observed) = (&wanted.name, observe::observe(state, &wanted, &[], &History::default()));
+            if observed.services.is_empty() {
+                return Err(StackError::NotFound(format!("nothing found in stack: {stack}")));
+            }
+            let mut from = Export {
+                stack,
+                services: observed.services.into_iter().map(|(name, seen)| (name, seen.spec)).collect(),
+                networks: observed.networks.into_iter().map(|(name, seen)| (name, seen.shown)).collect(),
+                ..Export::default()
+            };
+            let exported = match format {
+                ExportFormat::Compose => {
+                    compose::export::export(&from).map(|text| Exported { text, warnings: Vec::new() })
+                }
+                ExportFormat::Kube => {
+                    from.files = observe::exported_files(state, stack);
+                    kube::export::export(&from)
+                }
+            };
+            exported
+                .map_err(|problems| StackError::Invalid(format!("the stack {stack} cannot be exported\n{problems}")))
+        })
+        .await
+    }
+
+    /// Runs `work` on the current state and on a thread of its own: large stacks take seconds.
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn ClusterState) -> Result<T, StackError> + Send + 'static,
+    ) -> Result<T, StackError> {
+        let state = self.control.current_state().await?;
+        tokio::task::spawn_blocking(move || work(&*state)).await.map_err(internal)?
+    }
+}
+
+/// Writes the record, the targets, and then the record again, which starts the apply. Returns its number.
+async fn store(
+    control: Arc<dyn ControlPlane>,
+    stack: String,
+    decided_at: u64,
+    record: Record,
+    targets: Vec<Target>,
+) -> Result<u64, StackError> {
+    let number = next_number(&*control.current_state().await?, &stack, decided_at)?;
+    let mut apply = match control.put_document(Apply::create(&stack, number, &record).into_document()).await {
+        Err(ControlError::NameConflict(_)) => return Err(StackError::Conflict(stack)),
+        stored => Apply::read(stored?),
+    };
+    let write =
+        |(position, target): (usize, Target)| control.put_document(apply.target(position, &target).into_document());
+    let writes: Vec<_> = targets.into_iter().enumerate().map(write).collect();
+    if let Err(error) = stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<Vec<_>>().await {
+        // If this fails too, the leader ends it after a while.
+        let _ = control.put_document(apply.end(None).into_document()).await;
+        return Err(error.into());
+    }
+    apply.record.stage = Stage::Running;
+    match control.put_document(apply.draft().into_document()).await {
+        Err(ControlError::OutOfSequence) => Err(StackError::Conflict(stack)),
+        started => Ok(started.map(|_| number)?),
+    }
+}
+
+/// The number for a new apply, unless another one is in progress or has been since the Raft index `decided_at`.
+fn next_number(state: &dyn ClusterState, stack: &str, decided_at: u64) -> Result<u64, StackError> {
+    let applies = Apply::all(state, stack);
+    if applies.iter().any(|apply| apply.is_open() || apply.document.meta.version.0 > decided_at) {
+        return Err(StackError::Conflict(stack.to_owned()));
+    }
+    Ok(applies.last().map_or(1, |last| last.number + 1))
+}
+
+/// A leader of an earlier release would leave a stored apply undone.
+fn check_managers(state: &dyn ClusterState, own: Option<NodeId>) -> Result<(), StackError> {
+    // Such a leader may also have dropped the version that this node reported.
+    let nodes: Vec<_> = state.nodes().into_iter().filter(|node| Some(node.id) != own).collect();
+    let earlier =
+        nodes.iter().filter(|node| node.manager.is_some() && node.description.cluster_version < APPLIES_VERSION);
+    let mut names: Vec<String> = earlier.map(|node| node.description.hostname.clone()).collect();
+    names.sort();
+    if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }
+}
+
+fn internal(error: tokio::task::JoinError) -> ControlError {
+    ControlError::Internal { context: "the stack cannot be planned: see the daemon's log".into(), source: error.into() }
+}

@@ -1,0 +1,164 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use skep_backend::state::ClusterState;
+use skep_proto::model::ServiceMode;
+use skep_proto::model::secret::SecretData;
+
+use crate::StackError;
+use crate::decide::{check, decide};
+use crate::fake::{Fake, STACK};
+use crate::record::{Stage, all_targets};
+
+/// Services with one image, a config and a secret.
+fn file(names: &[&str], image: &str, config: &str) -> String {
+    let service = |name: &&str| format!("{name}: {{image: '{image}', configs: [conf], secrets: [key]}}");
+    let services = names.iter().map(service).collect::<Vec<_>>().join(", ");
+    format!(
+        "services: {{{services}}}\nconfigs: {{conf: {{content: '{config}'}}}}\nsecrets: {{key: {{environment: KEY}}}}\n"
+    )
+}
+
+fn images(fake: &Fake) -> Vec<String> {
+    fake.services.iter().map(|(name, service)| format!("{name} {}", service.spec.task.containers[0].image)).collect()
+}
+
+fn revisions(fake: &Fake) -> Vec<u64> {
+    fake.history().revisions.iter().map(|revision| revision.number).collect()
+}
+
+fn scale(fake: &mut Fake, name: &str, replicas: u64) {
+    Arc::make_mut(fake.services.get_mut(name).unwrap()).spec.mode = ServiceMode::Replicated { replicas };
+}
+
+#[test]
+fn an_apply_makes_its_objects_and_a_revision_and_keeps_no_target() {
+    let mut fake = Fake::default();
+    let text = file(&["a", "b"], "x:1", "one");
+    assert!(fake.apply(&text).text.ends_with("stack demo: 5 to create\n"));
+    assert_eq!((images(&fake), revisions(&fake)), (vec!["demo_a x:1".to_owned(), "demo_b x:1".to_owned()], vec![1]));
+    assert_eq!(fake.services["demo_a"].spec.task.containers[0].secrets[0].id, fake.secrets()[0].id);
+    assert_eq!(fake.documents.len(), 1, "only its record is left");
+    assert_eq!(fake.apply(&text).text, "stack demo: no changes\n");
+    assert_eq!(revisions(&fake), [1]);
+    fake.now = fake.now.after(Duration::from_secs(24 * 3600));
+    fake.settle();
+    assert!(fake.documents.is_empty());
+}
+
+#[test]
+fn any_leader_continues_after_any_step_and_a_deposed_one_repeats_none() {
+    let mut fake = Fake::default();
+    fake.apply(&file(&["a", "b"], "x:1", "one"));
+    fake.store(&file(&["b", "c"], "x:2", "two"), Stage::Running);
+    while let Some(action) = fake.plan().pop() {
+        fake.execute(action.clone()).unwrap();
+        assert!(action.consumes.is_empty() || fake.execute(action).is_err());
+    }
+    assert_eq!((images(&fake), revisions(&fake)), (vec!["demo_b x:2".to_owned(), "demo_c x:2".to_owned()], vec![1, 2]));
+}
+
+#[test]
+fn what_is_changed_or_removed_by_hand_afterwards_stays_so() {
+    let mut fake = Fake::default();
+    fake.apply(&file(&["a", "b"], "x:1", "one"));
+    scale(&mut fake, "demo_a", 7);
+    fake.services.remove("demo_b");
+    assert_eq!(fake.plan(), []);
+}
+
+#[test]
+fn a_service_that_another_client_changes_meanwhile_fails_alone() {
+    let mut fake = Fake::default();
+    fake.apply(&file(&["a", "b", "old"], "x:1", "one"));
+    let text = file(&["a", "b"], "x:2", "one");
+    fake.store(&text, Stage::Running);
+    scale(&mut fake, "demo_a", 7);
+    fake.settle();
+    assert_eq!(images(&fake), ["demo_a x:1", "demo_b x:2", "demo_old x:1"], "nothing is removed after a failure");
+    let failure = "changing the service demo_a: another client has changed it since the plan was made";
+    assert_eq!((fake.last().record.failures, revisions(&fake)), (vec![failure.to_owned()], vec![1]));
+    fake.apply(&text);
+    assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2"]);
+    assert_eq!(fake.services["demo_a"].spec.mode, ServiceMode::Replicated { replicas: 7 });
+}
+
+#[test]
+fn a_service_that_the_cluster_refuses_fails_alone() {
+    let mut fake = Fake::default();
+    fake.refused = vec!["demo_a"];
+    fake.apply(&file(&["a", "b"], "x:1", "one"));
+    assert_eq!(images(&fake), ["demo_b x:1"]);
+    assert_eq!(fake.last().record.failures, ["creating the service demo_a: no"]);
+    assert!(all_targets(&fake, STACK).is_empty() && revisions(&fake).is_empty());
+}
+
+#[test]
+fn an_apply_stops_when_its_stack_is_removed() {
+    let mut fake = Fake::default();
+    fake.store(&file(&["a", "b"], "x:1", "one"), Stage::Running);
+    while fake.services.is_empty() {
+        fake.execute(fake.plan().remove(0)).unwrap();
+    }
+    fake.services.clear();
+    fake.settle();
+    assert!(fake.services.is_empty() && revisions(&fake).is_empty());
+    assert_eq!(fake.last().record.failures, ["the service demo_a was removed during the apply, which stopped there"]);
+}
+
+#[test]
+fn an_apply_that_was_not_stored_completely_changes_nothing() {
+    let mut fake = Fake::default();
+    fake.store(&file(&["a"], "x:1", "one"), Stage::Storing);
+    assert_eq!(fake.plan(), []);
+    fake.now = fake.now.after(Duration::from_secs(60));
+    fake.settle();
+    assert!(!fake.last().is_open() && all_targets(&fake, STACK).is_empty() && fake.networks().is_empty());
+}
+
+#[test]
+fn documents_that_cannot_be_read_end_their_apply() {
+    for prefix in ["applies.skep/", "targets.skep/"] {
+        let mut fake = Fake::default();
+        fake.store(&file(&["a"], "x:1", "one"), Stage::Running);
+        let path = fake.documents(prefix)[0].path.clone();
+        Arc::make_mut(fake.documents.get_mut(&path).unwrap()).content = SecretData("{".into());
+        fake.settle();
+        assert!(fake.last().record.failures[0].contains("cannot be read") && fake.documents.len() == 1);
+    }
+}
+
+#[test]
+fn configs_go_with_the_last_revision_that_needs_them() {
+    let mut fake = Fake::default();
+    (1..=12).for_each(|n| drop(fake.apply(&file(&["a"], "x:1", &n.to_string()))));
+    assert_eq!(revisions(&fake), Vec::from_iter(3..=12));
+    let names: Vec<String> = fake.configs().iter().map(|config| config.spec.annotations.name.clone()).collect();
+    let files: Vec<String> = names.into_iter().filter(|name| !name.contains(".revision.")).collect();
+    assert_eq!(files, (3..=12).map(|n| format!("demo_conf-{n}")).collect::<Vec<_>>());
+    assert_eq!(fake.documents.len(), 5, "the records of the last applies");
+}
+
+#[test]
+fn files_that_were_read_before_the_last_revision_are_refused() {
+    let mut fake = Fake::default();
+    let early = fake.request(&file(&["a"], "x:1", "one"));
+    fake.apply(&file(&["b"], "x:1", "one"));
+    assert!(matches!(decide(&early, &fake, fake.now), Err(StackError::Conflict(_))));
+}
+
+#[test]
+fn specs_that_no_reader_of_files_makes_are_refused() {
+    let specs = [
+        json!(1),
+        json!({"Name": "demo_a"}),
+        json!({"Name": "other", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}),
+        json!({"Name": "demo_a", "TaskTemplate": {"ContainerSpec": {"Image": "x", "Secrets": [1]}}}),
+    ];
+    for spec in specs {
+        let mut request = Fake::default().request(&file(&["a"], "x:1", "one"));
+        request.wanted.services.insert("demo_a".into(), spec.clone());
+        assert!(matches!(check(&request), Err(StackError::Invalid(_))), "{spec}");
+    }
+}

@@ -1,0 +1,135 @@
+//! The calls of `/skep/stacks`.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use http::Method;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::de::DeserializeOwned;
+use skep_docker_json::credentials::Credentials;
+use skep_proto::model::container::RegistryAuth;
+use skep_stack::{Answer, Exported, Progress, Request, Revision, RevisionResult};
+use tokio::time::Instant;
+
+use super::wait::{POLL, UNREACHABLE_TIMEOUT};
+use crate::client::{ApiError, Client, credentials, encode};
+
+/// How long an apply may stay at one step: longer than the leader repeats a removal.
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
+
+fn path(stack: &str, rest: &str) -> String {
+    format!("/skep/stacks/{}/{rest}", encode(stack))
+}
+
+/// Whether the daemon does not know the route.
+fn is_unknown(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ApiError>().is_some_and(|error| error.message == "page not found")
+}
+
+fn explained(error: anyhow::Error) -> anyhow::Error {
+    if !is_unknown(&error) {
+        return error;
+    }
+    anyhow::anyhow!(
+        "the daemon is of an earlier release than this `skep`; nothing was changed: upgrade all managers first, or until \
+         then use the `skep` of their release"
+    )
+}
+
+/// Unlike [`Client::get`] it does not read by Go's rules: revisions must stay as they are stored.
+async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result<T> {
+    let answer = client.call(Method::GET, path, None).await.map_err(explained)?;
+    serde_json::from_slice(&answer).context("the daemon's answer has an unexpected form")
+}
+
+pub async fn submit(client: &Client, request: &Request) -> anyhow::Result<Answer> {
+    let answer = client.post("/skep/stacks/apply", request).await.map_err(explained)?;
+    serde_json::from_slice(&answer).context("the daemon's plan has an unexpected form")
+}
+
+/// The user's credentials for the images of a request.
+pub fn user_credentials(request: &Request) -> anyhow::Result<String> {
+    let mut all = Credentials::default();
+    for image in request.wanted.images() {
+        // Each lookup may start a program.
+        if all.for_image(&image).is_none()
+            && let Some(header) = credentials::header_for(&image)?
+        {
+            all.insert(&image, &RegistryAuth(header));
+        }
+    }
+    Ok(all.header())
+}
+
+/// The revisions of a stack, oldest first.
+pub async fn revisions(client: &Client, stack: &str) -> anyhow::Result<Vec<Revision>> {
+    get(client, &path(stack, "revisions")).await
+}
+
+pub async fn last_revision(client: &Client, stack: &str) -> anyhow::Result<Option<Revision>> {
+    Ok(get::<Vec<Revision>>(client, &path(stack, "revisions?last=true")).await?.pop())
+}
+
+pub async fn mark(client: &Client, stack: &str, revision: u64, failed: bool) -> anyhow::Result<()> {
+    let marked = client.post(&path(stack, &format!("revisions/{revision}/result")), &RevisionResult { failed }).await;
+    marked.context("recording the result of the revision").map(drop)
+}
+
+pub async fn export(client: &Client, stack: &str, format: &str) -> anyhow::Result<Exported> {
+    get(client, &path(stack, &format!("export?format={format}"))).await
+}
+
+/// Stops the apply that is in progress. Daemons of earlier releases have none.
+pub async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
+    match client.call(Method::DELETE, &path(stack, "apply"), None).await {
+        Err(error) if !is_unknown(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The last apply of a stack, while the cluster remembers it.
+pub async fn last_apply(client: &Client, stack: &str) -> anyhow::Result<Option<Progress>> {
+    get(client, &path(stack, "progress")).await
+}
+
+/// Waits for an apply that another client has started, or has left.
+pub async fn until_idle(client: &Client, stack: &str, is_quiet: bool) -> anyhow::Result<()> {
+    if let Some(earlier) = last_apply(client, stack).await?.filter(|earlier| !earlier.has_ended) {
+        if !is_quiet {
+            eprintln!("waiting for an earlier apply of the stack {stack}");
+        }
+        until_ended(client, stack, earlier.apply, is_quiet).await?;
+    }
+    Ok(())
+}
+
+/// Waits until the leader has ended an apply, and returns its failures. Shows a bar on a terminal.
+pub async fn until_ended(client: &Client, stack: &str, apply: u64, is_quiet: bool) -> anyhow::Result<Vec<String>> {
+    let bar = if is_quiet { ProgressBar::hidden() } else { ProgressBar::new(1) };
+    bar.set_style(ProgressStyle::with_template("[{bar:30}] {pos}/{len} steps").expect("the template is ours"));
+    let (mut answered, mut moved, mut pending) = (Instant::now(), Instant::now(), usize::MAX);
+    loop {
+        // The daemon holds each request for a moment.
+        let progress = match get::<Option<Progress>>(client, &path(stack, &format!("progress?apply={apply}"))).await {
+            Ok(progress) => progress.context("the cluster no longer has a record of the apply")?,
+            Err(_) if answered.elapsed() < UNREACHABLE_TIMEOUT => {
+                tokio::time::sleep(POLL).await;
+                continue;
+            }
+            Err(error) => {
+                return Err(error.context("the cluster has stored the apply and completes it, but cannot be reached"));
+            }
+        };
+        if progress.has_ended {
+            return Ok(progress.failures);
+        }
+        answered = Instant::now();
+        if progress.pending != pending {
+            (moved, pending) = (answered, progress.pending);
+        } else if moved.elapsed() > STALL_TIMEOUT {
+            bail!("the apply is stuck with {pending} of {} steps left: see the log of the leader", progress.steps);
+        }
+        bar.set_length(progress.steps as u64);
+        bar.set_position(progress.steps.saturating_sub(pending) as u64);
+    }
+}

@@ -1,0 +1,27 @@
+//! What the manager needs for reconciling stacks: the planners of the APIs, and the digests of images.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use skep_backend::Backend;
+use skep_backend::image_pins::Resolve;
+use skep_backend::stacks::PinImages;
+use skep_manager::StackParts;
+use skep_proto::model::{ServiceId, ServiceSpec};
+use tokio::sync::SetOnce;
+
+/// The backend is set once the node is back in its cluster. Its manager may lead a moment earlier, and then waits.
+#[derive(Default)]
+pub struct ImagePins(pub SetOnce<Backend>);
+
+#[async_trait]
+impl PinImages for ImagePins {
+    async fn pin(&self, spec: &mut ServiceSpec, service: Option<ServiceId>, resolve: Resolve) {
+        // Tasks report an image that is missing.
+        self.0.wait().await.pin_images(spec, service.map(|id| id.to_string()).as_deref(), resolve).await;
+    }
+}
+
+pub fn parts(images: Arc<ImagePins>) -> StackParts {
+    StackParts { planners: vec![Arc::new(skep_stack::Applies), Arc::new(skep_kubernetes::Manifests)], images }
+}

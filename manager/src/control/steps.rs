@@ -1,0 +1,49 @@
+//! Executes the steps of stacks with the calls that serve clients.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use skep_backend::control::{ControlError, ServiceUpdate};
+use skep_backend::stacks::{Action, Step};
+use skep_proto::model::DocumentId;
+
+use super::Control;
+use crate::store::{Change, Group, Kind, Outcome, Propose, ProposeError};
+
+impl Control {
+    pub(crate) async fn execute(&self, action: Action, author: Option<Arc<str>>) -> Result<(), ControlError> {
+        let proposer = author.map_or_else(|| Arc::clone(&self.parts.proposer), |author| self.signed(author));
+        let control = self.through(Arc::new(Consuming { proposer, documents: action.consumes }));
+        match action.step {
+            Step::Put(draft) => control.put_document(draft.into_document()).await.map(drop),
+            Step::RemoveDocument(id, version) => control.remove_document(id, version).await,
+            Step::CreateNetwork(spec) => control.create_network(spec).await.map(drop),
+            Step::CreateSecret(spec) => control.create_secret(spec).await.map(drop),
+            Step::CreateConfig(spec) => control.create_config(spec).await.map(drop),
+            Step::CreateService(spec) => control.create_service(spec).await.map(drop),
+            Step::UpdateService(id, at, spec) => {
+                let update = ServiceUpdate { at, spec, rollback: false, auth_from_previous: false };
+                control.update_service(&id.to_string(), update).await
+            }
+            Step::RemoveService(id) => control.remove_service(&id.to_string()).await,
+            Step::RemoveNetwork(id) => control.remove_network(&id.to_string()).await,
+            Step::RemoveSecret(id) => control.remove_secret(&id.to_string()).await,
+            Step::RemoveConfig(id) => control.remove_config(&id.to_string()).await,
+        }
+    }
+}
+
+/// Removes documents in the same group as the change.
+struct Consuming {
+    proposer: Arc<dyn Propose>,
+    documents: Vec<DocumentId>,
+}
+
+#[async_trait]
+impl Propose for Consuming {
+    async fn propose(&self, mut group: Group) -> Result<Outcome, ProposeError> {
+        let removals = self.documents.iter().map(|id| Change::Delete { kind: Kind::Document, id: id.0, if_version: 0 });
+        group.changes.extend(removals);
+        self.proposer.propose(group).await
+    }
+}

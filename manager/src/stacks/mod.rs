@@ -1,0 +1,256 @@
+//! The reconciler of stacks: it runs the planners that the daemon hands in, and executes their steps.
+//!
+//! Steps go through the control plane, which checks them like requests of clients. Some take seconds, such as asking a
+//! registry for a digest, so each stack has its own round and delays no other.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, stream};
+use skep_backend::ControlError;
+use skep_backend::image_pins::Resolve;
+use skep_backend::stacks::{Action, Failure, PinImages, StackPlan, StackPlanner, Step};
+use skep_backend::state::ClusterState;
+use skep_proto::model::{Clock, Timestamp};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::control::{Control, View};
+use crate::reconcile::{Reconciler, Round, drive, isolate};
+use crate::store::{Kind, State, Store, Touched};
+
+/// Longest delay before a stack that keeps changing is planned.
+const MAX_DELAY: Duration = Duration::from_secs(2);
+/// Pause after a plan of which no step succeeded.
+const RETRY: Duration = Duration::from_secs(2);
+/// Consecutive plans in one round. Each may need objects that the previous one created.
+const MAX_PLANS: usize = 8;
+/// Steps at a time. Each waits until a majority has written it to disk, and managers write many at once.
+const MAX_PARALLEL: usize = 32;
+/// Stacks that are planned at a time, each on a thread. A new leader plans them all.
+const MAX_THREADS: usize = 4;
+/// A survey reads all services, so it is followed by a pause of this many times its duration.
+const SURVEY_PAUSE: u32 = 10;
+
+/// What the daemon supplies, since the manager reads no manifests and asks no registries.
+#[derive(Clone)]
+pub struct StackParts {
+    pub planners: Vec<Arc<dyn StackPlanner>>,
+    pub images: Arc<dyn PinImages>,
+}
+
+/// Changes the cluster.
+#[async_trait]
+pub trait Execute: Send + Sync + 'static {
+    async fn execute(&self, action: Action, author: Option<Arc<str>>) -> Result<(), ControlError>;
+}
+
+#[async_trait]
+impl Execute for Control {
+    async fn execute(&self, action: Action, author: Option<Arc<str>>) -> Result<(), ControlError> {
+        self.execute(action, author).await
+    }
+}
+
+pub async fn run(
+    parts: StackParts,
+    store: Arc<Store>,
+    control: Arc<dyn Execute>,
+    clock: Clock,
+    stop: CancellationToken,
+) {
+    let surveys = parts.planners.iter().map(|_| Survey::default()).collect();
+    let threads = Semaphore::new(MAX_THREADS);
+    let shell = Arc::new(Shell { parts, threads, store: Arc::clone(&store), control, clock: Arc::clone(&clock) });
+    drive(Stacks { shell, surveys }, store, clock, stop).await;
+}
+
+/// Both kinds have the position of their planner in [`StackParts::planners`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    /// Finds the stacks that have changed. An event cannot name them: a removed object no longer has its labels.
+    Survey(usize),
+    Stack(usize, String),
+}
+
+struct Stacks {
+    shell: Arc<Shell>,
+    surveys: Vec<Survey>,
+}
+
+/// What was last seen of one planner's stacks. A new leader starts with nothing, and so plans them all.
+#[derive(Default)]
+struct Survey {
+    fingerprints: BTreeMap<String, u64>,
+    /// Times of the first and last change of stacks that were not planned since.
+    changed: BTreeMap<String, (Timestamp, Timestamp)>,
+    not_before: Timestamp,
+}
+
+impl Reconciler for Stacks {
+    type Key = Key;
+    const BATCH: usize = 1;
+    const ROUNDS: usize = 64;
+
+    fn keys(&self, _: &State) -> Vec<Key> {
+        (0..self.surveys.len()).map(Key::Survey).collect()
+    }
+
+    fn touched(&self, touched: &Touched, state: &State) -> Vec<Key> {
+        let concerns = |kind| matches!(kind, Kind::Document | Kind::Service | Kind::Network);
+        if touched.objects.iter().any(|object| concerns(object.kind)) { self.keys(state) } else { Vec::new() }
+    }
+
+    fn start(&mut self, state: Arc<State>, keys: &[Key], now: Timestamp) -> Round<Key> {
+        let key = keys.first().expect("a round has a key").clone();
+        let again = match &key {
+            Key::Survey(planner) => self.survey(*planner, state, now),
+            Key::Stack(planner, stack) => {
+                let (changed, shell) = (&mut self.surveys[*planner].changed, Arc::clone(&self.shell));
+                let planner = Arc::clone(&shell.parts.planners[*planner]);
+                let quiet = planner.quiet_period();
+                match changed.get(stack).map(|(first, last)| last.after(quiet).min(first.after(MAX_DELAY))) {
+                    Some(at) if at > now && !quiet.is_zero() => vec![(key, at)],
+                    _ => {
+                        changed.remove(stack);
+                        let stack = stack.clone();
+                        return Box::pin(async move {
+                            shell.settle(&planner, &stack).await.map(|at| (key, at)).into_iter().collect()
+                        });
+                    }
+                }
+            }
+        };
+        Box::pin(std::future::ready(again))
+    }
+}
+
+impl Stacks {
+    fn survey(&mut self, planner: usize, state: Arc<State>, now: Timestamp) -> Vec<(Key, Timestamp)> {
+        let survey = &mut self.surveys[planner];
+        // The limit keeps a clock that was set back from stopping the surveys.
+        if now < survey.not_before && survey.not_before.since(now) <= MAX_DELAY {
+            return vec![(Key::Survey(planner), survey.not_before)];
+        }
+        let state: Arc<dyn ClusterState> = Arc::new(View(state));
+        let fingerprints = isolate(|| self.shell.parts.planners[planner].fingerprints(&state));
+        let Ok(fingerprints) = fingerprints.map_err(|defect| tracing::error!(defect, "stacks cannot be listed")) else {
+            return Vec::new();
+        };
+        let mut due = Vec::new();
+        for (stack, _) in fingerprints.iter().filter(|(stack, found)| survey.fingerprints.get(*stack) != Some(found)) {
+            survey.changed.entry(stack.clone()).or_insert((now, now)).1 = now;
+            due.push((Key::Stack(planner, stack.clone()), now));
+        }
+        survey.fingerprints = fingerprints;
+        survey.not_before = now.after(((self.shell.clock)().since(now) * SURVEY_PAUSE).min(MAX_DELAY));
+        due
+    }
+}
+
+struct Shell {
+    parts: StackParts,
+    threads: Semaphore,
+    store: Arc<Store>,
+    control: Arc<dyn Execute>,
+    clock: Clock,
+}
+
+impl Shell {
+    /// Plans and executes while that makes progress. Returns when to plan again without a change.
+    async fn settle(&self, planner: &Arc<dyn StackPlanner>, stack: &str) -> Option<Timestamp> {
+        for _ in 0..MAX_PLANS {
+            let plan =
+                match self.ask(planner, stack, |planner, state, stack, now| planner.plan(state, stack, now)).await {
+                    Some(plan) if plan.actions.is_empty() => return plan.recheck_at,
+                    Some(plan) => plan,
+                    // The other stacks continue. This one is planned again when it changes.
+                    None => {
+                        let error =
+                            ControlError::FailedPrecondition("it cannot be planned: see the leader's log".into());
+                        self.report(planner, stack, vec![Failure { concerns: None, error }]).await;
+                        return None;
+                    }
+                };
+            // A refusal is reported only when nothing else succeeds: another step may remove its cause.
+            if let Err(failures) = self.execute(plan).await {
+                self.report(planner, stack, failures).await;
+                return Some((self.clock)().after(RETRY));
+            }
+        }
+        Some((self.clock)())
+    }
+
+    async fn report(&self, planner: &Arc<dyn StackPlanner>, stack: &str, failures: Vec<Failure>) {
+        for Failure { error, .. } in &failures {
+            tracing::debug!(stack, %error, "a step of a stack was refused");
+        }
+        let report =
+            self.ask(planner, stack, move |planner, state, stack, now| planner.report(state, stack, &failures, now));
+        let actions = report.await.unwrap_or_default();
+        // If this is refused, the next attempt reports it again.
+        let _ = self.execute(StackPlan { actions, ..StackPlan::default() }).await;
+    }
+
+    /// Calls a planner on the latest state and on a thread of its own, since large stacks take seconds. `None` if it
+    /// panics.
+    async fn ask<T: Send + 'static>(
+        &self,
+        planner: &Arc<dyn StackPlanner>,
+        stack: &str,
+        call: impl FnOnce(&dyn StackPlanner, &Arc<dyn ClusterState>, &str, Timestamp) -> T + Send + 'static,
+    ) -> Option<T> {
+        let _thread = self.threads.acquire().await.expect("it is never closed");
+        let state: Arc<dyn ClusterState> = Arc::new(View(self.store.view()));
+        let (planner, name, now) = (Arc::clone(planner), stack.to_owned(), (self.clock)());
+        let answer = tokio::task::spawn_blocking(move || call(&*planner, &state, &name, now)).await;
+        answer.map_err(|error| tracing::error!(stack, %error, "a stack cannot be planned")).ok()
+    }
+
+    /// Fails if no step succeeds, with the refusals that another attempt would get too.
+    async fn execute(&self, plan: StackPlan) -> Result<(), Vec<Failure>> {
+        let StackPlan { actions, resolve, author, .. } = plan;
+        let (mut has_progress, mut failures) = (false, Vec::new());
+        let mut actions = actions.into_iter().peekable();
+        while let Some(first) = actions.next() {
+            let mut together = vec![first];
+            while let Some(next) = actions.next_if(|next| are_independent(&together[0].step, &next.step)) {
+                together.push(next);
+            }
+            let running = together.into_iter().map(|action| self.run(action, resolve, author.clone()));
+            let outcomes = stream::iter(running.collect::<Vec<_>>()).buffer_unordered(MAX_PARALLEL);
+            for outcome in outcomes.collect::<Vec<_>>().await {
+                has_progress |= outcome.is_ok();
+                failures.extend(outcome.err().filter(|failure| !is_transient(&failure.error)));
+            }
+        }
+        if has_progress { Ok(()) } else { Err(failures) }
+    }
+
+    async fn run(&self, mut action: Action, resolve: Resolve, author: Option<Arc<str>>) -> Result<(), Failure> {
+        if let Step::CreateService(spec) = &mut action.step {
+            self.parts.images.pin(spec, None, resolve).await;
+        } else if let Step::UpdateService(id, _, spec) = &mut action.step {
+            self.parts.images.pin(spec, Some(*id), resolve).await;
+        }
+        let concerns = Some(std::mem::take(&mut action.concerns));
+        self.control.execute(action, author).await.map_err(|error| Failure { concerns, error })
+    }
+}
+
+/// Whether two neighbouring steps may run at the same time. A network's subnets are checked against those that earlier
+/// ones were given.
+fn are_independent(a: &Step, b: &Step) -> bool {
+    let is_service = |step: &Step| matches!(step, Step::CreateService(_) | Step::UpdateService(..));
+    (is_service(a) && is_service(b)) || (discriminant(a) == discriminant(b) && !matches!(a, Step::CreateNetwork(_)))
+}
+
+fn is_transient(error: &ControlError) -> bool {
+    matches!(error, ControlError::NoLeader | ControlError::Timeout | ControlError::OutOfSequence)
+}
+
+#[cfg(test)]
+mod tests;

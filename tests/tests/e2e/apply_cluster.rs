@@ -1,0 +1,227 @@
+//! The cluster completes an apply, whatever happens to its client or its leader, and shares stacks with earlier releases.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::ensure;
+use serde_json::Value;
+use skep_tests::images::load_busybox;
+use skep_tests::{Lab, Programs, eventually, host};
+
+use crate::earlier_release::{earlier_releases, leader, programs, wait_until_whole};
+
+/// Services without tasks: enough that the leader is still creating them when the client has shown the plan.
+const MANY: usize = 300;
+
+/// Services that start one after the other. Their names come last, and so does their creation.
+const CHAIN: &str = "  x: {image: 'busybox:test', stop_grace_period: 0s, command: sleep 1000000, secrets: [key],
+      depends_on: {y: {condition: service_completed_successfully}}}
+  y: {image: 'busybox:test', command: 'true', depends_on: [z]}
+  z: {image: 'busybox:test', stop_grace_period: 0s, command: sleep 1000000}
+secrets: {key: {file: ./key}}
+";
+
+fn write(dir: &Path, text: &str) -> String {
+    std::fs::write(dir.join("key"), "sesame").unwrap();
+    std::fs::write(dir.join("compose.yml"), text).unwrap();
+    dir.join("compose.yml").display().to_string()
+}
+
+fn large(dir: &Path) -> String {
+    let idle = |n| format!("  s{n}: {{image: 'skep/whoami', deploy: {{replicas: 0, endpoint_mode: dnsrr}}}}\n");
+    write(dir, &format!("services:\n{}{CHAIN}", (0..MANY).map(idle).collect::<String>()))
+}
+
+/// Starts an apply, and returns when it begins to print its plan.
+fn start(lab: &Lab, node: &str, file: &str) -> Child {
+    let mut command = lab.skep_command(node, &["apply", "--stack", "big", "-f", file]);
+    let mut client = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(client.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    assert_eq!(line, "+ create network big_default\n");
+    client
+}
+
+fn kill(mut client: Child) {
+    client.kill().unwrap();
+    client.wait().unwrap();
+}
+
+fn time(value: &Value) -> jiff::Timestamp {
+    value.as_str().unwrap().parse().unwrap()
+}
+
+/// Checks that the stack becomes complete, and that the chain was created after `since`.
+fn is_completed(lab: &Lab, node: &str, file: &str, since: jiff::Timestamp) {
+    eventually("the apply is a revision", || lab.skep(node, "stack history big").map(drop));
+    assert_eq!(lab.docker(node, "service ls -q").unwrap().lines().count(), MANY + 3);
+    assert!(time(&lab.inspect(node, "service", "big_x").unwrap()["CreatedAt"]) > since, "it was done too early");
+    lab.wait_for_running(node, "big_x", 1);
+    let changed = |service: &str| {
+        let id = lab.docker(node, &format!("service ps -q --no-trunc {service}")).unwrap();
+        let at = lab.docker(node, &["inspect", "--format", "{{json .Status.Timestamp}}", id.lines().next().unwrap()]);
+        time(&serde_json::from_str(&at.unwrap()).unwrap())
+    };
+    assert!(changed("big_z") < changed("big_y") && changed("big_y") < changed("big_x"));
+    assert_eq!(lab.skep(node, &["apply", "-d", "--stack", "big", "-f", file]).unwrap(), "stack big: no changes\n");
+    assert_eq!(lab.skep(node, "stack history big").unwrap().lines().count(), 2, "one revision");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_apply_whose_client_is_killed_is_completed_and_then_undoes_nothing() {
+    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    load_busybox(&lab);
+    let file = large(dir.path());
+    kill(start(&lab, "m1", &file));
+    is_completed(&lab, "m1", &file, jiff::Timestamp::now());
+
+    // An apply of another stack shows that the reconciler has run since a manual change.
+    let other = tempfile::tempdir().unwrap();
+    let reconciles = |round: u8| {
+        let text =
+            format!("services: {{a: {{image: skep/whoami, labels: {{n: '{round}'}}, deploy: {{replicas: 0}}}}}}");
+        lab.skep("m1", &["apply", "-d", "--stack", "other", "-f", &write(other.path(), &text)]).unwrap();
+    };
+    lab.docker("m1", "service scale -d big_z=2").unwrap();
+    reconciles(1);
+    assert_eq!(lab.inspect("m1", "service", "big_z").unwrap()["Spec"]["Mode"]["Replicated"]["Replicas"], 2);
+    let left = || -> String {
+        let list = |kind| lab.docker("m1", &format!("{kind} ls -q -f label=com.docker.stack.namespace=big")).unwrap();
+        ["service", "secret", "config", "network"].map(list).concat()
+    };
+    lab.docker("m1", "stack rm big").unwrap();
+    reconciles(2);
+    assert_eq!(left(), "");
+
+    // `skep stack rm` also ends an apply that is in progress.
+    kill(start(&lab, "m1", &file));
+    eventually("its first object exists", || {
+        ensure!(!lab.api("m1", "GET", "/networks/big_default", "")?.contains("not found"));
+        Ok(())
+    });
+    lab.skep("m1", "stack rm big").unwrap();
+    reconciles(3);
+    assert_eq!(left(), "");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_next_leader_completes_an_apply() {
+    let (mut lab, dir) = (Lab::up(3, 0, &[]), tempfile::tempdir().unwrap());
+    load_busybox(&lab);
+    let file = large(dir.path());
+    let first = leader(&lab, "m1").unwrap();
+    let (pid, other) = (lab.pid(&first), if first == "m1" { "m2" } else { "m1" });
+    lab.docker(other, &format!("node update --availability drain {first}")).unwrap();
+    let client = start(&lab, &first, &file);
+    host::kill(pid);
+    kill(client);
+    is_completed(&lab, other, &file, jiff::Timestamp::now());
+    assert_ne!(leader(&lab, other).unwrap(), first);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_service_that_the_cluster_refuses_fails_alone() {
+    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    // The plan sees that a service of the stack has the port, but not that it keeps it.
+    let text = |more: &str| format!("services:\n  a: {{image: skep/whoami, deploy: {{replicas: 0}}}}\n{more}");
+    let apply = |text: &str| lab.skep("m1", &["apply", "-d", "--stack", "two", "-f", &write(dir.path(), text)]);
+    apply(&text("")).unwrap();
+    lab.docker("m1", "service update -d --publish-add 8080:80 two_a").unwrap();
+    let more =
+        text("  b: {image: skep/whoami, ports: ['8080:80']}\n  c: {image: skep/whoami, deploy: {replicas: 0}}\n");
+    let error = apply(&more).unwrap_err().to_string();
+    assert!(error.contains("creating the service two_b: port '8080' is already in use by service 'two_a'"), "{error}");
+    assert_eq!(lab.docker("m1", "service ls --format {{.Name}}").unwrap(), "two_a\ntwo_c\n");
+    let history = lab.skep_command("m1", "stack history two").output().unwrap();
+    assert!(String::from_utf8_lossy(&history.stderr).contains("the last apply is incomplete"), "{history:?}");
+    lab.docker("m1", "service update -d --publish-rm 80 two_a").unwrap();
+    assert!(apply(&more).unwrap().ends_with("stack two: 1 to create\n"));
+}
+
+/// A stack with a config, applied by clients of any release.
+struct Shop {
+    dir: tempfile::TempDir,
+    socket: String,
+}
+
+impl Shop {
+    fn run(&self, client: &Programs, arguments: &[&str]) -> Result<String, String> {
+        let output =
+            Command::new(&client.skep).args(["-H", &format!("unix://{}", self.socket)]).args(arguments).output();
+        let (output, text) = (output.unwrap(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
+    fn apply(&self, client: &Programs, version: u8) -> Result<String, String> {
+        let text = format!(
+            "services: {{web: {{image: skep/whoami, environment: {{V: '{version}'}}, configs: [conf], secrets: [key], \
+             deploy: {{replicas: 0}}}}}}\nconfigs: {{conf: {{content: '{version}'}}}}\nsecrets: {{key: {{file: ./key}}}}\n"
+        );
+        self.run(client, &["apply", "-d", "--stack", "shop", "-f", &write(self.dir.path(), &text)])
+    }
+
+    /// The numbers of the revisions, newest first.
+    fn history(&self, client: &Programs) -> String {
+        let table = self.run(client, &["stack", "history", "shop"]).unwrap();
+        table.lines().skip(1).filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// The variable and the config of the service.
+fn version(lab: &Lab) -> (Value, Value) {
+    let spec = &lab.inspect("m1", "service", "shop_web").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"];
+    (spec["Env"][0].clone(), spec["Configs"][0]["ConfigName"].clone())
+}
+
+#[test]
+#[ignore = "needs root"]
+fn stacks_and_clients_of_earlier_releases_work_through_an_upgrade() {
+    earlier_releases().iter().for_each(|release| upgrade(release));
+}
+
+fn upgrade(release: &Path) {
+    let (old, new) = (programs(release), Programs::current());
+    let mut lab = Lab::up_with(old.clone(), &std::env::temp_dir(), 2, 0, &[]);
+    let shop = Shop { dir: tempfile::tempdir().unwrap(), socket: lab.socket("m1").to_owned() };
+    shop.apply(&old, 1).unwrap();
+    shop.apply(&old, 2).unwrap();
+
+    // Until all managers are upgraded, the new client says what to do, and the earlier one works.
+    let error = shop.apply(&new, 3).unwrap_err();
+    assert!(error.contains("the daemon is of an earlier release") && error.contains("upgrade all managers"), "{error}");
+    lab.restart_with(&new, &["m1"]);
+    wait_until_whole(&lab, "m1");
+    eventually("the manager that lacks the upgrade is named", || {
+        let error = shop.apply(&new, 3).unwrap_err();
+        ensure!(error.contains("a manager runs an earlier release of skep (m2); nothing was changed"), "{error}");
+        Ok(())
+    });
+    assert_eq!(shop.history(&new), "2 1");
+    shop.apply(&old, 3).unwrap();
+    lab.restart_with(&new, &["m2"]);
+    wait_until_whole(&lab, "m1");
+
+    eventually("a revision of the earlier release is rolled back to", || {
+        shop.run(&new, &["stack", "rollback", "-d", "shop", "1"]).map(drop).map_err(anyhow::Error::msg)
+    });
+    assert_eq!((version(&lab), shop.history(&new)), (("V=1".into(), "shop_conf".into()), "4 3 2 1".into()));
+
+    // Both clients take turns: each finds the other's revision, and the cluster keeps what the earlier one does.
+    shop.apply(&new, 5).unwrap();
+    assert_eq!(shop.apply(&old, 5).unwrap(), "stack shop: no changes\n");
+    shop.apply(&old, 6).unwrap();
+    assert_eq!(shop.apply(&new, 6).unwrap(), "stack shop: no changes\n");
+    shop.run(&old, &["stack", "rollback", "-d", "shop", "5"]).unwrap();
+    lab.restart_with(&new, &["m1", "m2"]);
+    wait_until_whole(&lab, "m1");
+    assert_eq!(shop.apply(&new, 5).unwrap(), "stack shop: no changes\n");
+    assert_eq!(version(&lab), ("V=5".into(), "shop_conf-4".into()));
+    // After an apply by release 0.1.0, one without changes adds a revision too, which records the files of the services.
+    let history = shop.history(&new);
+    assert!(history == shop.history(&old) && history.ends_with("7 6 5 4 3 2 1"), "{history}");
+}
