@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use skep_backend::access::Role;
 
 use crate::kinds::Kind;
 use crate::refusal::Refusal;
-use crate::schema::check;
 use crate::selector::Selector;
 use crate::table::Include;
 
@@ -164,12 +165,10 @@ pub fn include(query: &mut Query) -> Result<Include, Refusal> {
 pub struct DryRun(bool);
 
 impl DryRun {
-    /// `body` has the request's `DeleteOptions`, if it has any.
-    fn read(query: &mut Query, body: &Value) -> Result<Self, Refusal> {
-        let in_body = body["dryRun"].as_array().into_iter().flatten().map(|word| word.as_str().unwrap_or_default());
-        let in_query = query.all("dryRun");
+    /// `in_body` is from the request's `DeleteOptions`, if it has any.
+    fn read(query: &mut Query, in_body: &[String]) -> Result<Self, Refusal> {
         let mut is_dry = false;
-        for word in in_query.iter().map(String::as_str).chain(in_body) {
+        for word in query.all("dryRun").iter().chain(in_body) {
             is_dry |= one_of("dryRun", word, &[("All", ())])?.is_some();
         }
         Ok(Self(is_dry))
@@ -205,7 +204,7 @@ impl WriteOptions {
         let manager = names.iter().find(|name| !name.is_empty()).copied().unwrap_or_default().to_owned();
         let words = [("Strict", Validation::Strict), ("Warn", Validation::Warn), ("Ignore", Validation::Ignore)];
         let validation = one_of("fieldValidation", &query.text("fieldValidation"), &words)?.unwrap_or(Validation::Warn);
-        Ok((Self { manager, force: query.is_true("force"), validation, role }, DryRun::read(query, &Value::Null)?))
+        Ok((Self { manager, force: query.is_true("force"), validation, role }, DryRun::read(query, &[])?))
     }
 }
 
@@ -227,35 +226,94 @@ pub enum Propagation {
     Orphan,
 }
 
+/// `DeleteOptions` in a body. An unknown key is refused: it may be a misspelt `dryRun`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct DeleteBody {
+    #[serde(rename = "apiVersion")]
+    _api_version: Option<String>,
+    #[serde(rename = "kind")]
+    _kind: Option<String>,
+    grace_period_seconds: Option<i64>,
+    preconditions: Option<Preconditions>,
+    orphan_dependents: Option<bool>,
+    propagation_policy: Option<String>,
+    dry_run: Option<Vec<String>>,
+    /// Has no effect: every stored object can be deleted.
+    #[serde(rename = "ignoreStoreReadErrorWithClusterBreakingPotential")]
+    _ignore_read_errors: Option<bool>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Preconditions {
+    uid: Option<String>,
+    resource_version: Option<String>,
+}
+
+/// `Eviction` (policy/v1). The path names its pod. An unknown key is refused: it may be meant as its options.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Eviction {
+    #[serde(rename = "apiVersion")]
+    _api_version: Option<String>,
+    #[serde(rename = "kind")]
+    _kind: Option<String>,
+    #[serde(rename = "metadata")]
+    _metadata: Option<IgnoredAny>,
+    delete_options: Option<DeleteBody>,
+}
+
+/// Reads the body of a request. No body is like an empty one.
+pub fn typed<T: DeserializeOwned + Default>(what: &str, body: Value) -> Result<T, Refusal> {
+    let read = match body {
+        Value::Null => Ok(T::default()),
+        Value::Object(_) => serde_json::from_value(body).map_err(|error| error.to_string()),
+        _ => Err("it is not a mapping".to_owned()),
+    };
+    read.map_err(|why| Refusal::bad(format!("{what} cannot be read: {why}")))
+}
+
+impl DeleteBody {
+    pub fn of_deletion(body: Value) -> Result<Self, Refusal> {
+        typed("the options of the deletion", body)
+    }
+
+    pub fn of_eviction(body: Value) -> Result<Self, Refusal> {
+        Ok(typed::<Eviction>("the eviction", body)?.delete_options.unwrap_or_default())
+    }
+}
+
 impl DeleteOptions {
-    /// An unknown key is refused: it may be a misspelt `dryRun`.
-    pub fn read(query: &mut Query, mut body: Value, role: Role) -> Result<(Self, DryRun), Refusal> {
-        if !body.is_null() {
-            let findings = check::check("meta.DeleteOptions", &mut body);
-            let wrong = findings.wrong.iter().map(|(field, text)| format!("{field} is {text}"));
-            if let Some(text) =
-                wrong.chain(findings.unknown.iter().map(|field| format!("unknown field {field:?}"))).next()
-            {
-                return Err(Refusal::bad(format!("the options of the deletion cannot be read: {text}")));
-            }
-        }
+    pub fn read(query: &mut Query, body: DeleteBody, role: Role) -> Result<(Self, DryRun), Refusal> {
+        let DeleteBody {
+            _api_version,
+            _kind,
+            grace_period_seconds,
+            preconditions,
+            orphan_dependents,
+            propagation_policy,
+            dry_run,
+            _ignore_read_errors,
+        } = body;
+        let Preconditions { uid, resource_version } = preconditions.unwrap_or_default();
         let words = [
             ("Background", Propagation::Background),
             ("Foreground", Propagation::Foreground),
             ("Orphan", Propagation::Orphan),
         ];
-        let of_body = one_of("propagationPolicy", body["propagationPolicy"].as_str().unwrap_or_default(), &words)?;
+        let of_body = one_of("propagationPolicy", &propagation_policy.unwrap_or_default(), &words)?;
         let policy = one_of("propagationPolicy", &query.text("propagationPolicy"), &words)?.or(of_body);
-        let orphans = query.is_true("orphanDependents") || body["orphanDependents"] == true;
-        let version = body["preconditions"]["resourceVersion"].as_str().map(str::parse).transpose();
+        let orphans = query.is_true("orphanDependents") || orphan_dependents == Some(true);
+        let version = resource_version.as_deref().map(str::parse).transpose();
         let options = Self {
-            grace_seconds: query.parsed("gracePeriodSeconds")?.or(body["gracePeriodSeconds"].as_i64()),
-            uid: body["preconditions"]["uid"].as_str().map(str::to_owned),
+            grace_seconds: query.parsed("gracePeriodSeconds")?.or(grace_period_seconds),
+            uid,
             version: version.map_err(|_| Refusal::bad("preconditions.resourceVersion is no version of this server"))?,
             propagation: policy.unwrap_or(if orphans { Propagation::Orphan } else { Propagation::Background }),
             role,
         };
-        Ok((options, DryRun::read(query, &body)?))
+        Ok((options, DryRun::read(query, &dry_run.unwrap_or_default())?))
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A line is a message: `APIVERSION.KIND [+]NAME=NUMBER[*|%]TYPE …`, where `*` is a list and `%` a map with text as keys. The
 //! names and numbers are those of the public API types of Kubernetes (`k8s.io/api`, struct tags). Viewers and operators see only
-//! the fields with `+`.
+//! the fields with `+`. The first line names the version of those types; `scripts/update-fields` writes the table.
 //!
 //! | type | is |
 //! |---|---|
@@ -46,7 +46,8 @@ pub struct Message {
 }
 
 static MESSAGES: LazyLock<BTreeMap<&'static str, Message>> = LazyLock::new(|| {
-    let lines = include_str!("fields.txt").lines().filter_map(|line| line.split_once(' ').or(Some((line, ""))));
+    let lines = include_str!("fields.txt").lines().filter(|line| !line.starts_with('#'));
+    let lines = lines.filter_map(|line| line.split_once(' ').or(Some((line, ""))));
     let read: BTreeMap<&str, Vec<(&str, u64, Shape)>> =
         lines.map(|(name, fields)| (name, fields.split(' ').filter_map(field).collect())).collect();
     let message = |name: &&'static str| {

@@ -1,6 +1,6 @@
 //! The status of a workload, counted from the tasks of its service.
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Service, ServiceMode, Task, TaskState, Timestamp};
 
@@ -60,53 +60,178 @@ impl Counts {
     }
 }
 
-/// `status` of a workload. `generation` is the one that its service has.
-pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revision: &str) -> Value {
+/// `status` of a workload, with the fields of apps/v1 and batch/v1.
+#[derive(Debug, Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+pub enum Status {
+    Deployment {
+        observed_generation: u64,
+        replicas: u64,
+        updated_replicas: u64,
+        ready_replicas: u64,
+        available_replicas: u64,
+        unavailable_replicas: u64,
+        conditions: [Condition; 2],
+    },
+    StatefulSet {
+        observed_generation: u64,
+        replicas: u64,
+        ready_replicas: u64,
+        available_replicas: u64,
+        current_replicas: u64,
+        updated_replicas: u64,
+        current_revision: String,
+        update_revision: String,
+    },
+    DaemonSet {
+        observed_generation: u64,
+        desired_number_scheduled: u64,
+        current_number_scheduled: u64,
+        number_misscheduled: u64,
+        number_ready: u64,
+        number_available: u64,
+        number_unavailable: u64,
+        updated_number_scheduled: u64,
+    },
+    /// Also of a ReplicationController.
+    ReplicaSet {
+        observed_generation: u64,
+        replicas: u64,
+        fully_labeled_replicas: u64,
+        ready_replicas: u64,
+        available_replicas: u64,
+    },
+    Job {
+        active: u64,
+        ready: u64,
+        succeeded: u64,
+        failed: u64,
+        start_time: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        completion_time: Option<String>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        conditions: Vec<Condition>,
+    },
+    CronJob {
+        active: Vec<Run>,
+        last_schedule_time: Option<String>,
+    },
+    /// The following are of workloads whose service does not exist yet, and have only the required fields.
+    NoDaemons {
+        desired_number_scheduled: u64,
+        current_number_scheduled: u64,
+        number_misscheduled: u64,
+        number_ready: u64,
+    },
+    NoReplicas {
+        replicas: u64,
+    },
+    NoRuns {},
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Condition {
+    r#type: &'static str,
+    status: &'static str,
+    reason: &'static str,
+    message: String,
+    last_transition_time: String,
+    #[serde(flatten)]
+    checked_at: CheckedAt,
+}
+
+/// Deployments and Jobs name it differently.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum CheckedAt {
+    LastUpdateTime(String),
+    LastProbeTime(String),
+}
+
+/// A reference to the Job of a run.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Run {
+    api_version: &'static str,
+    kind: &'static str,
+    namespace: String,
+    name: String,
+}
+
+/// `generation` is the one that the workload's service has.
+pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revision: &str) -> Status {
     let Counts { desired, live, updated, ready, .. } = counts;
     match kind {
-        "Deployment" => json!({"observedGeneration": generation, "replicas": live, "updatedReplicas": updated,
-            "readyReplicas": ready, "availableReplicas": ready, "unavailableReplicas": desired.saturating_sub(ready),
-            "conditions": conditions(service, counts)}),
-        "StatefulSet" => {
+        "Deployment" => Status::Deployment {
+            observed_generation: generation,
+            replicas: live,
+            updated_replicas: updated,
+            ready_replicas: ready,
+            available_replicas: ready,
+            unavailable_replicas: desired.saturating_sub(ready),
+            conditions: conditions(service, counts),
+        },
+        "StatefulSet" => Status::StatefulSet {
+            observed_generation: generation,
+            replicas: live,
+            ready_replicas: ready,
+            available_replicas: ready,
+            current_replicas: live,
+            updated_replicas: updated,
             // While they differ, `kubectl rollout status` waits.
-            let current = if updated == live { revision.to_owned() } else { format!("{revision}-before") };
-            json!({"observedGeneration": generation, "replicas": live, "readyReplicas": ready, "availableReplicas": ready,
-                "currentReplicas": live, "updatedReplicas": updated, "currentRevision": current,
-                "updateRevision": revision})
-        }
-        "DaemonSet" => json!({"observedGeneration": generation, "desiredNumberScheduled": desired,
-            "currentNumberScheduled": live, "numberMisscheduled": 0, "numberReady": ready, "numberAvailable": ready,
-            "numberUnavailable": desired.saturating_sub(ready), "updatedNumberScheduled": updated}),
+            current_revision: if updated == live { revision.to_owned() } else { format!("{revision}-before") },
+            update_revision: revision.to_owned(),
+        },
+        "DaemonSet" => Status::DaemonSet {
+            observed_generation: generation,
+            desired_number_scheduled: desired,
+            current_number_scheduled: live,
+            number_misscheduled: 0,
+            number_ready: ready,
+            number_available: ready,
+            number_unavailable: desired.saturating_sub(ready),
+            updated_number_scheduled: updated,
+        },
         "Job" => job(service, counts),
         "CronJob" => {
-            let last = service.runs.and_then(|runs| runs.last_at).map(time);
-            let origin = Origin::of(service);
-            let run = json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": origin.namespace,
-                "name": run_name(&origin.name, service.iteration())});
-            let active = if live > 0 { json!([run]) } else { json!([]) };
-            json!({"active": active, "lastScheduleTime": last})
+            let Origin { namespace, name, .. } = Origin::of(service);
+            let run =
+                Run { api_version: "batch/v1", kind: "Job", namespace, name: run_name(&name, service.iteration()) };
+            let last_schedule_time = service.runs.and_then(|runs| runs.last_at).map(time);
+            Status::CronJob { active: (live > 0).then_some(run).into_iter().collect(), last_schedule_time }
         }
-        _ => json!({"observedGeneration": generation, "replicas": live, "fullyLabeledReplicas": live,
-            "readyReplicas": ready, "availableReplicas": ready}),
+        _ => Status::ReplicaSet {
+            observed_generation: generation,
+            replicas: live,
+            fully_labeled_replicas: live,
+            ready_replicas: ready,
+            available_replicas: ready,
+        },
     }
 }
 
 /// A workload whose service does not exist yet.
-pub fn none(kind: &str) -> Value {
+pub fn none(kind: &str) -> Status {
     match kind {
-        "DaemonSet" => json!({"desiredNumberScheduled": 0, "currentNumberScheduled": 0, "numberMisscheduled": 0,
-            "numberReady": 0}),
-        "Job" | "CronJob" => json!({}),
-        _ => json!({"replicas": 0}),
+        "DaemonSet" => Status::NoDaemons {
+            desired_number_scheduled: 0,
+            current_number_scheduled: 0,
+            number_misscheduled: 0,
+            number_ready: 0,
+        },
+        "Job" | "CronJob" => Status::NoRuns {},
+        _ => Status::NoReplicas { replicas: 0 },
     }
 }
 
-fn condition(kind: &str, holds: bool, reason: &str, message: &str, at: Timestamp) -> Value {
-    json!({"type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": message,
-        "lastUpdateTime": time(at), "lastTransitionTime": time(at)})
+fn condition(kind: &'static str, holds: bool, reason: &'static str, message: &str, at: Timestamp) -> Condition {
+    let (status, message) = (if holds { "True" } else { "False" }, message.to_owned());
+    let checked_at = CheckedAt::LastUpdateTime(time(at));
+    Condition { r#type: kind, status, reason, message, last_transition_time: time(at), checked_at }
 }
 
-fn conditions(service: &Service, counts: Counts) -> Value {
+fn conditions(service: &Service, counts: Counts) -> [Condition; 2] {
     let Counts { desired, live, updated, ready, changed_at, .. } = counts;
     // A quarter may be missing, as by the default strategy.
     let is_available = ready >= desired - desired / 4;
@@ -126,26 +251,33 @@ fn conditions(service: &Service, counts: Counts) -> Value {
         }
         None => condition("Progressing", true, "ReplicaSetUpdated", "Pods are being started.", changed_at),
     };
-    json!([available, progressing])
+    [available, progressing]
 }
 
-pub fn job(service: &Service, counts: Counts) -> Value {
+pub fn job(service: &Service, counts: Counts) -> Status {
     let Counts { desired, live, ready, succeeded, failed, began_at, ended_at, .. } = counts;
     let began_at = began_at.unwrap_or(service.meta.created_at);
     let changed_at = ended_at.unwrap_or(began_at);
-    let mut status = json!({"active": live, "ready": ready, "succeeded": succeeded, "failed": failed,
-        "startTime": time(began_at)});
-    let condition = |kind: &str, reason: &str, message: &str| {
-        json!([{"type": kind, "status": "True", "reason": reason, "message": message, "lastProbeTime": time(changed_at),
-            "lastTransitionTime": time(changed_at)}])
-    };
     let attempts = service.spec.task.restart.as_ref().and_then(|restart| restart.max_attempts).unwrap_or(0);
-    if desired > 0 && succeeded >= desired {
-        status["completionTime"] = json!(time(changed_at));
-        status["conditions"] = condition("Complete", "CompletionsReached", "All pods succeeded.");
-    } else if live == 0 && failed > attempts {
-        let text = "Job has reached the specified backoff limit";
-        status["conditions"] = condition("Failed", "BackoffLimitExceeded", text);
+    let is_complete = desired > 0 && succeeded >= desired;
+    let end = match is_complete {
+        true => Some(("Complete", "CompletionsReached", "All pods succeeded.")),
+        false if live == 0 && failed > attempts => {
+            Some(("Failed", "BackoffLimitExceeded", "Job has reached the specified backoff limit"))
+        }
+        false => None,
+    };
+    let ended = |(kind, reason, message)| Condition {
+        checked_at: CheckedAt::LastProbeTime(time(changed_at)),
+        ..condition(kind, true, reason, message, changed_at)
+    };
+    Status::Job {
+        active: live,
+        ready,
+        succeeded,
+        failed,
+        start_time: time(began_at),
+        completion_time: is_complete.then(|| time(changed_at)),
+        conditions: end.map(ended).into_iter().collect(),
     }
-    status
 }

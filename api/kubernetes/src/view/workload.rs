@@ -78,7 +78,7 @@ impl World {
             object["metadata"]["annotations"][REVISION] = json!(number.to_string());
         }
         let Some(service) = self.service_of(document) else {
-            object["status"] = status::none(kind.kind);
+            object["status"] = json!(status::none(kind.kind));
             return finished(kind, object);
         };
         let applied = Applied::of(&service);
@@ -88,7 +88,7 @@ impl World {
         let tasks = self.0.tasks_of(service.id);
         let counts = Counts::of(&service, &tasks, service.iteration());
         let name = format!("{}-{hash}", document.name());
-        object["status"] = status::of(kind.kind, &service, counts, applied.generation, &name);
+        object["status"] = json!(status::of(kind.kind, &service, counts, applied.generation, &name));
         let versions = tasks.iter().map(|task| task.meta.version.0);
         let version = versions.chain([document.meta.version.0, service.meta.version.0]).max();
         object["metadata"]["resourceVersion"] = json!(version.unwrap_or_default().to_string());

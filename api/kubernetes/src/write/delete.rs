@@ -11,7 +11,6 @@ use crate::kinds::Class;
 use crate::options::{DeleteOptions, Propagation};
 use crate::refusal::Refusal;
 use crate::request::Target;
-use crate::schema::check;
 use crate::selector::Selector;
 use crate::view::World;
 use crate::view::meta::{self, time};
@@ -98,15 +97,6 @@ pub async fn all(
     let object =
         json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": {}, "items": found});
     Ok(Answer { object, is_new: false, warnings })
-}
-
-/// The `DeleteOptions` of an `Eviction` (policy/v1). An unknown key is refused: it may be meant as them.
-pub fn options_of_eviction(mut eviction: Value) -> Result<Value, Refusal> {
-    let options = eviction.as_object_mut().and_then(|eviction| eviction.remove("deleteOptions"));
-    match check::check("policy/v1.Eviction", &mut eviction).unknown.first() {
-        Some(field) => Err(Refusal::bad(format!("the eviction cannot be read: unknown field {field:?}"))),
-        None => Ok(options.unwrap_or_default()),
-    }
 }
 
 /// Stops a pod; its workload gets another one on a node that takes pods. Nothing replaces a bare pod, here as in Kubernetes.

@@ -22,7 +22,7 @@ pub use change::random_end;
 pub use scale::get_scale;
 pub use store::{Answer, Managers};
 
-use crate::options::{DeleteOptions, WriteOptions};
+use crate::options::{DeleteBody, DeleteOptions, WriteOptions};
 use crate::refusal::Refusal;
 use crate::request::{Call, Target, Verb};
 use crate::view::hidden::hide;
@@ -48,7 +48,8 @@ pub async fn answer(
 
 async fn remove(cluster: &(impl Source + Sink), call: &mut Call, target: &Target) -> Result<Answer, Refusal> {
     let is_eviction = target.sub == "eviction";
-    let body = if is_eviction { delete::options_of_eviction(call.object().await?)? } else { call.object().await? };
+    let body = call.object().await?;
+    let body = if is_eviction { DeleteBody::of_eviction(body)? } else { DeleteBody::of_deletion(body)? };
     let (options, dry_run) = DeleteOptions::read(&mut call.query, body, call.user.role)?;
     let store = Store::new(cluster, dry_run);
     match (is_eviction, &target.name) {

@@ -1,15 +1,43 @@
 //! `…/scale` (autoscaling/v1, `Scale`): the number of replicas of any workload that has one.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::change::{Change, PatchKind};
 use super::object;
 use super::store::{Answer, Store};
-use crate::options::WriteOptions;
+use crate::options::{WriteOptions, typed};
 use crate::patch;
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::World;
+
+/// What a client may set. The rest of a `Scale` is ignored, as in Kubernetes.
+#[derive(Default, Deserialize)]
+struct WantedScale {
+    #[serde(default)]
+    metadata: Precondition,
+    spec: Option<Spec>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Precondition {
+    resource_version: Option<String>,
+}
+
+/// An unknown key is refused: a misspelt `replicas` would scale to zero, which Go's clients leave out.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Spec {
+    replicas: u64,
+}
+
+#[derive(Serialize)]
+struct Status {
+    replicas: u64,
+    selector: String,
+}
 
 pub fn get_scale(world: &World, target: &Target) -> Result<Value, Refusal> {
     let object = world.get(target.kind, target.namespace(), target.name());
@@ -29,10 +57,9 @@ pub async fn set(store: &Store<'_>, target: &Target, change: Change, options: Wr
                 patch::merge(&mut scale, body)
             }
         }
-        // Go's clients leave out a zero.
-        let replicas = if scale["spec"] == json!({}) { Some(0) } else { scale["spec"]["replicas"].as_u64() };
-        let replicas = replicas.ok_or_else(|| Refusal::bad("spec.replicas is a whole number"))?;
-        let patch = json!({"metadata": {"resourceVersion": scale["metadata"]["resourceVersion"]}, "spec": {"replicas": replicas}});
+        let WantedScale { metadata: Precondition { resource_version }, spec } = typed("the scale", scale)?;
+        let spec = spec.ok_or_else(|| Refusal::bad("spec.replicas is a whole number"))?;
+        let patch = json!({"metadata": {"resourceVersion": resource_version}, "spec": spec});
         object::decide(world, target, &Change::Patch(patch, PatchKind::Merge), &options)
     };
     let answer = store.settle(target, decide).await?;
@@ -48,9 +75,10 @@ fn show(object: &Value) -> Value {
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();
     let meta = &object["metadata"];
+    let replicas = |of: &str| object[of]["replicas"].as_u64().unwrap_or(0);
     json!({"kind": "Scale", "apiVersion": "autoscaling/v1",
         "metadata": {"name": meta["name"], "namespace": meta["namespace"], "uid": meta["uid"],
             "resourceVersion": meta["resourceVersion"], "creationTimestamp": meta["creationTimestamp"]},
-        "spec": {"replicas": object["spec"]["replicas"].as_u64().unwrap_or(0)},
-        "status": {"replicas": object["status"]["replicas"].as_u64().unwrap_or(0), "selector": selector.join(",")}})
+        "spec": Spec { replicas: replicas("spec") },
+        "status": Status { replicas: replicas("status"), selector: selector.join(",") }})
 }

@@ -200,6 +200,8 @@ async fn misspelt_options_of_a_deletion_are_refused_and_preconditions_hold() {
     ] {
         assert_eq!(code(WEB, body).await, Some(400));
     }
+    let misspelt = json!({"spec": {"replica": 3}});
+    assert_eq!(send(&fake, Role::Admin, "PUT", &format!("{WEB}/scale"), &misspelt).await.unwrap_err().code, 400);
     assert_eq!(code(&format!("{WEB}?dryRun=true"), json!({})).await, Some(400));
     assert_eq!(code(WEB, json!({"preconditions": {"uid": "other"}})).await, Some(409));
     let pod = fake.world().pods(None)[0]["metadata"]["name"].as_str().unwrap().to_owned();
