@@ -1,6 +1,8 @@
-//! All Markdown files of the repository: their links resolve.
+//! All Markdown files of the repository: their links resolve, and their prose can be read in a diff.
 
 use std::path::{Path, PathBuf};
+
+const MAX_LINE_CHARACTERS: usize = 120;
 
 #[test]
 fn relative_links_and_their_anchors_resolve() {
@@ -16,6 +18,20 @@ fn relative_links_and_their_anchors_resolve() {
         }
     }
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+/// Rows of tables and lines of code are exempt, because they cannot be wrapped.
+#[test]
+fn no_line_of_prose_exceeds_120_characters() {
+    let mut long = Vec::new();
+    for (file, text) in pages() {
+        for (number, line) in unfenced(&text) {
+            if line.chars().count() > MAX_LINE_CHARACTERS && !line.trim_start().starts_with('|') {
+                long.push(format!("{}:{number}", file.display()));
+            }
+        }
+    }
+    assert!(long.is_empty(), "lines of more than {MAX_LINE_CHARACTERS} characters:\n{}", long.join("\n"));
 }
 
 #[test]
