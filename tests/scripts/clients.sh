@@ -90,6 +90,24 @@ find_docker_engine() {
   export DOCKER_ENGINE
 }
 
+# Docker's engine of Debian unstable as DOCKER_ENGINE, a folder that also has the libraries it needs. Fails where those
+# packages cannot be had.
+find_newest_docker_engine() {
+  local place=${CARGO_TARGET_DIR:-$top/target}/docker-unstable package
+  if [ ! -e "$place/complete" ]; then
+    say 'unpacking the Docker of Debian unstable'
+    mkdir -p "$place"/apt/{lists,archives}/partial
+    echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian unstable main' >"$place/apt/sources.list"
+    local apt=(apt-get -qq -o "Dir::Etc::sourcelist=$place/apt/sources.list" -o Dir::Etc::sourceparts=- -o Dir::State::status=/dev/null
+      -o "Dir::State::lists=$place/apt/lists" -o "Dir::Cache=$place/apt" -o APT::Sandbox::User=root)
+    (cd "$place/apt" && "${apt[@]}" update && "${apt[@]}" download docker.io containerd runc libc6 libseccomp2 libsystemd0) || return 1
+    for package in "$place"/apt/*.deb; do dpkg-deb -x "$package" "$place"; done
+    rm -r "$place/apt"
+    touch "$place/complete"
+  fi
+  export DOCKER_ENGINE=$place
+}
+
 # A program of others that the tests run as a service: Debian's nginx.
 find_nginx() {
   local place="${CARGO_TARGET_DIR:-$top/target}/nginx"

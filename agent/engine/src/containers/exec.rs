@@ -127,7 +127,7 @@ impl Containers {
         self.publish(entry.id, EventKind::ExecStart(session.event(exec)));
         let begun = self.exec_begin(exec, &session, &entry, detach, tty, size).await;
         if let Err(e) = &begun {
-            self.end_session(exec, &session, super::start::exit_code_for_failure(&e.to_string(), 126));
+            self.end_session(exec, &session, super::start::exit_code_for_failure(&e.to_string().to_lowercase(), 126));
         }
         begun
     }
