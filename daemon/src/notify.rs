@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// Time between two looks at the cluster.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit of a message.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 type Webhooks = [(Arc<Document>, Webhook)];
 
@@ -120,7 +120,7 @@ async fn deliver(document: &Document, webhook: &Webhook, message: &serde_json::V
 /// POST of a message. The error does not name the address, which may contain a secret.
 pub async fn send(url: &str, message: &serde_json::Value) -> Result<(), String> {
     let client = reqwest::Client::builder()
-        .timeout(PATIENCE)
+        .timeout(TIMEOUT)
         .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
         .build()

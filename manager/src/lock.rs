@@ -14,7 +14,7 @@ use crate::raft::keys::{DataKeys, KeyError, UnlockKey};
 use crate::store::Store;
 
 /// Time limit of a read barrier, and the pause after a failure.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What protects a Raft folder.
@@ -83,7 +83,7 @@ impl Lock {
             return true;
         }
         // A manager that has just started may still apply old entries, while its operator has the latest key.
-        if raft.read_index(PATIENCE).await.is_err() {
+        if raft.read_index(TIMEOUT).await.is_err() {
             return false;
         }
         let Some(wanted) = wanted(store) else { return true };

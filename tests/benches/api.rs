@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use skep_tests::api::Api;
 use skep_tests::{Lab, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SERVICES: usize = 1000;
 const TASKS: usize = 5000;
 /// Time for which configs are created with one number of clients.
@@ -37,12 +37,12 @@ fn all(sockets: &[String]) {
     services(sockets);
     lists(&sockets[0]);
     for id in ids(&sockets[0], "/services") {
-        Api::new(&sockets[0], PATIENCE).call("DELETE", &format!("/services/{id}"), None).unwrap();
+        Api::new(&sockets[0], TIMEOUT).call("DELETE", &format!("/services/{id}"), None).unwrap();
     }
 }
 
 fn ids(socket: &str, path: &str) -> Vec<String> {
-    let list = Api::new(socket, PATIENCE).get(path).unwrap();
+    let list = Api::new(socket, TIMEOUT).get(path).unwrap();
     list.as_array().unwrap().iter().map(|o| o["ID"].as_str().unwrap().to_owned()).collect()
 }
 
@@ -53,7 +53,7 @@ fn parallel(sockets: &[String], clients: usize, client: impl Fn(usize, &mut Api)
     let mut times: Vec<Duration> = std::thread::scope(|scope| {
         let run = |number: usize| {
             let (socket, client) = (&sockets[number % sockets.len()], &client);
-            scope.spawn(move || client(number, &mut Api::new(socket, PATIENCE)))
+            scope.spawn(move || client(number, &mut Api::new(socket, TIMEOUT)))
         };
         let running: Vec<_> = (0..clients).map(run).collect();
         running.into_iter().flat_map(|c| c.join().unwrap()).collect()
@@ -135,7 +135,7 @@ fn lists(socket: &str) {
         })
     };
     get("/services", 200).print(&format!("GET /services, {SERVICES} services"));
-    let mut api = Api::new(socket, PATIENCE);
+    let mut api = Api::new(socket, TIMEOUT);
     api.call("POST", "/services/create", Some(&spec("bench-pending", TASKS, &["node.labels.nowhere==1"]))).unwrap();
     eventually("every task waits for a node", || {
         let tasks = api.get("/tasks")?;

@@ -17,7 +17,7 @@ use skep_tests::{Lab, eventually};
 
 const CLIENTS: usize = 16;
 const REPLICAS: usize = 8;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long clients write before and after the leader fails.
 const BEFORE: Duration = Duration::from_millis(1000);
 const AFTER: Duration = Duration::from_secs(4);
@@ -95,7 +95,7 @@ fn one(lab: &Lab, prefix: &str, take: &str, give: &str) -> Outcome {
 
     wait_for_three(lab);
     let mut problems = Vec::new();
-    let mut m = Api::new(lab.socket(managers.iter().find(|m| **m != leader).unwrap()), PATIENCE);
+    let mut m = Api::new(lab.socket(managers.iter().find(|m| **m != leader).unwrap()), TIMEOUT);
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for config in m.get("/configs").unwrap().as_array().unwrap() {
         let field = |pointer: &str| config.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -110,7 +110,7 @@ fn one(lab: &Lab, prefix: &str, take: &str, give: &str) -> Outcome {
     let all: Vec<String> = found.into_values().flatten().collect();
     std::thread::scope(|scope| {
         for ids in all.chunks(all.len().div_ceil(CLIENTS).max(1)) {
-            let mut api = Api::new(lab.socket(&leader), PATIENCE);
+            let mut api = Api::new(lab.socket(&leader), TIMEOUT);
             scope.spawn(move || {
                 for id in ids {
                     api.call("DELETE", &format!("/configs/{id}"), None).unwrap();
@@ -133,7 +133,7 @@ fn longest_pause(writes: &[Write], from: Instant, to: Instant) -> Duration {
 
 /// Creates configs until `stop` is set, and switches to the next manager after a failure.
 fn write(stop: &AtomicBool, sockets: &[String], number: usize, prefix: &str) -> (Vec<Write>, usize) {
-    let mut managers: Vec<Api> = sockets.iter().map(|s| Api::new(s, PATIENCE)).collect();
+    let mut managers: Vec<Api> = sockets.iter().map(|s| Api::new(s, TIMEOUT)).collect();
     let (mut writes, mut unknown, mut manager) = (Vec::new(), 0, number);
     for n in 0.. {
         if stop.load(Ordering::Relaxed) {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use skep_tests::Lab;
 use skep_tests::api::Api;
 
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 /// Polling interval for the client's memory and the cluster's tasks.
 const POLL: Duration = Duration::from_millis(5);
 
@@ -92,7 +92,7 @@ fn until_running(lab: &Lab, count: usize) {
         if running >= count {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{running} of {count} tasks run");
+        assert!(began.elapsed() < TIMEOUT, "{running} of {count} tasks run");
         std::thread::sleep(POLL * 20);
     }
 }

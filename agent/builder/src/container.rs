@@ -25,7 +25,7 @@ use super::{NodeBuilder, errors};
 use skep_runner::Owner;
 
 /// Time for the end of a stream after the command has ended: a process that it left in the background may hold it.
-const STREAM_PATIENCE: Duration = Duration::from_secs(2);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A command with all that it runs with. Its key in the cache is made of every field, and its container of nothing else.
 #[derive(Hash)]
@@ -191,7 +191,7 @@ impl NodeBuilder {
             }
         };
         // An open stream is no reason to wait longer: the processes are gone soon.
-        let _ = tokio::time::timeout(STREAM_PATIENCE, rest).await;
+        let _ = tokio::time::timeout(STREAM_TIMEOUT, rest).await;
         if !error.is_empty() {
             return Err(BuildError::new(BuildErrorKind::Failed, error));
         }

@@ -9,7 +9,7 @@ use super::NodeEngine;
 use crate::host;
 
 /// How long a manager may take to accept a connection.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeEngine {
     pub(super) async fn doctor(&self, question: &Question) -> Report {
@@ -28,11 +28,11 @@ impl NodeEngine {
 }
 
 async fn manager(member: &Member, address: std::net::SocketAddr) -> Check {
-    let connecting = tokio::time::timeout(PATIENCE, tokio::net::TcpStream::connect(address));
+    let connecting = tokio::time::timeout(TIMEOUT, tokio::net::TcpStream::connect(address));
     let reached = match connecting.await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer in {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("no answer in {} s", TIMEOUT.as_secs())),
     };
     judge_manager(address, reached).with(&member.name)
 }

@@ -31,7 +31,7 @@ const TASKS: u32 = 10;
 const NAMES: [&str; 3] = ["service7", "tasks.service7", "nobody"];
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// Timeout for a reply.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() {
     let words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
@@ -153,7 +153,7 @@ fn load(to: SocketAddr, name: &str, in_flight: usize, time: Duration) -> Run {
             if ready {
                 assert!(socket.recv(&mut buffer).expect("an answer") >= question.len());
                 taken.push(now - *asked);
-            } else if now - *asked > PATIENCE {
+            } else if now - *asked > TIMEOUT {
                 unanswered += 1;
             } else {
                 continue;

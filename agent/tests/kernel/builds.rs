@@ -1,4 +1,4 @@
-//! Image builds on a real kernel, as faces request them.
+//! Image builds on a real kernel, as APIs request them.
 
 use std::collections::BTreeMap;
 use std::path::Path;

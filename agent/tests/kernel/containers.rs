@@ -20,7 +20,7 @@ use skep_proto::model::{ContainerId, ContainerSpec};
 use skep_runner::Owner;
 use skep_runner::network::{NetworkLayer, SandboxRequest};
 use skep_test_support::programs::busybox_archive;
-use skep_test_support::{PATIENCE, eventually_async};
+use skep_test_support::{TIMEOUT, eventually_async};
 
 use crate::support::{CHOSEN, NoPeers, Parts, now, number};
 use tokio_util::sync::CancellationToken;
@@ -120,7 +120,7 @@ fn port(host_port: Option<u16>) -> PortBinding {
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("took longer than a minute")
+    tokio::time::timeout(TIMEOUT, future).await.expect("took longer than a minute")
 }
 
 /// All of standard output until the end.

@@ -1,7 +1,7 @@
 //! Building images from Dockerfiles.
 //!
-//! A face translates its protocol into a [`BuildRequest`]: what to build, and how to get the client's files and secrets.
-//! The node's [`Builder`] does the work and reports it as [`BuildEvent`]s. What becomes of the result is the face's
+//! An API translates its protocol into a [`BuildRequest`]: what to build, and how to get the client's files and secrets.
+//! The node's [`Builder`] does the work and reports it as [`BuildEvent`]s. What becomes of the result is the API's
 //! decision: an image in the node's store, files, or an archive.
 
 use std::any::Any;

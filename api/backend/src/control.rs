@@ -1,4 +1,4 @@
-//! The cluster as faces see it.
+//! The cluster as APIs see it.
 //!
 //! [`Swarm`] answers on every daemon: is there a cluster, make one, join one, leave it. [`ControlPlane`] answers on
 //! managers only. Every read is linearizable and every write is on disk on a majority before it returns, whichever

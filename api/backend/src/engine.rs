@@ -1,4 +1,4 @@
-//! This node's containers, images, volumes and local networks, as faces see them.
+//! This node's containers, images, volumes and local networks, as APIs see them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -14,7 +14,7 @@ use crate::{Backend, BackendError, ControlError};
 /// Nodes that are asked at the same time.
 const PARALLEL: usize = 16;
 /// How long a node may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Backend {
     /// The images of all nodes; without a cluster, those of this node.
@@ -78,8 +78,8 @@ impl Backend {
                 false => self.remote.storage(node).await.map_err(|error| error.to_string()),
             }
         };
-        let late = |_| Err(format!("no answer in {} s", PATIENCE.as_secs()));
-        tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(late)
+        let late = |_| Err(format!("no answer in {} s", TIMEOUT.as_secs()));
+        tokio::time::timeout(TIMEOUT, asking).await.unwrap_or_else(late)
     }
 }
 

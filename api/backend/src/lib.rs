@@ -34,7 +34,7 @@ pub use control::{ControlError, ControlPlane, Swarm};
 pub use engine::{Engine, EngineError};
 pub use remote::{RemoteEngines, RemoteError};
 
-/// What a face needs on one node.
+/// What an API needs on one node.
 #[derive(Clone)]
 pub struct Backend {
     pub swarm: Arc<dyn Swarm>,

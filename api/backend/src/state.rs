@@ -1,4 +1,4 @@
-//! The cluster's state as one consistent version, for faces that show much of it and follow its changes.
+//! The cluster's state as one consistent version, for APIs that show much of it and follow its changes.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

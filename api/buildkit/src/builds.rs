@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::wire::{HistoryRecord, ReturnRequest, SolveRequest, StatusResponse};
 
 /// How long a call waits for the start of its build: `Solve`, `Status` and the bridge's calls come in any order.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a build is remembered after its end, for a client that asks for its progress late.
 const MEMORY: Duration = Duration::from_secs(5);
 /// How long a result is kept for builds that begin with it.
@@ -73,7 +73,7 @@ impl Builds {
     pub async fn started(&self, id: &str) -> Result<(Arc<Build>, SolveRequest), Status> {
         let build = self.get(id);
         let mut requests = build.request.subscribe();
-        let request = tokio::time::timeout(PATIENCE, requests.wait_for(Option::is_some)).await;
+        let request = tokio::time::timeout(TIMEOUT, requests.wait_for(Option::is_some)).await;
         match request.ok().and_then(Result::ok).and_then(|request| request.clone()) {
             Some(request) => Ok((build, request)),
             None => {

@@ -20,7 +20,7 @@ use crate::wire::{
 };
 
 /// How long a build waits for its session, whose connection may come later than the build.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Headers that a client may send: a call of `DiffCopy` repeats its patterns.
 const HEADER_BYTES: u32 = 1 << 20;
 
@@ -90,7 +90,7 @@ impl Sessions {
             }
         };
         let gone = |_| BuildError::new(BuildErrorKind::Canceled, "the client of this build has no session: it is gone");
-        tokio::time::timeout(PATIENCE, connected).await.map_err(gone)
+        tokio::time::timeout(TIMEOUT, connected).await.map_err(gone)
     }
 
     /// Identifies the client's folders across builds; `None` if unknown.

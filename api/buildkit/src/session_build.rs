@@ -1,4 +1,5 @@
-//! Builds that are one request: `POST /build` with a session. So build the docker CLIs 18.09 to 20.10 with `DOCKER_BUILDKIT=1`.
+//! Builds that are one request: `POST /build` with a session. Docker CLIs 18.09 to 20.10 build this way with
+//! `DOCKER_BUILDKIT=1`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 
 use crate::serve::record;
 use crate::view::meta::dns_label;
-use crate::write::random_end;
+use crate::write::random_suffix;
 
 /// The document that turns the API on, on all managers.
 pub const RECORD: &str = "settings.skep//kubernetes";
@@ -99,7 +99,7 @@ impl Local {
         }
         let control = self.backend.control()?;
         let user: String = dns_label(&request.user).chars().take(MAX_NAME).collect();
-        let name = format!("kubectl-{}-{}", user.trim_end_matches('-'), random_end());
+        let name = format!("kubectl-{}-{}", user.trim_end_matches('-'), random_suffix());
         let expires = (self.backend.clock)().after(Duration::from_secs(request.ttl));
         let token = create_token(&*control, &name, request.role, Some(expires)).await?;
         self.open(&*control).await?;

@@ -85,9 +85,9 @@ impl Api {
 
     /// The token, and what ends its streams: its removal, its expiry, or that the API is turned off.
     async fn user(&self, token: &str) -> Result<(Token, Credential), Refusal> {
-        let stranger = || Refusal::new(401, "Unauthorized", "Unauthorized");
+        let unauthorized = || Refusal::new(401, "Unauthorized", "Unauthorized");
         if !is_token(token) {
-            return Err(stranger());
+            return Err(unauthorized());
         }
         let (control, now) = (self.backend.control()?, (self.backend.clock)());
         let find = |state: &dyn ClusterState| {
@@ -99,7 +99,7 @@ impl Api {
             return Ok(found);
         }
         // Another manager may have just created the token.
-        find(&*control.current_state().await?).ok_or_else(stranger)
+        find(&*control.current_state().await?).ok_or_else(unauthorized)
     }
 
     async fn answer(&self, call: &mut Call, credential: &Credential) -> Result<Response<Body>, Refusal> {

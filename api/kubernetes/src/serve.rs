@@ -27,7 +27,7 @@ use crate::access;
 use crate::api::{Api, Authenticated};
 
 /// Time limit for a handshake, and for the headers of a request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which a node checks whether its manager has started, stopped or been replaced, and a manager retries a port that is in use.
 const RETRY: Duration = Duration::from_secs(1);
 /// Connections at a time. kubectl has one or two, a controller one for each kind at most.
@@ -112,7 +112,7 @@ impl Api {
 
     async fn serve(self, stream: TcpStream, config: Arc<ServerConfig>, has_token: Arc<AtomicBool>) {
         let _ = stream.set_nodelay(true);
-        let accepted = tokio::time::timeout(PATIENCE, TlsAcceptor::from(config).accept(stream)).await;
+        let accepted = tokio::time::timeout(TIMEOUT, TlsAcceptor::from(config).accept(stream)).await;
         let Ok(Ok(stream)) = accepted else { return };
         let service = service_fn(move |request: http::Request<Incoming>| {
             let (api, has_token) = (self.clone(), Arc::clone(&has_token));
@@ -123,8 +123,8 @@ impl Api {
             }
         });
         let mut server = auto::Builder::new(TokioExecutor::new());
-        server.http1().timer(TokioTimer::new()).header_read_timeout(PATIENCE);
-        server.http2().timer(TokioTimer::new()).max_header_list_size(MAX_HEADERS).keep_alive_interval(PATIENCE);
+        server.http1().timer(TokioTimer::new()).header_read_timeout(TIMEOUT);
+        server.http2().timer(TokioTimer::new()).max_header_list_size(MAX_HEADERS).keep_alive_interval(TIMEOUT);
         if let Err(error) = server.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
             tracing::debug!(error, "a connection to the Kubernetes API ended");
         }
@@ -143,8 +143,8 @@ impl Open {
         if self.0.len() < limit {
             return true;
         }
-        let stranger = self.0.iter().position(|(_, has_token)| !has_token.load(Ordering::Relaxed));
-        stranger.and_then(|oldest| self.0.remove(oldest)).map(|(task, _)| task.abort()).is_some()
+        let anonymous = self.0.iter().position(|(_, has_token)| !has_token.load(Ordering::Relaxed));
+        anonymous.and_then(|oldest| self.0.remove(oldest)).map(|(task, _)| task.abort()).is_some()
     }
 }
 
@@ -178,9 +178,9 @@ mod tests {
         for has_token in [true, false, true] {
             open.0.push_back((tasks.spawn(std::future::pending()), Arc::new(has_token.into())));
         }
-        let stranger = open.0[1].0.id();
+        let anonymous = open.0[1].0.id();
         assert!(open.make_room(3));
-        assert_eq!(tasks.join_next().await.unwrap().unwrap_err().id(), stranger);
+        assert_eq!(tasks.join_next().await.unwrap().unwrap_err().id(), anonymous);
         assert!(!open.make_room(2), "users keep their connections");
     }
 }

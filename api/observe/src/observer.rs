@@ -1,4 +1,4 @@
-//! The cluster as faces show it, made once for all readers: overview, findings, history, loads.
+//! The cluster as APIs show it, made once for all readers: overview, findings, history, loads.
 //!
 //! Nothing runs while nobody reads.
 

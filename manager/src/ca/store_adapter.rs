@@ -15,7 +15,7 @@ use crate::rpc::Roles;
 use crate::store::{Change, Group, Outcome, Propose, Refusal, State, Store, Watch};
 
 /// Time limit of a read barrier.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// [`CaStore`] on any manager: reads after a barrier, writes through the proposer.
 pub struct StoreCa {
@@ -30,7 +30,7 @@ impl StoreCa {
     }
 
     async fn read(&self) -> Result<Arc<State>, CaStoreError> {
-        self.raft.read_index(PATIENCE).await.map_err(unavailable)?;
+        self.raft.read_index(TIMEOUT).await.map_err(unavailable)?;
         Ok(self.store.view())
     }
 }

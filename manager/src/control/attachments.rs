@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use skep_backend::control::ControlError;
 use skep_proto::model::{ContainerId, Network, NetworkId, NodeId, TaskId, TaskState};
 
-use super::{Control, PATIENCE, from_proposal, networks, refusal};
+use super::{Control, TIMEOUT, from_proposal, networks, refusal};
 use crate::store::{Attached, Change, Group, Outcome, Reference, State, TaskRef, TaskRow};
 
 /// Attempts to remove an attachment while others change it.
@@ -77,7 +77,7 @@ impl Control {
             }
             None => self.create_attachment(&state, request, network.id).await?,
         };
-        match tokio::time::timeout(PATIENCE, self.wait_for_addresses(task)).await {
+        match tokio::time::timeout(TIMEOUT, self.wait_for_addresses(task)).await {
             Ok(Ok(addresses)) => Ok(Attachment { network: network.id, addresses }),
             Ok(Err(error)) => {
                 self.remove_attachment(task).await?;

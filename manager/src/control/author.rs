@@ -36,12 +36,12 @@ pub(super) fn sign(group: &Group, state: &State, author: &str) -> Group {
     for change in &group.changes {
         match change {
             Change::Put { kind, id, if_version, bytes } => {
-                let bytes = convert::sign(bytes, author);
+                let bytes = convert::with_author(bytes, author);
                 changes.push(Change::Put { kind: *kind, id: *id, if_version: *if_version, bytes });
             }
             Change::Delete { kind, id, if_version } => match present(state, *kind, *id) {
                 Some((version, bytes)) if [0, version].contains(if_version) && bytes.len() <= MAX_REWRITTEN => {
-                    let bytes = convert::sign(&bytes, author);
+                    let bytes = convert::with_author(&bytes, author);
                     changes.push(Change::Put { kind: *kind, id: *id, if_version: version, bytes });
                     changes.push(Change::Delete { kind: *kind, id: *id, if_version: 0 });
                 }

@@ -1,4 +1,4 @@
-//! Documents: objects that a face stores.
+//! Documents: objects that an API stores.
 
 use std::sync::Arc;
 

@@ -74,7 +74,7 @@ pub use state::View;
 pub use volumes::VolumeService;
 
 /// How long a call waits for the other managers.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Vitals of tasks, which only the manager that holds the sessions has.
 #[async_trait]
@@ -146,7 +146,7 @@ impl Control {
 
     /// A state that includes every write acknowledged before this call.
     async fn read(&self) -> Result<Arc<State>, ControlError> {
-        self.parts.raft.read_index(PATIENCE).await.map_err(|error| match error {
+        self.parts.raft.read_index(TIMEOUT).await.map_err(|error| match error {
             RaftError::Timeout(_) => ControlError::Timeout,
             _ => ControlError::NoLeader,
         })?;

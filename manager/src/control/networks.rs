@@ -4,7 +4,7 @@ use std::sync::Arc;
 use skep_backend::control::{ControlError, ObjectFilter};
 use skep_proto::model::{Meta, Network, NetworkId, NetworkSpec, addressing};
 
-use super::{Control, PATIENCE, lookup, names};
+use super::{Control, TIMEOUT, lookup, names};
 use crate::store::{Change, INGRESS, State};
 
 /// Names of networks that every node has for itself.
@@ -50,7 +50,7 @@ impl Control {
                 state = watch.next().await.ok_or(ControlError::NoLeader)?.0;
             }
         };
-        match tokio::time::timeout(PATIENCE, allocated).await {
+        match tokio::time::timeout(TIMEOUT, allocated).await {
             Ok(result) => result,
             Err(_) => Err(ControlError::FailedPrecondition(
                 "the network was created, but no subnet is free for it yet: remove unused networks or name one with \

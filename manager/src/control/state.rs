@@ -1,4 +1,4 @@
-//! Versions of the store as faces see them.
+//! Versions of the store as APIs see them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

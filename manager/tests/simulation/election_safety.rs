@@ -7,11 +7,11 @@ use crate::run;
 #[test]
 fn no_term_has_two_leaders() {
     run::check_seeds("election_safety", |report| {
-        assert!(!report.reigns.is_empty(), "nobody ever led");
+        assert!(!report.leaderships.is_empty(), "nobody ever led");
         let mut leaders = BTreeMap::new();
-        for reign in &report.reigns {
-            let first = *leaders.entry(reign.term).or_insert(reign.member);
-            assert_eq!(first, reign.member, "term {} had two leaders", reign.term);
+        for leadership in &report.leaderships {
+            let first = *leaders.entry(leadership.term).or_insert(leadership.member);
+            assert_eq!(first, leadership.member, "term {} had two leaders", leadership.term);
         }
     });
 }

@@ -68,7 +68,7 @@ pub struct Call {
 
 /// A manager that was observed as leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reign {
+pub struct Leadership {
     pub term: u64,
     pub member: RaftId,
 }
@@ -78,7 +78,7 @@ pub struct Reign {
 pub struct Report {
     pub calls: Vec<Call>,
     /// All observed leaders, by term.
-    pub reigns: Vec<Reign>,
+    pub leaderships: Vec<Leadership>,
     /// Logs of all members, taken repeatedly at the same moment.
     pub logs: Vec<BTreeMap<RaftId, Vec<LogSummary>>>,
     /// Digests by index, of each member and each start of it.
@@ -132,12 +132,12 @@ pub fn check_seeds(test: &str, check: impl Fn(&Report)) {
         }));
         match run {
             Ok(report) => println!(
-                "seed {seed}: {} calls, {} acknowledged writes, {} crashes, {} cuts, {} reigns",
+                "seed {seed}: {} calls, {} acknowledged writes, {} crashes, {} cuts, {} leaderships",
                 report.calls.len(),
                 report.acknowledged().count(),
                 report.crashes,
                 report.cuts,
-                report.reigns.len()
+                report.leaderships.len()
             ),
             Err(panic) => {
                 println!(
@@ -343,12 +343,12 @@ fn watch(world: &World, report: &mut Report) {
         if let Some((raft, _)) = &*member.running.borrow()
             && let Some(term) = raft.term_led()
         {
-            let reign = Reign { term, member: member.id };
-            if !report.reigns.contains(&reign) {
+            let leadership = Leadership { term, member: member.id };
+            if !report.leaderships.contains(&leadership) {
                 if std::env::var_os("SKEP_SIM_TRACE").is_some() {
-                    println!("{reign:?}");
+                    println!("{leadership:?}");
                 }
-                report.reigns.push(reign);
+                report.leaderships.push(leadership);
             }
         }
     }

@@ -64,15 +64,15 @@ pub fn decode<T: WireForm>(bytes: &[u8]) -> Result<T, DecodeError> {
 }
 
 /// Adds the author of a change to an encoded object, which stays the same object.
-pub fn sign(object: &[u8], author: &str) -> Bytes {
+pub fn with_author(object: &[u8], author: &str) -> Bytes {
     let authorship = objects::Authorship { author: author.to_owned() };
-    let mut signed = Vec::with_capacity(object.len() + authorship.encoded_len());
-    signed.extend_from_slice(object);
-    authorship.encode(&mut signed).expect("a vector grows as needed");
-    signed.into()
+    let mut extended = Vec::with_capacity(object.len() + authorship.encoded_len());
+    extended.extend_from_slice(object);
+    authorship.encode(&mut extended).expect("a vector grows as needed");
+    extended.into()
 }
 
-/// The author that [`sign`] added; empty without one.
+/// The author that [`with_author`] added; empty without one.
 pub fn author(object: &[u8]) -> String {
     objects::Authorship::decode(object).map(|found| found.author).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Documents: objects of a face that the store keeps and does not interpret, such as Kubernetes manifests and API tokens.
+//! Documents: objects of an API that the store keeps and does not interpret, such as Kubernetes manifests and API tokens.
 
 use super::secret::SecretData;
 use super::{DocumentId, Meta};

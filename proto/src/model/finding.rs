@@ -41,7 +41,7 @@ pub struct Advice {
     pub text: String,
     /// Empty if no single command does it.
     pub command: String,
-    /// The same as an action, for faces that can do it.
+    /// The same as an action, for APIs that can do it.
     pub action: Option<Action>,
 }
 

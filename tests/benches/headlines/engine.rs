@@ -15,7 +15,7 @@ use crate::group::Group;
 /// skep asks no registry for names of this kind, Docker none at all (see `start_docker`).
 pub const IMAGE: &str = "skep/busybox:test";
 /// A busy machine with Docker takes minutes for 100 replicas.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Starts dockerd as the lab starts skep: in a network of its own, on the same disk. What it writes outside its directories is
 /// caught in layers above /etc, /run and /opt.
@@ -68,7 +68,7 @@ impl Engine {
         let began = Instant::now();
         while let Err(error) = engine.api().call("POST", "/swarm/init", Some(&swarm)) {
             let has_ended = daemon.try_wait().unwrap().is_some();
-            if has_ended || began.elapsed() > PATIENCE / 5 {
+            if has_ended || began.elapsed() > TIMEOUT / 5 {
                 let text = fs::read_to_string(&log).unwrap_or_default();
                 let lines: Vec<&str> = text.lines().collect();
                 panic!(
@@ -87,7 +87,7 @@ impl Engine {
 
     /// A new connection: an engine may close one that was idle.
     pub fn api(&self) -> Api {
-        Api::new(&self.socket, PATIENCE)
+        Api::new(&self.socket, TIMEOUT)
     }
 
     /// Loads the image and starts a first container of each kind.
@@ -215,7 +215,7 @@ fn start_docker(dir: &Path, home: &Path, log: &Path) -> Child {
 fn until(what: &str, pause: Duration, mut look: impl FnMut() -> Result<(), String>) {
     let began = Instant::now();
     while let Err(seen) = look() {
-        assert!(began.elapsed() < PATIENCE, "not in {} s: {what}: {seen}", PATIENCE.as_secs());
+        assert!(began.elapsed() < TIMEOUT, "not in {} s: {what}: {seen}", TIMEOUT.as_secs());
         sleep(pause);
     }
 }

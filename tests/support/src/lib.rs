@@ -8,4 +8,4 @@ pub mod programs;
 pub mod waiting;
 
 pub use namespaces::{run, within};
-pub use waiting::{PATIENCE, eventually, eventually_async};
+pub use waiting::{TIMEOUT, eventually, eventually_async};

@@ -14,7 +14,7 @@ use super::etc::{default_etc, write_etc};
 use super::record::Record;
 use super::run::{self, Paths};
 use super::shim::Connection;
-use super::stop::KILL_PATIENCE;
+use super::stop::KILL_TIMEOUT;
 use super::{ContainerError, Containers, EventKind, NewContainer, WaitCondition, blocking, copy_up};
 use crate::log_drivers::with_default;
 use crate::runtime::mounts;
@@ -128,7 +128,7 @@ impl Containers {
         let processes = tokio::spawn(async move {
             if shim_is_left && let Ok(mut shim) = Connection::open(&paths.run()).await {
                 // The shim's answer is that it exits.
-                let _ = tokio::time::timeout(KILL_PATIENCE, shim.ask(Op::Shutdown(Shutdown {}))).await;
+                let _ = tokio::time::timeout(KILL_TIMEOUT, shim.ask(Op::Shutdown(Shutdown {}))).await;
             }
             let _permit = inner.permits.acquire().await;
             let ended = on_thread(move || run::end_processes(&cgroups, &id)).await;
@@ -218,7 +218,7 @@ impl Containers {
                     "You cannot remove a {word} container {id}. Stop the container before attempting removal or force remove"
                 )));
             }
-            self.end(id, Some(libc::SIGKILL), Some(KILL_PATIENCE)).await?;
+            self.end(id, Some(libc::SIGKILL), Some(KILL_TIMEOUT)).await?;
         }
         let mut run_state = entry.run_state.lock().await;
         if run_state.removed {
@@ -313,7 +313,7 @@ async fn join(task: Option<Background>) -> Option<std::io::Result<()>> {
 }
 
 async fn on_thread(work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
-    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
+    skep_io::thread::blocking(work).await
 }
 
 /// Limits the container's own layer, if that was asked for.

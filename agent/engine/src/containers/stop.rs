@@ -13,7 +13,7 @@ use super::{ContainerError, Containers, EventKind, blocking};
 /// Docker's grace period between the stop signal and SIGKILL.
 pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);
 /// How long a container may take to end after SIGKILL: the kernel may be writing its memory to disk.
-pub(super) const KILL_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Containers {
     /// Sends the stop signal, then SIGKILL after the grace period, and waits for the end. `Ok(false)`: it was not
@@ -67,7 +67,7 @@ impl Containers {
         };
         if tokio::time::timeout(grace, ended(&mut progress)).await.is_err() {
             let _ = self.signal(&entry, libc::SIGKILL).await;
-            if tokio::time::timeout(KILL_PATIENCE, ended(&mut progress)).await.is_err() {
+            if tokio::time::timeout(KILL_TIMEOUT, ended(&mut progress)).await.is_err() {
                 let text = format!("cannot stop container: {id}: it did not end after SIGKILL");
                 return Err(ContainerError::internal("stopping a container", std::io::Error::other(text)));
             }

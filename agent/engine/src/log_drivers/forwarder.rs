@@ -29,7 +29,7 @@ const FIRST_WAIT: Duration = Duration::from_millis(100);
 /// Longest wait between two attempts, unless the options ask for a longer one.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 /// How long the log of a removed container waits for its receiver.
-const FAREWELL: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the container does, as far as its log is concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +104,7 @@ impl Forwarder {
         let removed = async {
             // An error means that the daemon stops.
             let _ = farewell.wait_for(|p| Phase::from(p) == Phase::Removed).await;
-            tokio::time::sleep(FAREWELL).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         let is_complete = tokio::select! {
             () = self.send_all(&mut progress) => true,

@@ -89,7 +89,7 @@ fn is_wanted(query: &LogQuery, line: &LogLine) -> bool {
 
 /// Runs file operations on a thread of its own.
 pub(crate) async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    skep_io::thread::blocking(work).await
 }
 
 #[cfg(test)]

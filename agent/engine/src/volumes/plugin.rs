@@ -22,9 +22,9 @@ pub const DIRECTORY: &str = "/run/docker/plugins";
 /// Where files `NAME.spec` and `NAME.json` have the addresses of plugins.
 const DESCRIPTIONS: [&str; 2] = ["/etc/docker/plugins", "/usr/lib/docker/plugins"];
 /// Time limit for connecting, and for the calls that all plugins get, so that one that hangs delays little.
-const SHORT_PATIENCE: Duration = Duration::from_secs(5);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for an answer. Mounting may include a connection to a server.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longest answer in bytes.
 const MAX_ANSWER: usize = 16 << 20;
 const MEDIA_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
@@ -57,13 +57,13 @@ impl Plugin {
     /// # Errors
     /// [`VolumeError::NoSuchDriver`], [`VolumeError::Plugin`].
     pub fn find(places: &Places, name: &str) -> Result<Self, VolumeError> {
-        Self::activate(places, name, PATIENCE)
+        Self::activate(places, name, TIMEOUT)
     }
 
     /// The answers of all plugins, which are asked side by side. Those that fail are left out.
     pub fn ask_all<T: Send>(places: &Places, ask: impl Fn(Self) -> Result<T, VolumeError> + Sync) -> Vec<T> {
         let names = names(places);
-        let one = |name: &str| Self::activate(places, name, SHORT_PATIENCE).and_then(&ask);
+        let one = |name: &str| Self::activate(places, name, SHORT_TIMEOUT).and_then(&ask);
         std::thread::scope(|scope| {
             let asked: Vec<_> = names.iter().map(|name| scope.spawn(|| one(name))).collect();
             let answers = asked.into_iter().filter_map(|thread| thread.join().ok());
@@ -157,7 +157,7 @@ impl Plugin {
             Some(path) => Either::Left(UnixStream::connect(path).await?),
             None => {
                 let connecting = TcpStream::connect(self.address.trim_start_matches("tcp://"));
-                Either::Right(timeout(SHORT_PATIENCE, connecting).await??)
+                Either::Right(timeout(SHORT_TIMEOUT, connecting).await??)
             }
         };
         let (head, body) = skep_io::http::send(stream, request).await.map_err(io::Error::other)?.into_parts();

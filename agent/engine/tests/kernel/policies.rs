@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use skep_engine::containers::{ContainerError, NewContainer, StreamSelection, WaitCondition};
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::{ContainerRestart, ContainerStatus, ExecConfig, LogQuery};
-use skep_test_support::{PATIENCE, eventually_async};
+use skep_test_support::{TIMEOUT, eventually_async};
 
 use crate::support::{Node, read, within};
 
@@ -89,7 +89,7 @@ async fn a_paused_container_is_frozen_and_can_be_stopped() {
     // Output from before the pause may still be in the shim's pipe, so the count must become stable.
     let mut before = count().await;
     let mut unchanged = 0;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while unchanged < 10 {
         assert!(Instant::now() < deadline, "a paused container continues to write");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -98,7 +98,7 @@ async fn a_paused_container_is_frozen_and_can_be_stopped() {
         before = now;
     }
     node.containers.pause(id, false).await.unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while count().await == before {
         assert!(Instant::now() < deadline);
     }

@@ -16,7 +16,7 @@ use skep_proto::model::engine::{
 };
 use skep_proto::model::task::Resources;
 use skep_proto::model::{ContainerId, ContainerSpec, Timestamp};
-use skep_test_support::PATIENCE;
+use skep_test_support::TIMEOUT;
 use skep_test_support::mounts::unmount_below;
 use skep_test_support::programs::{busybox, shim};
 
@@ -147,7 +147,7 @@ impl Node {
     pub async fn has_logged(&self, id: ContainerId, lines: usize) {
         let all =
             LogQuery { stdout: true, stderr: true, follow: false, tail: None, since_nanos: None, until_nanos: None };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.containers.logs(id, all.clone()).unwrap().count().await < lines {
             assert!(Instant::now() < deadline, "fewer than {lines} lines within a minute");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -188,7 +188,7 @@ impl Drop for Node {
 }
 
 pub async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("took longer than a minute")
+    tokio::time::timeout(TIMEOUT, future).await.expect("took longer than a minute")
 }
 
 /// Output and errors until the end of the streams.

@@ -150,7 +150,8 @@ impl Filter {
     /// Input for `iptables-restore --noflush` that changes the table to `wanted` in one step.
     pub fn script(&self, wanted: &SkepRules) -> String {
         let mut script = "*filter\n".to_owned();
-        let mut line = |text: std::fmt::Arguments<'_>| writeln!(script, "{text}").expect("a text takes all");
+        let mut line =
+            |text: std::fmt::Arguments<'_>| writeln!(script, "{text}").expect("writing to a String cannot fail");
         let there = self.skep_rules();
         // Declaring a chain empties it.
         there.chains.keys().chain(wanted.chains.keys()).for_each(|chain| line(format_args!(":{chain} - [0:0]")));

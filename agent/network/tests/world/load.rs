@@ -15,7 +15,7 @@ pub const LIFE: Duration = Duration::from_millis(3);
 
 /// A longer connection counts as hanging: one that reaches no task would hang for two minutes. The limit leaves room
 /// for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers each client after [`LIFE`], then closes the connection.
 pub fn serve_slowly(netns: &Path) {
@@ -67,8 +67,8 @@ impl Clients {
 }
 
 fn ask(to: &SocketAddr) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(to, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"?")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;

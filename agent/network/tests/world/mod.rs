@@ -352,7 +352,7 @@ pub fn hold_tcp(netns: &Path, from: u16, to: impl Into<IpAddr>, port: u16) -> st
         };
         let fd = socket(family, SocketType::STREAM, None)?;
         sockopt::set_socket_reuseaddr(&fd, true)?;
-        sockopt::set_socket_timeout(&fd, sockopt::Timeout::Send, Some(PATIENCE))?;
+        sockopt::set_socket_timeout(&fd, sockopt::Timeout::Send, Some(TIMEOUT))?;
         bind(&fd, &SocketAddr::new(any, from))?;
         connect(&fd, &SocketAddr::new(to, port))?;
         Ok(TcpStream::from(fd))
@@ -363,7 +363,7 @@ pub fn hold_tcp(netns: &Path, from: u16, to: impl Into<IpAddr>, port: u16) -> st
 
 /// Reads from a connection until it is closed.
 pub fn read(mut stream: TcpStream) -> std::io::Result<String> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     Ok(text)
@@ -381,14 +381,14 @@ pub fn serve_udp(netns: &Path, port: u16, name: &str) {
     });
 }
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reply of a TCP server to a client in the namespace.
 pub fn ask_tcp(netns: &Path, to: &str) -> std::io::Result<String> {
     let to: SocketAddr = to.parse().unwrap();
     within(netns, move || {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
         Ok(text)
@@ -404,7 +404,7 @@ pub fn ask_udp(netns: &Path, to: &str) -> std::io::Result<String> {
         let any = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
         let socket = UdpSocket::bind((any, 0))?;
         socket.connect(to)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.send(b"?")?;
         let mut buffer = [0; 64];
         let length = socket.recv(&mut buffer)?;

@@ -25,7 +25,7 @@ const FRESH: Duration = Duration::from_secs(60);
 const PARALLEL: usize = 16;
 /// Nodes that are asked; in a larger cluster, those that come first.
 const MAX_NODES: usize = 100;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The latest answers, and their time.
 pub type Latest = std::sync::Mutex<Option<(Timestamp, Arc<Reports>)>>;
@@ -63,5 +63,5 @@ async fn ask(backend: &Backend, node: NodeId) -> Result<StorageReport, String> {
         }
         backend.remote.storage(node).await.map_err(|error| error.to_string())
     };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| Err("no answer in time".into()))
+    tokio::time::timeout(TIMEOUT, asking).await.unwrap_or_else(|_| Err("no answer in time".into()))
 }

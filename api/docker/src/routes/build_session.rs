@@ -21,7 +21,7 @@ use crate::stream;
 const SESSION: &str = "client-session";
 const UPLOAD: &str = "upload-request";
 /// How long an archive waits for its build: the two requests come in any order.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers at once; errors are in the last line, too.
 pub(super) fn build(session: SessionBuild, running: Arc<Running>, query: BuildQuery) -> Response {
@@ -76,7 +76,7 @@ impl Uploads {
         let slot = self.slot(id);
         slot.send_replace(Some(files));
         let mut taken = slot.subscribe();
-        let result = tokio::time::timeout(PATIENCE, taken.wait_for(Option::is_none)).await;
+        let result = tokio::time::timeout(TIMEOUT, taken.wait_for(Option::is_none)).await;
         result.map(drop).map_err(|_| ApiError::not_found(format!("no build {id} waits for this context")))
     }
 

@@ -13,7 +13,7 @@ use crate::fake::{World, eventually};
 
 const IMAGE: &str = "10.99.0.1:5055/bb:1";
 
-/// The face on a socket of its own.
+/// The API on a socket of its own.
 struct Socket {
     folder: tempfile::TempDir,
     stop: CancellationToken,

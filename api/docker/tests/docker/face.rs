@@ -1,4 +1,4 @@
-//! The face over a backend in memory, called without a socket.
+//! The API over a backend in memory, called without a socket.
 
 use std::sync::Arc;
 

@@ -126,7 +126,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
         add(&origin.namespace, service.id.0, service.meta.version.0);
         planned.extend(origin.document.map(|_| origin.namespace));
     }
-    for (made, id) in leftovers(world) {
+    for (made, id) in owned_objects(world) {
         add(&made, id, 0);
         planned.insert(made);
     }
@@ -139,7 +139,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
 }
 
 /// The objects that the planner created for services, with their namespaces: the last service to use one may be gone.
-fn leftovers(world: &World) -> Vec<(String, u128)> {
+fn owned_objects(world: &World) -> Vec<(String, u128)> {
     let of = |annotations: &Annotations, label: &str, id: u128| {
         let stack = annotations.labels.get(STACK_LABEL).filter(|_| annotations.labels.contains_key(label))?;
         Some((stack.clone(), id))

@@ -55,11 +55,11 @@ pub fn name_of(target: &Target, change: &Change) -> Result<String, Refusal> {
     if !name.is_empty() || prefix.is_empty() {
         return Ok(name);
     }
-    Ok(prefix + &random_end())
+    Ok(prefix + &random_suffix())
 }
 
 /// A random name suffix. It has no vowels, so it cannot spell words.
-pub fn random_end() -> String {
+pub fn random_suffix() -> String {
     let letters = b"bcdfghjklmnpqrstvwxz2456789";
     let mut rng = rand::rng();
     (0..5).map(|_| char::from(letters[rng.random_range(0..letters.len())])).collect()

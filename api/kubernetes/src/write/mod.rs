@@ -18,7 +18,7 @@ use http::header::USER_AGENT;
 use serde_json::Value;
 use skep_backend::access::Role;
 
-pub use change::random_end;
+pub use change::random_suffix;
 pub use scale::get_scale;
 pub use store::{Answer, Managers};
 

@@ -15,7 +15,7 @@ use skep_backend::Backend;
 const PARALLEL: usize = 16;
 /// Nodes that are asked in one round: in a larger cluster, readings are older.
 const MAX_NODES: usize = 100;
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What nodes reported. Nodes that did not answer lately are missing.
 #[derive(Debug, Clone, Default)]
@@ -145,7 +145,7 @@ async fn ask(backend: &Backend, node: NodeId, query: &LoadQuery) -> Option<LoadR
         }
         backend.remote.node_load(node, query).await.ok()
     };
-    tokio::time::timeout(PATIENCE, asking).await.ok().flatten()
+    tokio::time::timeout(TIMEOUT, asking).await.ok().flatten()
 }
 
 /// The newest loads of these nodes and all their containers; nodes that do not answer are missing.

@@ -19,7 +19,7 @@ const LINES: usize = 4;
 /// Longest line in characters.
 const LINE: usize = 300;
 /// The node may be down.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Tasks whose output is read at the same time.
 const PARALLEL: usize = 8;
 /// Tasks whose output is read at all: the first findings are those that people read.
@@ -102,7 +102,7 @@ async fn last_lines(backend: &Backend, task: Task) -> Vec<String> {
         };
         items.filter_map(line).filter(|line| std::future::ready(!line.is_empty())).collect().await
     };
-    tokio::time::timeout(PATIENCE, read).await.unwrap_or_default()
+    tokio::time::timeout(TIMEOUT, read).await.unwrap_or_default()
 }
 
 /// A line without control characters and colours.

@@ -73,7 +73,7 @@ pub struct ServiceProgress {
 impl ServiceProgress {
     /// From the API's view of a service, and its tasks of the current spec.
     fn of(service: &Service, tasks: &[&Task]) -> Self {
-        let is_job = outcome::is_job(service);
+        let is_job = service.spec.mode.is_job();
         let is_done = |task: &Task| task.status.state == "complete" && task.desired_state != "remove";
         let is_up = |task: &Task| task.desired_state == "running" && task.status.state == "running";
         let is_live = |task: &&&Task| ["running", "ready", "complete"].contains(&task.desired_state.as_str());

@@ -6,20 +6,14 @@ use skep_docker_json::types::service::{RestartPolicy, Service};
 use skep_docker_json::types::task::Task;
 use skep_proto::labels::SCHEDULE_LABEL;
 
-/// Final states of a task.
-const ENDED: [&str; 6] = ["complete", "shutdown", "failed", "rejected", "remove", "orphaned"];
 /// Time for the cluster to create a new task, after the delay of the restart policy.
 const GRACE: Duration = Duration::from_secs(10);
 /// Default delay of the restart policy.
 const DELAY: Duration = Duration::from_secs(5);
 
-pub fn is_job(service: &Service) -> bool {
-    service.spec.mode.replicated_job.is_some() || service.spec.mode.global_job.is_some()
-}
-
 /// Whether it is a job with a schedule, which decides when it runs.
 pub fn is_scheduled(service: &Service) -> bool {
-    is_job(service) && service.spec.labels.contains_key(SCHEDULE_LABEL)
+    service.spec.mode.is_job() && service.spec.labels.contains_key(SCHEDULE_LABEL)
 }
 
 /// The tasks that must run or complete. A global service needs those that are `live`.
@@ -63,8 +57,7 @@ pub fn end_of(task: &Task) -> String {
 /// The time without a new task after which the restart policy allows no further attempt. `None` while another attempt
 /// is possible.
 pub fn given_up(service: &Service, tasks: &[&Task]) -> Option<Duration> {
-    let is_over = |task: &&Task| ENDED.contains(&task.status.state.as_str());
-    if !tasks.iter().any(|task| has_failed(task)) || !tasks.iter().all(is_over) {
+    if !tasks.iter().any(|task| has_failed(task)) || !tasks.iter().all(|task| task.has_ended()) {
         return None;
     }
     let policy = restart_policy(service);
@@ -79,7 +72,7 @@ pub fn given_up(service: &Service, tasks: &[&Task]) -> Option<Duration> {
 /// Whether tasks of a service that is no job exit successfully, and are started again each time.
 pub fn restarts_after_success(service: &Service, tasks: &[&Task]) -> bool {
     let always = matches!(restart_policy(service).condition.as_str(), "" | "any");
-    !is_job(service) && always && tasks.iter().any(|task| task.status.state == "complete")
+    !service.spec.mode.is_job() && always && tasks.iter().any(|task| task.status.state == "complete")
 }
 
 #[cfg(test)]

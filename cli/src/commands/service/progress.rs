@@ -136,7 +136,7 @@ async fn fetch_progress(client: &Client, service: &str) -> anyhow::Result<Servic
     let found: Service = client.get(&format!("/services/{service}")).await?;
     let query = filters(&[("service", std::slice::from_ref(&found.id)), ("_up-to-date", &["true".to_owned()])]);
     let tasks: Vec<Task> = client.get(&format!("/tasks?filters={query}")).await?;
-    let goal = if outcome::is_job(&found) { "complete" } else { "running" };
+    let goal = if found.spec.mode.is_job() { "complete" } else { "running" };
     let all: Vec<&Task> = tasks.iter().collect();
     let live: Vec<&Task> = tasks.iter().filter(|task| task.desired_state == goal).collect();
     let error_of = |task: &&Task| Some(outcome::end_of(task)).filter(|error| !error.is_empty());
@@ -148,7 +148,7 @@ async fn fetch_progress(client: &Client, service: &str) -> anyhow::Result<Servic
         trouble: live.iter().find_map(error_of).or_else(|| outcome::failed(&all).map(outcome::end_of)),
         given_up: outcome::given_up(&found, &all),
         update: update.map(|update| update.state.clone()),
-        is_job: outcome::is_job(&found),
+        is_job: found.spec.mode.is_job(),
         schedule: outcome::is_scheduled(&found)
             .then(|| update.map(|update| update.message.clone()).unwrap_or_default()),
     })

@@ -26,7 +26,7 @@ use crate::runtime::rootfs::{self, Overlay, OverlayApi};
 
 /// How long a start waits for clients that still copy files. After that their copies fail: an overlay must not be used
 /// while it is mounted a second time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct View {
@@ -64,10 +64,10 @@ impl Views {
         (view.pid == pid && (view.has_mounts || !with_mounts)).then_some(view)
     }
 
-    /// Waits until no view is open; after [`PATIENCE`] revokes it.
+    /// Waits until no view is open; after [`TIMEOUT`] revokes it.
     pub async fn close(&self) {
         let Some((view, mut open)) = self.lock().take() else { return };
-        if tokio::time::timeout(PATIENCE, open.recv()).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, open.recv()).await.is_err() {
             revoke(&view);
         }
     }

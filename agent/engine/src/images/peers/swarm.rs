@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// After this time a part is requested from another node as well, if nothing else is left to request.
 const LATE: Duration = Duration::from_secs(5);
 /// How long to wait for parts that no node has at present.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Failures after which a node is no longer asked.
 const FAILURES: u32 = 3;
 
@@ -125,13 +125,13 @@ impl Swarm {
             let now = Instant::now();
             self.ask_for_parts(now);
             self.request(&here, now);
-            let is_waiting = self.requested.is_empty() && now.duration_since(self.progress.at()) > PATIENCE;
+            let is_waiting = self.requested.is_empty() && now.duration_since(self.progress.at()) > TIMEOUT;
             if is_waiting || self.peers.iter().all(|peer| peer.failures >= FAILURES) {
                 return Ok(false);
             }
             let asks = self.peers.iter().filter_map(|peer| peer.ask_at);
             let late = self.requested.values().map(|at| *at + LATE).filter(|at| *at > now);
-            let next = asks.chain(late).min().unwrap_or(now + PATIENCE).min(now + PATIENCE);
+            let next = asks.chain(late).min().unwrap_or(now + TIMEOUT).min(now + TIMEOUT);
             tokio::select! {
                 Some(answer) = self.answers.next(), if !self.answers.is_empty() => self.take(answer)?,
                 () = tokio::time::sleep_until(next) => {}

@@ -111,7 +111,7 @@ impl Access {
     pub async fn send_once(&self, request: RequestBuilder, timeout: Option<Duration>) -> Result<Response, ImageError> {
         let mut request = build(request)?;
         let url = request.url().clone();
-        // A registry may name another host for uploads, whose address then has its own proof.
+        // A registry may name another host for uploads, with a pre-signed URL: send it no token.
         if let Some(header) = &*self.authorization.lock().await
             && url.origin() == self.base.origin()
         {

@@ -1,4 +1,4 @@
-//! The backend in memory, for tests of the face.
+//! The backend in memory, for tests of the API.
 
 pub mod cluster;
 pub mod engine;

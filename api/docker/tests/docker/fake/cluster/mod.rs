@@ -63,7 +63,7 @@ impl State {
     }
 }
 
-/// Nodes with their engines. The first node is the manager whose face is tested.
+/// Nodes with their engines. The first node is the manager whose API is tested.
 pub struct World {
     state: Mutex<State>,
     engines: BTreeMap<NodeId, Arc<FakeEngine>>,
