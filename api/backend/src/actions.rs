@@ -9,7 +9,7 @@ use crate::{Backend, ControlError};
 
 impl Backend {
     /// # Errors
-    /// Those of [`ControlPlane`]; also when the object changes at the same time.
+    /// Those of [`crate::ControlPlane`]; also when the object changes at the same time.
     pub async fn perform(&self, action: &Action) -> Result<(), ControlError> {
         let control = self.control()?;
         match action {

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! It opens no address by itself: `skep dashboard` carries the connections of a browser to the API's socket, and
-//! [`serve_connection`] serves them there.
+//! `serve_connection` serves them there.
 
 mod compress;
 mod form;

@@ -4,7 +4,7 @@
 //! iteration, and the tasks of the old one are removed. A slot is finished when a task of the iteration has completed
 //! in it. The restart policy decides on the next attempt after a failure.
 //!
-//! A job with a schedule is executed when it is due ([`crate::schedule`]), not when its spec changes. Its iteration is
+//! A job with a schedule is executed when it is due ([`crate::cron`]), not when its spec changes. Its iteration is
 //! that of the last run ([`Service::iteration`]), which keeps the spec that it began with. By default runs do not
 //! overlap, and the tasks of earlier runs stay as history. If the schedule allows runs to overlap, earlier runs
 //! continue, each with its own spec, but do not fill empty slots. All tasks of such runs start at once.

@@ -79,7 +79,7 @@ impl Subject {
     /// The tag for a receiver.
     ///
     /// # Errors
-    /// As [`tag::expand`].
+    /// As `tag::expand`.
     pub fn tag(&self, driver: &Driver) -> Result<String, String> {
         let given = driver.options.get("tag").filter(|text| !text.is_empty());
         tag::expand(given.map_or(tag::DEFAULT, String::as_str), self)

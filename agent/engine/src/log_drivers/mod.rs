@@ -8,8 +8,8 @@
 //! The shim writes the same files for every driver, so that `docker logs` always works and no receiver can stop a
 //! container. The forwarder reads these files and remembers on disk how far it has sent them.
 //!
-//! [`syslog`], [`journald`], [`gelf`] and [`fluentd`] read options and format lines without I/O; [`connection`] and
-//! [`forwarder`] act.
+//! `syslog`, `journald`, `gelf` and `fluentd` read options and format lines without I/O; `connection` and
+//! `forwarder` act.
 
 mod address;
 mod attributes;
