@@ -38,8 +38,17 @@ impl Group {
 
     /// Proportional set size of all processes, in bytes.
     pub fn memory(&self) -> f64 {
+        self.sum_of("Pss:")
+    }
+
+    /// The part of [`Self::memory`] that no file backs, which the kernel cannot drop.
+    pub fn anonymous_memory(&self) -> f64 {
+        self.sum_of("Pss_Anon:")
+    }
+
+    fn sum_of(&self, field: &str) -> f64 {
         let pids = fs::read_to_string(self.dir.join("cgroup.procs")).expect("the cgroup lists its processes");
-        let sum: u64 = pids.lines().filter_map(pss).sum();
+        let sum: u64 = pids.lines().filter_map(|pid| pss(pid, field)).sum();
         (sum * 1024) as f64
     }
 }
@@ -60,7 +69,7 @@ fn own_group(is_v2: bool) -> String {
 }
 
 /// KiB; none of a process that has just ended.
-fn pss(pid: &str) -> Option<u64> {
+fn pss(pid: &str, field: &str) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
-    text.lines().find_map(|line| line.strip_prefix("Pss:"))?.split_whitespace().next()?.parse().ok()
+    text.lines().find_map(|line| line.strip_prefix(field))?.split_whitespace().next()?.parse().ok()
 }

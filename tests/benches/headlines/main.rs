@@ -82,7 +82,7 @@ fn main() {
     say("idle");
     sleep(SETTLE);
     let idle_cpu = cpu_while(&engines, idle);
-    let idle_memory = memory(&engines);
+    let (idle_memory, idle_anonymous) = (memory(&engines), anonymous_memory(&engines));
 
     say("one replica, ten replicas, docker run");
     let one = starts(&mut engines, 1, runs);
@@ -100,7 +100,7 @@ fn main() {
     }
     say("after the tasks");
     sleep(idle);
-    let memory_after = memory(&engines);
+    let (memory_after, anonymous_after) = (memory(&engines), anonymous_memory(&engines));
 
     say("requests");
     let create = in_turn(&mut engines, 1, |engine| requests::create(engine, services / 2)).map(|times| times.concat());
@@ -139,8 +139,10 @@ fn main() {
         Row::new("the same, one small file changed", Unit::Seconds, changed_large),
         Row::new(format!("`docker commit` of {mebibytes} MiB"), Unit::Seconds, commit),
         Row::new("memory, idle", Unit::Bytes, idle_memory),
+        Row::new("of that anonymous", Unit::Bytes, idle_anonymous),
         Row::new(format!("memory, {large} tasks"), Unit::Bytes, churn.memory),
         Row::new(format!("memory, {seconds} s after {gone} tasks came and went"), Unit::Bytes, memory_after),
+        Row::new("of that anonymous", Unit::Bytes, anonymous_after),
         Row::new(format!("CPU of an idle manager in {seconds} s"), Unit::Seconds, idle_cpu),
     ]);
 }
@@ -172,6 +174,10 @@ fn starts(engines: &mut [Engine; 2], replicas: usize, runs: usize) -> Pair {
 
 fn memory(engines: &[Engine; 2]) -> Pair {
     engines.each_ref().map(|engine| vec![engine.group.memory()])
+}
+
+fn anonymous_memory(engines: &[Engine; 2]) -> Pair {
+    engines.each_ref().map(|engine| vec![engine.group.anonymous_memory()])
 }
 
 /// Seconds of processor time that both take while nobody asks them anything.

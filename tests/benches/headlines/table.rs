@@ -28,7 +28,8 @@ Each figure is the median of its runs, and less is better; the ratio is Docker's
 - Running: from `POST /services/create` until `GET /tasks` says so of all. Removed: from `DELETE` until
   `GET /containers/json?all=1` is empty.
 - CPU: of the daemon and all processes that it starts, shims and runtimes included, containers not.
-- Memory: the proportional set size (PSS) of the same processes.
+- Memory: the proportional set size (PSS) of the same processes. What is not anonymous is mostly pages of the programs,
+  which the kernel can drop.
 - `docker run --rm`: by one docker CLI, whose own time is in it. `docker ps` shows about how much that is.
 - Rolling update: no delay, no time to monitor; until all replicas are new.
 - `POST /services/create`: services without replicas. `GET /tasks`: tasks that wait for a node.
