@@ -26,7 +26,7 @@ pub struct Record {
     pub stage: Stage,
     pub author: Option<String>,
     pub targets: usize,
-    /// The services of the files. If one of them is removed meanwhile, the stack is being taken down.
+    /// The services of the files. If one of them is removed during the apply, the stack is being taken down.
     pub services: BTreeSet<String>,
     pub failures: Vec<String>,
     /// The phase in which a target failed. No later one begins.

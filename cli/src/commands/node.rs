@@ -299,7 +299,8 @@ async fn staying(client: &Client, tasks: &[Task]) -> anyhow::Result<Vec<String>>
 
 async fn list(client: &Client, filter: &[String], format: Option<&str>, quiet: bool) -> anyhow::Result<()> {
     let format = format.map(Format::parse).transpose()?;
-    let nodes: Vec<Node> = client.get(&format!("/nodes?filters={}", filters(&filter_pairs(filter)?))).await?;
+    let mut nodes: Vec<Node> = client.get(&format!("/nodes?filters={}", filters(&filter_pairs(filter)?))).await?;
+    nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
     if quiet {
         nodes.iter().for_each(|node| println!("{}", node.id));
         return Ok(());

@@ -257,7 +257,7 @@ async fn labelled<T: DeserializeOwned>(client: &Client, path: &str, stack: &str)
 }
 
 async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
-    // Or the leader would go on creating what is removed here.
+    // Otherwise the leader would continue to create what is removed here.
     cluster::cancel(client, stack).await?;
     let services = labelled::<Service>(client, "/services?", stack).await?;
     let networks = labelled::<Network>(client, "/networks?", stack).await?;
