@@ -49,7 +49,14 @@ pub fn signed_in() -> Markup {
     html! {
         (maud::DOCTYPE)
         html lang="en" {
-            head { meta charset="utf-8"; meta http-equiv="refresh" content="0;url=/"; title { "skep" } link rel="stylesheet" href="/app.css"; }
+            head {
+                meta charset="utf-8";
+                meta http-equiv="refresh" content="0;url=/";
+                title { "skep" }
+                // Without it browsers ask for /favicon.ico.
+                link rel="icon" href="/mark.svg";
+                link rel="stylesheet" href="/app.css";
+            }
             body { main.door #main { (mark()) p { a href="/" { "Continue to the dashboard" } } } }
         }
     }
