@@ -1,6 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
 
 use super::super::fixture::{Sample, upload, world};
 use super::*;
@@ -23,11 +24,11 @@ impl Peer {
 const TICKET: &str = "ticket";
 
 /// What a direct connection to a node does.
-#[derive(Clone, Copy, PartialEq)]
 enum Conduct {
-    Good,
-    /// It breaks after so many parts.
-    EndsAfter(usize),
+    /// It sends nothing until the token is cancelled.
+    StartsAt(CancellationToken),
+    /// It breaks after so many parts, and cancels the token.
+    EndsAfter(usize, CancellationToken),
     /// The node's disk has damaged the content.
     Damaged,
 }
@@ -57,12 +58,17 @@ impl PeerNode for Direct {
 
     async fn part(&self, digest: &Digest, part: usize) -> Result<Bytes, ImageError> {
         let sent = self.sent.fetch_add(1, Ordering::SeqCst);
-        if matches!(self.conduct, Conduct::EndsAfter(most) if sent >= most) {
-            return Err(ImageError::Registry("the connection broke".into()));
+        match &self.conduct {
+            Conduct::StartsAt(start) => start.cancelled().await,
+            Conduct::EndsAfter(most, broken) if sent >= *most => {
+                broken.cancel();
+                return Err(ImageError::Registry("the connection broke".into()));
+            }
+            Conduct::EndsAfter(..) | Conduct::Damaged => {}
         }
         let mut bytes = self.images.shared_part(TICKET, *digest, part).await?;
         // Documents are small.
-        if self.conduct == Conduct::Damaged && bytes.len() > 10_000 {
+        if matches!(self.conduct, Conduct::Damaged) && bytes.len() > 10_000 {
             bytes[0] ^= 1;
         }
         Ok(bytes.into())
@@ -140,12 +146,17 @@ async fn a_layer_comes_from_several_nodes_of_which_one_breaks_off() {
         there.images.load(upload(sample.docker_archive(&["app:1"]))).await.unwrap();
         there.images.share("app:1", Some(TICKET)).await.unwrap();
     }
-    let nodes = [Direct::new(&one.images, Conduct::Good), Direct::new(&two.images, Conduct::EndsAfter(3))];
+    // The faster node is asked more often: the good one waits, or it might send everything.
+    let broken = CancellationToken::new();
+    let nodes = [
+        Direct::new(&one.images, Conduct::StartsAt(broken.clone())),
+        Direct::new(&two.images, Conduct::EndsAfter(3, broken)),
+    ];
     let peer = Peer::new(&one.images, 0, nodes.iter().map(|node| node.clone() as Arc<dyn PeerNode>).collect());
     assert!(here.images.fetch_from_peers(&peer, "app:1").await.unwrap());
     assert_eq!(here.images.get("app:1").unwrap().id, sample.id());
     let sent = nodes.each_ref().map(|node| node.sent.load(Ordering::SeqCst));
-    assert!(sent[0] >= 5 && sent[1] >= 3, "both sent some: {sent:?}");
+    assert!(sent[0] >= 5 && sent[1] > 3, "both sent some: {sent:?}");
     assert_eq!(peer.requests.load(Ordering::SeqCst), 0, "no manager forwards what nodes send");
 }
 
