@@ -40,7 +40,12 @@ fn the_same_flags_make_the_same_services_and_containers() {
     let compare = |kind: &str, part: &str| {
         let [ours, theirs] = ["ours", "theirs"].map(|name| {
             let shown = lab.docker("m1", &[kind, "inspect", "--format", &format!("{{{{json {part}}}}}"), name]);
-            without_zeros(serde_json::from_str(&shown.unwrap()).unwrap())
+            let mut shown = without_zeros(serde_json::from_str(&shown.unwrap()).unwrap());
+            // Docker's CLI sorts networks by their random ids; skep keeps the order of the flags.
+            if let Some(Value::Array(networks)) = shown.get_mut("Networks") {
+                networks.sort_by_key(Value::to_string);
+            }
+            shown
         });
         assert!(!ours.is_null() && ours == theirs, "{part} of skep:\n{ours:#}\nof docker:\n{theirs:#}");
     };
