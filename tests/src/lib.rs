@@ -381,6 +381,7 @@ impl Drop for Lab {
         }
         if let Err(error) = self.lab(&["down"]) {
             // A second panic would abort the run.
+            assert!(std::thread::panicking(), "the lab cannot be removed: {error:#}");
             eprintln!("the lab cannot be removed: {error:#}");
         }
     }

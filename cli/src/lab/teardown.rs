@@ -17,7 +17,8 @@ use super::links::Links;
 use super::network;
 use super::state::{LabState, NodeState};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// A killed process may first wait for the disk: the last user of an overlay flushes the file system below it.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Removes the lab. Can be repeated.
 pub fn run(dir: &Path, state: &LabState) -> anyhow::Result<()> {
@@ -165,7 +166,7 @@ fn remove_cgroups(name: &str) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         while let Err(error) = remove_cgroup_tree(&top) {
             if Instant::now() > deadline {
-                return Err(error).with_context(|| format!("removing {}", top.display()));
+                return Err(error);
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -173,11 +174,18 @@ fn remove_cgroups(name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn remove_cgroup_tree(path: &Path) -> std::io::Result<()> {
+/// Kills what is left in a cgroup: `/proc` does not show the cgroup of a process whose first thread has ended.
+fn remove_cgroup_tree(path: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(path)?.flatten().filter(|e| e.path().is_dir()) {
         remove_cgroup_tree(&entry.path())?;
     }
-    fs::remove_dir(path)
+    let listed = fs::read_to_string(path.join("cgroup.procs")).unwrap_or_default();
+    let left: Vec<i32> = listed.lines().filter_map(|line| line.parse().ok()).collect();
+    for pid in left.iter().copied().filter_map(Pid::from_raw) {
+        // Errors are ignored: the process may have ended already.
+        let _ = rustix::process::kill_process(pid, Signal::KILL);
+    }
+    fs::remove_dir(path).with_context(|| format!("removing {}, which has the processes {left:?}", path.display()))
 }
 
 /// Removes the lab's files, the state file last, and the directory if it is then empty.
