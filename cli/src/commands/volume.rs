@@ -51,7 +51,7 @@ enum Action {
         #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
         instead_of: String,
     },
-    /// Give up a lost copy: tasks that wait for it start at once, without its data
+    /// Give up a lost copy that no task waits for
     Forget {
         /// The volume
         volume: String,

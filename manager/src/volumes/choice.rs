@@ -33,6 +33,10 @@ pub enum ChoiceError {
     InUse { volume: String, node: String, service: String },
     #[error("no copy of {0} is lost: remove the volume on its node instead")]
     NotLost(String),
+    #[error(
+        "service {service} waits for {volume} and would start without its data: remove the service first, or agree to that with `skep volume use {volume} NODE --empty`"
+    )]
+    Awaited { volume: String, service: String },
 }
 
 /// Makes the copy on `node` the current one. The slots that used the others follow it.
@@ -125,7 +129,7 @@ fn check_unused(state: &State, record: &ClusterVolume) -> Result<(), ChoiceError
 /// Deletes the records of a volume's lost copies.
 ///
 /// # Errors
-/// [`ChoiceError::Unknown`], [`ChoiceError::NotLost`].
+/// [`ChoiceError::Unknown`], [`ChoiceError::NotLost`], [`ChoiceError::Awaited`].
 pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
     if is_unknown(state, name) {
         return Err(ChoiceError::Unknown(name.to_owned()));
@@ -134,6 +138,14 @@ pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
     lost.retain(|record| location::owner(state, record).is_err());
     if lost.is_empty() {
         return Err(ChoiceError::NotLost(name.to_owned()));
+    }
+    let mut waiting = state.rows().map(|(_, row)| row).filter(|row| row.is_live() && !row.occupies_node());
+    let user = waiting.find(|row| mounts::of_task(state, row).iter().any(|volume| volume.name == name));
+    if let Some(spec) = user.and_then(|row| state.spec_of(row)) {
+        return Err(ChoiceError::Awaited {
+            volume: name.to_owned(),
+            service: spec.service.spec.annotations.name.clone(),
+        });
     }
     Ok(lost.iter().map(|record| Change::delete(&**record)).collect())
 }

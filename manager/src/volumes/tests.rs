@@ -178,8 +178,11 @@ fn data_on_which_no_task_has_run_is_waited_for_too() {
     world.scale(id, 1);
     assert!(world.waits(id).contains("n2, which was removed"), "{}", world.waits(id));
     assert_eq!(choice::forget(&world.view(), "dada").unwrap_err(), ChoiceError::Unknown("dada".into()));
+    let awaited = ChoiceError::Awaited { volume: "data".into(), service: "db".into() };
+    assert_eq!(choice::forget(&world.view(), "data").unwrap_err(), awaited);
+    world.scale(id, 0);
     world.propose(vec![choice::forget(&world.view(), "data").unwrap().into()]);
-    world.settle();
+    world.scale(id, 1);
     assert_eq!(world.running(id).len(), 1);
 }
 
