@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::{Backend, ControlPlane};
+use skep_backend::ControlPlane;
 use skep_observe::findings;
 use skep_observe::notifications::{self, Memory, Webhook};
 use skep_observe::overview::Overview;
+use skep_operations::Backend;
 use skep_proto::model::finding::Finding;
 use skep_proto::model::{Document, DocumentId, Timestamp};
 use tokio::time::{Instant, MissedTickBehavior};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skep_backend::Backend;
-use skep_backend::image_pins::Resolve;
+use skep_backend::control::Resolve;
 use skep_backend::stacks::PinImages;
 use skep_manager::StackParts;
+use skep_operations::Backend;
 use skep_proto::model::{ServiceId, ServiceSpec};
 use tokio::sync::SetOnce;
 

@@ -15,6 +15,7 @@ pub mod model;
 pub mod path;
 pub mod percent;
 pub mod platform;
+pub mod quantity;
 pub mod reference;
 pub mod template;
 pub mod text;

@@ -23,6 +23,7 @@ pub const DEFAULT_REGISTRY_HOST: &str = "registry-1.docker.io";
 pub const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
 /// The default registry's namespace of names without one.
 const OFFICIAL_NAMESPACE: &str = "library";
+const BUILTIN_NAMESPACE: &str = "skep/";
 /// The tag of references with neither tag nor digest.
 const DEFAULT_TAG: &str = "latest";
 /// Limit on a repository's name, without the registry (reference.go: `RepositoryNameTotalLengthMax`).
@@ -64,6 +65,11 @@ impl Reference {
     /// Path of the repository in its registry: `library/nginx`.
     pub fn repository(&self) -> &str {
         &self.repository
+    }
+
+    /// Whether the image came with skep. No registry has it, and its digest differs between releases.
+    pub fn is_builtin(&self) -> bool {
+        self.registry() == DEFAULT_REGISTRY && self.repository().starts_with(BUILTIN_NAMESPACE)
     }
 
     pub fn tag(&self) -> Option<&str> {
@@ -152,6 +158,11 @@ impl Reference {
         }
         Ok(Self { registry: registry.to_owned(), repository, tag: tag.map(str::to_owned), digest })
     }
+}
+
+/// [`Reference::is_builtin`] for a text, which may be no reference.
+pub fn is_builtin(image: &str) -> bool {
+    image.parse::<Reference>().is_ok_and(|reference| reference.is_builtin())
 }
 
 impl FromStr for Reference {

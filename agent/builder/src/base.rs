@@ -2,10 +2,10 @@
 
 use crate::files::{Fingerprint, NewEntry};
 use skep_backend::build::{BuildError, BuildErrorKind};
-use skep_backend::image_pins::is_builtin;
 use skep_dockerfile::Base;
 use skep_engine::images::{Digest, Draft, Hold, Platform, PullPolicy, Reference};
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::reference::is_builtin;
 
 use super::context::Files;
 use super::stage::Build;

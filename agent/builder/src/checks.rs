@@ -89,7 +89,7 @@ impl Build<'_> {
         let local = images.resolve(name, PullPolicy::Never, None).await.ok();
         let local = local.and_then(|image| images.draft_of(&images.new_hold(), &image).ok());
         if local.as_ref().is_some_and(|draft| draft.platform.runs_on(&wanted))
-            || skep_backend::image_pins::is_builtin(name)
+            || skep_proto::reference::is_builtin(name)
         {
             return local;
         }

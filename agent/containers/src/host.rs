@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use skep_backend::quantity;
 use skep_proto::model::doctor::Check;
+use skep_proto::quantity;
 
 /// The oldest supported kernel: nftables rules for the egress of a device need it.
 const OLDEST_KERNEL: (u32, u32) = (5, 16);

@@ -35,7 +35,8 @@ pub trait Swarm: Send + Sync + 'static {
     /// The control plane, when this node is a manager.
     ///
     /// # Errors
-    /// [`ControlError::NotInSwarm`], [`ControlError::NotManager`], [`ControlError::Locked`].
+    /// [`ControlError::NotInSwarm`], [`ControlError::NotManager`], [`ControlError::ManagerStopped`],
+    /// [`ControlError::Locked`].
     fn control(&self) -> Result<Arc<dyn ControlPlane>, ControlError>;
 
     /// Creates a cluster with this node as its only manager.
@@ -403,6 +404,17 @@ pub struct TaskFilter {
     pub up_to_date: bool,
 }
 
+/// Which images of a service a request resolves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Resolve {
+    /// Those that the request changes.
+    #[default]
+    Changed,
+    Always,
+    /// The client has done so, or wants each node to resolve them on its own.
+    Never,
+}
+
 /// Why the cluster refuses or fails. Clients show these texts, and match some: those keep Docker's words.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
@@ -416,6 +428,9 @@ pub enum ControlError {
          command on a manager node or promote the current node to a manager."
     )]
     NotManager,
+    /// This node is a manager, but cannot run as one at present.
+    #[error("this node's manager has stopped: {0}. It keeps trying to start; until then use another manager")]
+    ManagerStopped(String),
     #[error(
         "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one."
     )]

@@ -15,7 +15,7 @@ use skep_proto::model::{
 };
 
 use crate::ControlError;
-use crate::image_pins::Resolve;
+use crate::control::Resolve;
 use crate::state::ClusterState;
 
 /// Since this cluster version, every manager carries out stored applies while it leads.

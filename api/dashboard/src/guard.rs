@@ -10,7 +10,7 @@ use http::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use skep_backend::access::{self, Credential};
+use skep_operations::access::{self, Credential};
 
 use crate::routes::html;
 use crate::session::{self, Session};

@@ -11,10 +11,11 @@ use hmac::{Hmac, Mac};
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-use skep_backend::access::{self, Role, hex};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 pub use skep_docker_json::types::extensions::Grant;
+use skep_operations::access;
+use skep_proto::model::role::Role;
 use skep_proto::model::{Document, Timestamp, Version};
 
 /// Path of the document with the key.
@@ -48,7 +49,7 @@ pub async fn key(control: &dyn ControlPlane) -> Result<Vec<u8>, ControlError> {
         return Ok(key);
     }
     let key: [u8; 32] = rand::rng().random();
-    let document = access::document(KEY_RESOURCE, KEY_NAME, &Key { key: hex(&key) })?;
+    let document = access::document(KEY_RESOURCE, KEY_NAME, &Key { key: hex::encode(key) })?;
     match control.put_document(document).await {
         // Another manager was faster.
         Ok(_) | Err(ControlError::NameConflict(_)) => {}
@@ -89,8 +90,8 @@ fn signature(key: &[u8], text: &str) -> Hmac<Sha256> {
 impl Session {
     /// The value of the cookie.
     pub fn sign(&self, key: &[u8]) -> String {
-        let text = format!("1.{}.{}.{}", self.role, self.expires.0, hex(self.name.as_bytes()));
-        let signature = hex(&signature(key, &text).finalize().into_bytes());
+        let text = format!("1.{}.{}.{}", self.role, self.expires.0, hex::encode(self.name.as_bytes()));
+        let signature = hex::encode(signature(key, &text).finalize().into_bytes());
         format!("{text}.{signature}")
     }
 
@@ -98,21 +99,14 @@ impl Session {
     pub fn verify(cookie: &str, key: &[u8], now: Timestamp) -> Option<Self> {
         let (text, given) = cookie.rsplit_once('.')?;
         // Compares in constant time.
-        signature(key, text).verify_slice(&unhex(given)?).ok()?;
+        signature(key, text).verify_slice(&hex::decode(given).ok()?).ok()?;
         let mut parts = text.split('.');
         let (version, role, expires, name) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
         let expires = Timestamp(expires.parse().ok()?);
-        let session = Self { name: String::from_utf8(unhex(name)?).ok()?, role: role.parse().ok()?, expires };
+        let session =
+            Self { name: String::from_utf8(hex::decode(name).ok()?).ok()?, role: role.parse().ok()?, expires };
         (version == "1" && now < expires).then_some(session)
     }
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    if !digits.len().is_multiple_of(2) || !digits.iter().all(u8::is_ascii_hexdigit) {
-        return None;
-    }
-    digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
 /// Links that were made here and not used yet, by their secret. It has 192 bits, so wrong ones need no limit.
@@ -134,7 +128,7 @@ impl Links {
 
     /// The secret part of a new link.
     pub fn make(&self, grant: Grant, key: &[u8], now: Timestamp) -> String {
-        let secret = hex(&rand::rng().random::<[u8; 24]>());
+        let secret = hex::encode(rand::rng().random::<[u8; 24]>());
         let mut unused = self.unused();
         unused.retain(|_, link| now < link.expires);
         if unused.len() < MAX_LINKS {

@@ -7,9 +7,10 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde::Serialize;
 use skep_backend::build::{BuildError, BuildErrorKind};
-use skep_backend::{BackendError, ControlError, EngineError, RemoteError};
+use skep_backend::{ControlError, EngineError, RemoteError};
 use skep_docker_json::RequestError;
 use skep_docker_json::detach::InvalidKeys;
+use skep_operations::BackendError;
 use skep_proto::reference::with_default_tag;
 use skep_stack::StackError;
 
@@ -127,6 +128,7 @@ impl From<ControlError> for ApiError {
         let status = match &error {
             ControlError::NotInSwarm
             | ControlError::NotManager
+            | ControlError::ManagerStopped(_)
             | ControlError::AlreadyInSwarm
             | ControlError::Locked
             | ControlError::NodeUnreachable { .. } => StatusCode::SERVICE_UNAVAILABLE,

@@ -28,8 +28,9 @@ mod websocket;
 use std::sync::Arc;
 
 use axum::Router;
-use skep_backend::{Backend, Engine};
+use skep_backend::Engine;
 use skep_buildkit::BuildKit;
+use skep_operations::Backend;
 use skep_proto::model::Clock;
 use tokio_util::task::TaskTracker;
 

@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
 use skep_backend::ControlPlane;
-use skep_backend::locate::Location;
+use skep_operations::locate::Location;
 use skep_proto::model::NodeId;
 use skep_proto::percent;
 

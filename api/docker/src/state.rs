@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use http::request::Parts;
-use skep_backend::{Backend, ControlPlane, Engine};
+use skep_backend::{ControlPlane, Engine};
+use skep_operations::Backend;
 use skep_proto::model::{Clock, ContainerId, NodeId};
 use tokio_util::task::TaskTracker;
 

@@ -11,9 +11,11 @@ use axum::routing::post;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use skep_backend::access::{Role, create_token};
+use skep_backend::ControlPlane;
 use skep_backend::control::ControlError;
-use skep_backend::{Backend, ControlPlane};
+use skep_operations::Backend;
+use skep_operations::access::create_token;
+use skep_proto::model::role::Role;
 use skep_proto::model::{NodeState, Version};
 use tokio::net::TcpStream;
 

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use axum::body::{Body, HttpBody};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use serde_json::{Value, json};
-use skep_backend::access::{Credential, Role, Token, find_token, is_token};
+use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
-use skep_backend::{Backend, ControlPlane};
+use skep_operations::Backend;
+use skep_operations::access::{Credential, Token, find_token, is_token};
+use skep_proto::model::role::Role;
 use skep_proto::platform::host_architecture;
 
 use crate::list::{List, Parts};

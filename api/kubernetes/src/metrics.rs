@@ -3,8 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
-use skep_backend::{Backend, ControlPlane};
+use skep_backend::ControlPlane;
 use skep_observe::observer::newest_loads;
+use skep_operations::Backend;
 use skep_proto::model::load::{INTERVAL, LoadPoint, LoadReport};
 use skep_proto::model::{ContainerId, NodeId, NodeState, Task, TaskState};
 

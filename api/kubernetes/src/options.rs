@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
-use skep_backend::access::Role;
+use skep_proto::model::role::Role;
 
 use crate::kinds::Kind;
 use crate::refusal::Refusal;

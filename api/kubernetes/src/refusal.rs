@@ -142,6 +142,7 @@ impl From<ControlError> for Refusal {
         let (code, reason) = match error {
             ControlError::NotInSwarm
             | ControlError::NotManager
+            | ControlError::ManagerStopped(_)
             | ControlError::Locked
             | ControlError::NoLeader
             | ControlError::NodeUnreachable { .. } => (503, "ServiceUnavailable"),

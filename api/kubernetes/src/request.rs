@@ -3,7 +3,8 @@
 use axum::body::Body;
 use http::{Method, Request, header};
 use serde_json::Value;
-use skep_backend::access::{Role, Token};
+use skep_operations::access::Token;
+use skep_proto::model::role::Role;
 
 use crate::kinds::{self, Class, Kind};
 use crate::options::{self, Query};

@@ -1,7 +1,8 @@
 //! Authorization by role, and the reviews with which clients query it (`kubectl auth`).
 
 use serde_json::{Value, json};
-use skep_backend::access::{Role, Token};
+use skep_operations::access::Token;
+use skep_proto::model::role::Role;
 
 use crate::discovery;
 use crate::kinds::KINDS;

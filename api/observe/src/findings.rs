@@ -17,7 +17,7 @@ use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Finding, Subject};
 
 use crate::overview::Overview;
-use skep_backend::quantity::{count, number};
+use skep_proto::quantity::{count, number};
 
 pub use failure::{end_of, is_stuck};
 pub use nodes::find_managers;

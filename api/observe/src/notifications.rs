@@ -12,9 +12,9 @@ use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::Finding;
 use skep_proto::model::{Document, Timestamp, Version};
 
-use skep_backend::access::document;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
+use skep_operations::access::document;
 
 /// Resource of webhooks in the paths of documents.
 const RESOURCE: &str = "webhooks.skep";
@@ -163,7 +163,7 @@ pub fn message(problems: &[String], resolved: &[String], open: usize) -> Value {
 
 /// The regular message, for a receiver that raises an alarm when it stays away.
 pub fn alive(open: usize) -> Value {
-    let text = format!("The cluster is alive, with {}.", skep_backend::quantity::count(open, "open problem"));
+    let text = format!("The cluster is alive, with {}.", skep_proto::quantity::count(open, "open problem"));
     json!({"text": text, "content": text, "problems": [], "resolved": [], "open": open, "alive": true})
 }
 

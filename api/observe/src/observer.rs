@@ -18,7 +18,8 @@ use self::outputs::OutputReader;
 use crate::findings;
 use crate::history::{self, Entry};
 use crate::overview::Overview;
-use skep_backend::{Backend, ControlError};
+use skep_backend::ControlError;
+use skep_operations::Backend;
 
 /// A snapshot of an unchanged state is used for this long: ages and recent failures change without a new state.
 const UNCHANGED: Duration = Duration::from_secs(5);

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
-use skep_backend::Backend;
-use skep_backend::image_pins::can_be_pinned;
 use skep_backend::state::ClusterState;
 use skep_docker_json::requests::read_service_spec;
 use skep_manifest::plan::{Wanted, each_image, full_image};
+use skep_operations::Backend;
+use skep_operations::image_pins::can_be_pinned;
 
 use crate::ResolveImage;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::ControlError;
-use skep_backend::image_pins::Resolve;
+use skep_backend::control::Resolve;
 use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner, Step};
 use skep_backend::state::ClusterState;
 use skep_docker_json::requests::read_network;

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use skep_backend::image_pins::Resolve;
+use skep_backend::control::Resolve;
 use skep_backend::stacks::APPLIES_VERSION;
 use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{Backend, ControlError, ControlPlane};
+use skep_backend::{ControlError, ControlPlane};
 use skep_manifest::export::{Export, Exported};
 use skep_manifest::plan::Wanted;
 use skep_manifest::{compose, kube};
+use skep_operations::Backend;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::NodeId;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use http::Method;
-use skep_backend::access::Role;
 use skep_docker_json::types::extensions::{Grant, LoginLink};
+use skep_proto::model::role::Role;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::client::{Client, parse, user};

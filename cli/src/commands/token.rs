@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use skep_backend::access::{Role, Token};
 use skep_docker_json::types::extensions::{CreatedToken, NewToken};
+use skep_operations::access::Token;
+use skep_proto::model::role::Role;
 
 use super::dashboard::session_length;
 use super::each;
@@ -56,7 +57,7 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
             let tokens: Vec<Token> = client.get("/skep/tokens").await?;
             let time = |at: skep_proto::model::Timestamp| {
                 let at = i64::try_from(at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
-                at.map(|at| format!("{at:.0}")).unwrap_or_default()
+                at.map_or_else(|| "after the year 9999".into(), |at| format!("{at:.0}"))
             };
             let mut table = Table::new(&["NAME", "ROLE", "CREATED", "EXPIRES"]);
             for Token { name, role, created, expires } in tokens {

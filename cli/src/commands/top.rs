@@ -3,10 +3,10 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use skep_backend::quantity::bytes;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::Finding;
 use skep_proto::model::top::{Top, TopNode, TopService};
+use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
 
 use crate::client::Client;

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use skep_backend::access::Role;
 use skep_identity::files::ServerFiles;
+use skep_proto::model::role::Role;
 
 use super::{Problems, Settings};
 use crate::api::{ApiAddress, ApiConfig, DashboardCertificate, PLAIN_TCP, is_host_name};

@@ -21,6 +21,7 @@ use anyhow::Context;
 use arc_swap::ArcSwapOption;
 use rustix::net::sockopt;
 use skep_agent::session::SessionStatus;
+use skep_backend::ControlError;
 use skep_identity::{Connector, Disk, NodeSeal};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::{Config as ManagerConfig, Manager, NewCluster, StackParts, ca, membership};
@@ -50,6 +51,8 @@ pub struct ManagerRole {
     stacks: StackParts,
     saved: Mutex<SavedMembership>,
     manager: ArcSwapOption<Manager>,
+    /// Why the manager that this node should run has stopped.
+    failure: ArcSwapOption<String>,
     /// Ends [`Self::run`] and requests to other managers, which may take long.
     stop: CancellationToken,
 }
@@ -73,6 +76,7 @@ impl ManagerRole {
             stacks,
             saved,
             manager,
+            failure: ArcSwapOption::empty(),
             stop: CancellationToken::new(),
         }
     }
@@ -80,6 +84,14 @@ impl ManagerRole {
     /// `None` while the node is a worker.
     pub fn manager(&self) -> Option<Arc<Manager>> {
         self.manager.load_full()
+    }
+
+    /// Why [`Self::manager`] is `None`.
+    pub fn absence(&self) -> ControlError {
+        match self.failure.load_full().filter(|_| self.is_manager_by_certificate()) {
+            Some(reason) => ControlError::ManagerStopped(reason.to_string()),
+            None => ControlError::NotManager,
+        }
     }
 
     /// The saved membership.
@@ -165,6 +177,7 @@ impl ManagerRole {
         let manager =
             Manager::start(settings, listener, self.connector.clone(), clock, remote, stacks, new_cluster).await?;
         self.manager.store(Some(Arc::new(manager)));
+        self.failure.store(None);
         Ok(())
     }
 
@@ -172,6 +185,7 @@ impl ManagerRole {
     async fn restart(&self, manager: Arc<Manager>) -> anyhow::Result<()> {
         let (number, reason) = (manager.raft_id(), manager.disk_failure().unwrap_or_default());
         tracing::error!(reason, "cannot write the Raft log; the manager restarts shortly");
+        self.failure.store(Some(Arc::new(format!("it cannot write its log: {reason}"))));
         drop(manager);
         self.stop().await;
         tokio::select! {

@@ -13,7 +13,7 @@ use skep_agent::agent::{Agent, AgentConfig, AgentDeps};
 use skep_agent::executor::files::Files;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
-use skep_backend::control::{ControlError, LocalState, SwarmStatus};
+use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::{Manager, NewCluster};
@@ -130,6 +130,12 @@ impl Member {
     /// `None` on a worker.
     pub fn manager(&self) -> Option<Arc<Manager>> {
         self.role.manager()
+    }
+
+    /// # Errors
+    /// On a worker, and while the manager is stopped.
+    pub fn control(&self) -> Result<Arc<dyn ControlPlane>, ControlError> {
+        Ok(self.manager().ok_or_else(|| self.role.absence())?.control())
     }
 
     pub fn saved(&self) -> SavedMembership {

@@ -437,9 +437,7 @@ impl Swarm for NodeSwarm {
         if self.is_locked() {
             return Err(ControlError::Locked);
         }
-        let member = self.member.load_full().ok_or(ControlError::NotInSwarm)?;
-        let control = member.manager().map(|manager| manager.control()).ok_or(ControlError::NotManager)?;
-        Ok(control)
+        self.member.load_full().ok_or(ControlError::NotInSwarm)?.control()
     }
 
     async fn needed_volumes(&self, names: Vec<String>) -> Result<Vec<String>, ControlError> {

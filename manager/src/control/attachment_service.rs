@@ -104,6 +104,7 @@ pub(super) fn status(error: &ControlError) -> Status {
         ControlError::Timeout => Status::deadline_exceeded(text),
         ControlError::NotInSwarm
         | ControlError::NotManager
+        | ControlError::ManagerStopped(_)
         | ControlError::AlreadyInSwarm
         | ControlError::Locked
         | ControlError::NotLocked

@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 use skep_backend::ControlError;
-use skep_backend::image_pins::Resolve;
+use skep_backend::control::Resolve;
 use skep_backend::stacks::{Action, Failure, PinImages, StackPlan, StackPlanner, Step};
 use skep_backend::state::ClusterState;
 use skep_proto::model::{Clock, Timestamp};

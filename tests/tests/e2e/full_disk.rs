@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use anyhow::{Context, ensure};
 use skep_tests::{Lab, eventually};
 
 /// A file system of a few megabytes, unmounted when dropped.
@@ -68,6 +69,11 @@ fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     lab.http("m1", 8080, "/health").unwrap();
     let refusal = lab.docker("m1", "create skep/whoami").unwrap_err().to_string();
     assert!(refusal.contains("no space left on device"), "{refusal}");
+    eventually("the manager says why it has stopped", || {
+        let refusal = lab.create_config("m1", "more", &content).err().context("a write was accepted")?.to_string();
+        ensure!(refusal.contains("manager has stopped: it cannot write its log"), "{refusal}");
+        Ok(())
+    });
     disk.free();
     eventually("writes are accepted again", || lab.create_config("m1", "after", b"x"));
     let configs = lab.docker("m1", "config ls --format {{.Name}}").unwrap();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_proto::digest::{Digest, Hasher};
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::model::service::Protocol;
-use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
+use skep_proto::reference::Reference;
 
 use super::catalog::{ImageRecord, StoredImage};
 use super::document::{Descriptor, NewHistory, NewImage, NewRootfs, OCI_LAYER, RawConfig};
@@ -17,15 +17,9 @@ use super::install::PendingImage;
 use super::platform::Platform;
 use super::{Images, lease::Lease};
 
-const NAMESPACE: &str = "skep/";
 const WHOAMI: &str = "skep/whoami:latest";
 /// Fixed, so that the same program results in the same image on every node and at every start.
 const CREATED: &str = "1970-01-01T00:00:00Z";
-
-/// Whether the reference names a built-in image, which no registry has.
-pub fn is_builtin(reference: &Reference) -> bool {
-    reference.registry() == DEFAULT_REGISTRY && reference.repository().starts_with(NAMESPACE)
-}
 
 /// The local name of a built-in image. The reference's digest is ignored, because each release has another one.
 pub fn local_name(reference: &Reference) -> String {

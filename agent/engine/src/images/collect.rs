@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use skep_proto::digest::Digest;
 use skep_proto::model::Timestamp;
+use skep_proto::reference::Reference;
 
 use super::Images;
-use super::builtin::is_builtin;
 use super::catalog::State;
 use super::error::{ImageError, blocking};
 use super::layers::Detached;
@@ -99,7 +99,7 @@ fn plan(state: &State, policy: CollectPolicy, now: Timestamp, is_held: &dyn Fn(&
     let is_selected = |id: &Digest, used_at: Timestamp, removed: bool| {
         let mut names = state.names_of(*id).peekable();
         let dangling = names.peek().is_none();
-        if names.any(is_builtin) {
+        if names.any(Reference::is_builtin) {
             return false;
         }
         removed

@@ -263,7 +263,7 @@ impl Images {
     /// As [`Images::pull`], and [`ImageError::NoManifest`] for built-in images, which no registry has.
     pub async fn distribution(&self, reference: &str, auth: Option<&RegistryAuth>) -> Result<Distribution, ImageError> {
         let reference: Reference = reference.parse()?;
-        if builtin::is_builtin(&reference) {
+        if reference.is_builtin() {
             return Err(ImageError::NoManifest(format!(
                 "{} is built into skep, no registry has it",
                 reference.familiar()

@@ -25,6 +25,7 @@ use skep_proto::reference::Reference;
 use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
 
+use super::Images;
 use super::content::MAX_DOCUMENT;
 use super::document::{Descriptor, Document, ImageDocument, Manifest};
 use super::error::{ImageError, blocking};
@@ -32,7 +33,6 @@ use super::install::PendingImage;
 use super::lease::Lease;
 use super::registry::{check_sizes, names_of, write_chunks};
 use super::save::Download;
-use super::{Images, builtin};
 
 pub(super) use self::arriving::keep_beginning;
 pub(super) use self::beginning::BlobBeginning;
@@ -127,7 +127,7 @@ impl Images {
     /// When the content is not what its digest says, or every attempt fails.
     pub async fn fetch_from_peers(&self, peers: &dyn ImagePeers, reference: &str) -> Result<bool, ImageError> {
         let parsed: Reference = reference.parse()?;
-        if builtin::is_builtin(&parsed) {
+        if parsed.is_builtin() {
             return Ok(false);
         }
         for round in 1.. {

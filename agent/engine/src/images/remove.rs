@@ -4,7 +4,7 @@ use skep_proto::digest::Digest;
 use skep_proto::reference::Reference;
 
 use super::Images;
-use super::builtin::{is_builtin, local_name};
+use super::builtin::local_name;
 use super::catalog::{ImageRecord, State, StoredImage};
 use super::error::{ImageError, blocking};
 use std::sync::Arc;
@@ -101,7 +101,7 @@ fn plan(state: &State, text: &str, force: bool, usage: &[ImageUse]) -> Result<Re
             id.short()
         )));
     }
-    let removed = match (reference.digest(), is_builtin(&reference)) {
+    let removed = match (reference.digest(), reference.is_builtin()) {
         (_, true) => local_name(&reference).parse()?,
         (Some(digest), false) => reference.with_digest(digest),
         (None, false) => reference,

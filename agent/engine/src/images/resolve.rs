@@ -8,7 +8,7 @@ use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::reference::Reference;
 
-use super::builtin::{is_builtin, local_name};
+use super::builtin::local_name;
 use super::catalog::{StoredImage, with_use_at};
 use super::error::{ImageError, blocking};
 use super::lease::Lease;
@@ -59,7 +59,7 @@ impl Images {
     ) -> Result<ImageRef, ImageError> {
         let parsed = reference.parse::<Reference>();
         if let Ok(parsed) = &parsed
-            && is_builtin(parsed)
+            && parsed.is_builtin()
         {
             self.restore_builtin(parsed).await?;
             return self.local(&local_name(parsed)).await;

@@ -10,9 +10,9 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use http::header::REFERER;
 use http::{HeaderMap, StatusCode};
-use skep_backend::access::Role;
 use skep_observe::undo::undo;
 use skep_proto::model::action::Action;
+use skep_proto::model::role::Role;
 
 use super::{failed, html};
 use crate::session::Session;

@@ -10,10 +10,11 @@ use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderValue, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
-use skep_backend::access;
-use skep_backend::{Backend, ControlError};
+use skep_backend::ControlError;
 use skep_docker_json::types::extensions::{CreatedToken, LoginLink, NewToken, NewWebhook, WebhookSummary};
 use skep_observe::{metrics, notifications, top};
+use skep_operations::Backend;
+use skep_operations::access;
 use skep_proto::model::Timestamp;
 use skep_proto::model::load::LoadQuery;
 

@@ -9,11 +9,11 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode};
-use skep_backend::Backend;
-use skep_backend::access::Role;
 use skep_manifest::plan::{How, Prune};
 use skep_manifest::reader::{Isolated, STANDARD_INPUT};
 use skep_manifest::{Input, Options};
+use skep_operations::Backend;
+use skep_proto::model::role::Role;
 use skep_stack::{Request, StackError, Stacks};
 
 use super::page::respond_once;

@@ -6,7 +6,6 @@ use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use sha2::{Digest, Sha256};
-use skep_backend::access::hex;
 
 use crate::compress;
 use crate::view;
@@ -31,7 +30,7 @@ pub async fn terminal(headers: HeaderMap) -> Response {
 }
 
 fn tag(content: &str) -> String {
-    format!("\"{}\"", &hex(&Sha256::digest(content))[..16])
+    format!("\"{}\"", &hex::encode(Sha256::digest(content))[..16])
 }
 
 fn file(headers: &HeaderMap, kind: &'static str, content: &'static str, tag: &str) -> Response {

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
-use skep_backend::access::Role;
 use skep_proto::model::Timestamp;
+use skep_proto::model::role::Role;
 
 use super::page::Address;
 use crate::App;

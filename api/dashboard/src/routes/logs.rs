@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use http::StatusCode;
 use serde::Deserialize;
-use skep_backend::logs::ServiceLogItem;
 use skep_observe::overview::Overview;
+use skep_operations::logs::ServiceLogItem;
 use skep_proto::model::engine::{LogQuery, OutputStream};
 
 use super::failed;

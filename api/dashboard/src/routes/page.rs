@@ -8,10 +8,10 @@ use axum::response::{Html, IntoResponse, Response};
 use http::header::{CONTENT_ENCODING, VARY};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use maud::Markup;
-use skep_backend::access::Role;
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::ServiceOverview;
 use skep_proto::model::load::INTERVAL;
+use skep_proto::model::role::Role;
 use skep_proto::model::{ContainerId, TaskState};
 
 use super::{failed, html};

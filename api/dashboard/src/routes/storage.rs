@@ -8,8 +8,8 @@ use axum::extract::State;
 use axum::response::Response;
 use futures_util::StreamExt;
 use http::HeaderMap;
-use skep_backend::Backend;
 use skep_observe::observer::Snapshot;
+use skep_operations::Backend;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::{NodeId, Timestamp};
 

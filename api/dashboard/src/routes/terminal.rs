@@ -16,10 +16,10 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use rand::Rng;
 use serde::Deserialize;
-use skep_backend::access::{Role, hex};
 use skep_backend::engine::{Attached, TerminalSize};
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ExecConfig;
+use skep_proto::model::role::Role;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
@@ -135,7 +135,7 @@ pub async fn open(
     tracing::info!(by = %session.name, container.id = %container, "a terminal was opened");
     let (sender, receiver) = mpsc::channel(WAITING);
     tokio::spawn(write_keys(input.unwrap_or_else(|| Box::new(tokio::io::sink())), receiver));
-    let secret = hex(&rand::rng().random::<[u8; 16]>());
+    let secret = hex::encode(rand::rng().random::<[u8; 16]>());
     app.shared.terminals.open().insert(secret.clone(), Terminal { exec, input: sender });
     let guard = Guard(app.shared.terminals.clone(), secret.clone());
     let body = output.map(move |piece| {

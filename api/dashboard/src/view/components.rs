@@ -1,12 +1,12 @@
 //! Parts that several pages have.
 
 use maud::{Markup, html};
-use skep_backend::access::Role;
-use skep_backend::quantity::{bytes, cpus};
 use skep_observe::overview::{Condition, Overview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::load::{KEPT, LoadPoint};
+use skep_proto::model::role::Role;
 use skep_proto::model::{Task, Timestamp};
+use skep_proto::quantity::{bytes, cpus};
 
 use super::Context;
 use crate::form;

@@ -2,15 +2,15 @@
 
 use maud::{Markup, html};
 use serde_json::Value;
-use skep_backend::access::Role;
-use skep_backend::quantity::{bytes, count, cpus};
 use skep_docker_json::visible;
 use skep_manifest::plan;
 use skep_observe::overview::ServiceOverview;
 use skep_proto::model::action::Action;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::finding::Subject;
+use skep_proto::model::role::Role;
 use skep_proto::model::{ContainerSpec, ServiceSpec};
+use skep_proto::quantity::{bytes, count, cpus};
 use skep_proto::reference::without_digest;
 
 use super::{Context, action, amounts, when};

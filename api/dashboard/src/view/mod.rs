@@ -18,10 +18,10 @@ mod tests;
 use std::collections::HashMap;
 
 use maud::{DOCTYPE, Markup, html};
-use skep_backend::access::Role;
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::Overview;
 use skep_proto::model::load::LoadPoint;
+use skep_proto::model::role::Role;
 
 use crate::live::piece;
 

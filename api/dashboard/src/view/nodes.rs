@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 
 use maud::{Markup, html};
-use skep_backend::access::Role;
-use skep_backend::quantity::{bytes, cpus, number};
 use skep_observe::overview::{NodeOverview, Overview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::doctor::{Diagnosis, Outcome};
+use skep_proto::model::role::Role;
 use skep_proto::model::{Availability, NodeState};
+use skep_proto::quantity::{bytes, cpus, number};
 
 use super::{Context, action, amounts, command, diagram, hexagons, load, when};
 use crate::live::piece;
@@ -154,7 +154,7 @@ pub fn checks(answer: &Result<Diagnosis, String>) -> Markup {
         }
     }
     found.sort_by_key(|one| std::cmp::Reverse(one.0));
-    let problems = skep_backend::quantity::count(found.len(), "problem");
+    let problems = skep_proto::quantity::count(found.len(), "problem");
     html! {
         h1 { @if let Err(error) = answer { (error) } @else if found.is_empty() { "All " (total) " checks succeeded." } @else { (problems) " in " (total) " checks." } }
         p.quiet { "Every node checked itself and its connections to the others." }

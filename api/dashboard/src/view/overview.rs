@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 
 use maud::{Markup, html};
-use skep_backend::access::Role;
-use skep_backend::quantity::{count, number};
 use skep_observe::findings;
 use skep_observe::overview::{Condition, NodeOverview, Overview, ServiceOverview, Slot};
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::role::Role;
+use skep_proto::quantity::{count, number};
 
 use super::{Context, bar, button, class, command, hexagons, load, when};
 use crate::live::piece;

@@ -1,15 +1,15 @@
 //! One service: its state, its tasks with their history, logs, configuration, last change, actions.
 
 use maud::{Markup, html};
-use skep_backend::access::Role;
-use skep_backend::quantity::bytes;
 use skep_observe::findings::end_of;
 use skep_observe::overview::{Condition, ServiceOverview, Slot};
 use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Subject;
+use skep_proto::model::role::Role;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{ContainerId, ServiceMode, Task};
+use skep_proto::quantity::bytes;
 
 use super::services::{counts, ports, progress};
 use super::{Context, action, class, command, configuration, diagram, hexagons, lasts, overview, when};

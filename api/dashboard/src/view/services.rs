@@ -1,10 +1,10 @@
 //! All services, by stack.
 
 use maud::{Markup, html};
-use skep_backend::quantity::{count, number};
 use skep_observe::overview::{Condition, Overview, ServiceOverview};
 use skep_proto::model::ServiceMode;
 use skep_proto::model::service::{Protocol, PublishMode};
+use skep_proto::quantity::{count, number};
 
 use super::{Context, class, command, hexagons, when};
 use crate::live::piece;

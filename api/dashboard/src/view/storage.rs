@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use skep_backend::quantity::{bytes, count};
 use skep_proto::model::storage::{StorageReport, StoredVolume};
+use skep_proto::quantity::{bytes, count};
 
 use super::{bar, command};
 

@@ -1,7 +1,7 @@
 //! Bodies of skep's own routes under `/skep/` that are not types of the model.
 
 use serde::{Deserialize, Serialize};
-use skep_backend::access::Role;
+use skep_proto::model::role::Role;
 
 /// `POST /skep/tokens`.
 #[derive(Debug, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
-use skep_backend::logs::ServiceLogItem;
 use skep_docker_json::stdcopy::{self, Kind};
+use skep_operations::logs::ServiceLogItem;
 
 use super::containers::LogsQuery;
 use crate::error::ApiError;

@@ -4,7 +4,7 @@ use axum::Router;
 use axum::extract::Path;
 use axum::routing::{get, post};
 use http::StatusCode;
-use skep_backend::volumes;
+use skep_operations::volumes;
 use skep_proto::model::volume::{VolumeChoice, VolumeCopy};
 
 use crate::error::ApiError;

@@ -8,9 +8,9 @@ use axum::routing::{get, post};
 use http::StatusCode;
 use serde::Deserialize;
 use skep_backend::engine::NewVolume;
-use skep_backend::volumes::is_anonymous;
 use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::volume as json;
+use skep_operations::volumes::is_anonymous;
 use skep_proto::model::engine::{Container, Volume};
 
 use crate::error::ApiError;

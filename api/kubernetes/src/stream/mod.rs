@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::Response;
-use skep_backend::Backend;
-use skep_backend::access::Credential;
+use skep_operations::Backend;
+use skep_operations::access::Credential;
 use skep_proto::model::TaskState;
 
 use crate::kinds::known;

@@ -9,7 +9,7 @@
 use axum::body::Body;
 use http::{HeaderMap, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use skep_backend::access::Credential;
+use skep_operations::access::Credential;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};

@@ -27,9 +27,9 @@ use futures_util::stream::{self, BoxStream};
 use http::{HeaderValue, Response, header};
 use serde_json::{Value, json};
 use skep_backend::ControlPlane;
-use skep_backend::access::Role;
 use skep_backend::state::ClusterState;
 use skep_proto::model::Clock;
+use skep_proto::model::role::Role;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout_at};
 

@@ -1,8 +1,8 @@
 //! Removes objects. A workload's service ends when the planner finds no document for it; pods are replaced.
 
 use serde_json::{Value, json};
-use skep_backend::access::Role;
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::role::Role;
 use skep_proto::model::{Document, TaskState};
 
 use super::object::to_document;

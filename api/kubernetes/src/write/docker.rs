@@ -2,10 +2,10 @@
 //! update the service directly. An admin's `kubectl apply` of other changes converts it to a Kubernetes workload.
 
 use serde_json::Value;
-use skep_backend::access::Role;
 use skep_docker_json::requests;
 use skep_docker_json::spec::validate;
 use skep_manifest::plan::{canonical, diff, shown};
+use skep_proto::model::role::Role;
 use skep_proto::model::{Service, ServiceMode};
 
 use super::operate::{LAST_APPLIED, operated};

@@ -16,7 +16,7 @@ mod tests;
 
 use http::header::USER_AGENT;
 use serde_json::Value;
-use skep_backend::access::Role;
+use skep_proto::model::role::Role;
 
 pub use change::random_suffix;
 pub use scale::get_scale;

@@ -1,8 +1,8 @@
 //! Changes of nodes: whether they take pods, and their labels.
 
 use serde_json::Value;
-use skep_backend::access::Role;
 use skep_proto::model::Availability;
+use skep_proto::model::role::Role;
 
 use super::change::{Change, changed};
 use super::store::{Decision, Write};

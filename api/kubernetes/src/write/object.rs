@@ -1,8 +1,8 @@
 //! Decides what a create, update or patch of an object does. Pure, except for random names and ids.
 
 use serde_json::{Value, json};
-use skep_backend::access::Role;
 use skep_proto::model::document::DOCUMENT_BYTES;
+use skep_proto::model::role::Role;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta};
 

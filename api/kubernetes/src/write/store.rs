@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use serde_json::Value;
+use skep_backend::ControlPlane;
+use skep_backend::control::Resolve;
 use skep_backend::control::{ControlError, ServiceUpdate};
-use skep_backend::image_pins::Resolve;
 use skep_backend::stacks::Draft;
-use skep_backend::{Backend, ControlPlane};
+use skep_operations::Backend;
 use skep_proto::model::{Document, DocumentId, NodeId, NodeSpec, ServiceId, ServiceSpec, TaskId, Version};
 
 use crate::kinds::named;

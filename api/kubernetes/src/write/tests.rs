@@ -7,10 +7,11 @@ use async_trait::async_trait;
 use axum::body::Body;
 use serde_json::{Value, json};
 use skep_backend::ControlError;
-use skep_backend::access::{Role, Token};
 use skep_backend::stacks::Draft;
+use skep_operations::access::Token;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::role::Role;
 
 use super::store::{Sink, Source, Write};
 use super::{Answer, answer};

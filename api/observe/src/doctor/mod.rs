@@ -15,7 +15,8 @@ use self::findings::{
 use crate::findings::no_leader;
 use crate::observer::current_findings;
 use skep_backend::control::{NodeStatus, Reference, TaskFilter};
-use skep_backend::{Backend, BackendError, ControlError, ControlPlane, RemoteError};
+use skep_backend::{ControlError, ControlPlane, RemoteError};
+use skep_operations::{Backend, BackendError};
 
 /// How long to wait for a node's report. Its own checks wait for 20 s in all where nothing answers them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);

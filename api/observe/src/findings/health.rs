@@ -8,7 +8,7 @@ use skep_proto::model::node::NodeProblem;
 
 use super::nodes::{SINGLE, list};
 use crate::overview::{NodeOverview, Overview};
-use skep_backend::quantity::count;
+use skep_proto::quantity::count;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let mut by_check: BTreeMap<(&str, bool), Vec<(&NodeOverview, &NodeProblem)>> = BTreeMap::new();

@@ -6,7 +6,7 @@ use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Finding, Subject};
 
 use crate::overview::{NodeOverview, Overview};
-use skep_backend::quantity::{count, number};
+use skep_proto::quantity::{count, number};
 
 /// More nodes than this with the same problem are one finding: they probably have one cause.
 pub const SINGLE: usize = 2;

@@ -6,7 +6,7 @@ use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
 
 use crate::overview::{NodeOverview, Overview, ServiceOverview};
-use skep_backend::quantity::{bytes, count, cpus};
+use skep_proto::quantity::{bytes, count, cpus};
 
 /// The reason in a few words, more about it in sentences, and advice.
 pub struct Reason {

@@ -13,7 +13,7 @@ use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 use super::failure::{error_of, is_stuck, missing_image, reason};
 use super::{Outputs, placement};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
-use skep_backend::quantity::count;
+use skep_proto::quantity::count;
 
 /// How long a rollback that happened by itself is shown.
 const ROLLBACK_SHOWN: Duration = Duration::from_secs(3600);

@@ -9,7 +9,7 @@ use skep_proto::model::NodeId;
 use skep_proto::model::load::{INTERVAL, KEPT, LoadPoint, LoadQuery, LoadReport};
 
 use crate::overview::Overview;
-use skep_backend::Backend;
+use skep_operations::Backend;
 
 /// Nodes that are asked at the same time.
 const PARALLEL: usize = 16;

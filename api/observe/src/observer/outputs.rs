@@ -11,9 +11,9 @@ use skep_proto::model::{ContainerId, ServiceId, Task, TaskId};
 
 use crate::findings::{Outputs, tasks_to_read};
 use crate::overview::Overview;
-use skep_backend::Backend;
 use skep_backend::control::TaskView;
-use skep_backend::logs::ServiceLogItem;
+use skep_operations::Backend;
+use skep_operations::logs::ServiceLogItem;
 
 const LINES: usize = 4;
 /// Longest line in characters.

@@ -11,7 +11,7 @@ use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::PullProgress;
 use skep_proto::reference::Reference;
 
-use super::super::builtin::{is_builtin, local_name};
+use super::super::builtin::local_name;
 use super::super::document::{Descriptor, Document, ImageDocument, Manifest};
 use super::super::error::{ImageError, blocking};
 use super::super::install::PendingImage;
@@ -60,7 +60,7 @@ impl Images {
         auth: Option<&RegistryAuth>,
     ) -> Result<PullStream, ImageError> {
         let reference: Reference = reference.parse()?;
-        if is_builtin(&reference) {
+        if reference.is_builtin() {
             self.restore_builtin(&reference).await?;
             return self.pull_builtin(&reference);
         }
@@ -110,7 +110,7 @@ impl Images {
     /// As [`Self::pull`].
     pub async fn tags(&self, repository: &str, auth: Option<&RegistryAuth>) -> Result<BTreeSet<String>, ImageError> {
         let reference: Reference = repository.parse()?;
-        if is_builtin(&reference) {
+        if reference.is_builtin() {
             return Ok(BTreeSet::from(["latest".to_owned()]));
         }
         self.0.registries.session(&reference, auth).await?.tags().await

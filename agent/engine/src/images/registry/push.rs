@@ -12,7 +12,6 @@ use skep_proto::reference::Reference;
 
 use super::super::Images;
 use super::super::assemble::{Draft, Hold};
-use super::super::builtin::is_builtin;
 use super::super::catalog::{ImageRecord, State, StoredImage};
 use super::super::document::{Document, OCI_MANIFEST};
 use super::super::error::{ImageError, blocking};
@@ -60,7 +59,7 @@ impl Images {
         if reference.digest().is_some() {
             return Err(ImageError::Invalid("cannot push a digest reference".into()));
         }
-        if is_builtin(&reference) {
+        if reference.is_builtin() {
             return Err(ImageError::Invalid(format!(
                 "{} is built into skep: tag it for a repository of yours, and push that",
                 reference.familiar()

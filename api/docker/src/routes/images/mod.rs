@@ -17,7 +17,6 @@ use futures_util::stream::StreamExt;
 use http::HeaderMap;
 use serde::Deserialize;
 use skep_backend::EngineError;
-use skep_backend::image_pins::is_builtin;
 use skep_docker_json::spec::container_spec::show_healthcheck;
 use skep_docker_json::spec::history;
 use skep_docker_json::spec::service::protocol_word;
@@ -29,6 +28,7 @@ use skep_proto::glob::Glob;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
 use skep_proto::reference::Parts;
+use skep_proto::reference::is_builtin;
 
 use self::layers::Layers;
 use self::transfer::{body_stream, parse_platform, registry_caller};

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use skep_backend::EngineError;
+use skep_backend::state::ClusterState;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::model::{ClusterVolume, NodeState};
 
-use crate::state::ClusterState;
-use crate::{Backend, BackendError, EngineError};
+use crate::{Backend, BackendError};
 
 /// Docker's names of anonymous volumes, which no service can name.
 pub fn is_anonymous(name: &str) -> bool {
@@ -17,7 +18,7 @@ impl Backend {
     /// Removes a volume of this node. Tasks then no longer wait for its data.
     ///
     /// # Errors
-    /// Those of [`crate::Engine::remove_volume`].
+    /// Those of [`skep_backend::Engine::remove_volume`].
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), EngineError> {
         // With `force`, a script may name a volume whose disk is missing: that is no consent to an empty one.
         let existed = self.engine.volume(name).await.is_ok();

@@ -1,12 +1,13 @@
 //! Processes in containers of any node. Those of this node need no leader.
 
+use skep_backend::RemoteError;
+use skep_backend::engine::{Attached, TerminalSize};
+use skep_backend::remote::Terminal;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ExecConfig;
 
-use crate::engine::{Attached, TerminalSize};
+use crate::Backend;
 use crate::locate::Location;
-use crate::remote::Terminal;
-use crate::{Backend, RemoteError};
 
 impl Backend {
     /// Starts a process; returns the id of its exec session, and its streams.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use skep_backend::{ControlError, ControlPlane, EngineError};
 use skep_proto::model::{Availability, ContainerId, Node, NodeId, NodeState};
 
-use crate::{Backend, ControlError, ControlPlane, EngineError};
+use crate::Backend;
 
 pub enum Location {
     /// This node. Also when no node has the object, so that this node's engine answers that it does not exist.

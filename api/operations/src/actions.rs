@@ -1,15 +1,16 @@
 //! Carries out actions of operators.
 
+use skep_backend::ControlError;
+use skep_backend::control::Resolve;
+use skep_backend::control::ServiceUpdate;
 use skep_proto::model::action::Action;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
-use crate::control::ServiceUpdate;
-use crate::image_pins::Resolve;
-use crate::{Backend, ControlError};
+use crate::Backend;
 
 impl Backend {
     /// # Errors
-    /// Those of [`crate::ControlPlane`]; also when the object changes at the same time.
+    /// Those of [`skep_backend::ControlPlane`]; also when the object changes at the same time.
     pub async fn perform(&self, action: &Action) -> Result<(), ControlError> {
         let control = self.control()?;
         match action {

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
+use skep_backend::control::{TaskFilter, TaskView};
+use skep_backend::{ControlError, ControlPlane, RemoteError};
 use skep_proto::model::ServiceId;
 use skep_proto::model::engine::{LogLine, LogQuery};
 
-use crate::control::{TaskFilter, TaskView};
-use crate::{Backend, ControlError, ControlPlane, RemoteError};
+use crate::Backend;
 
 /// A log line, or a warning that some are missing.
 #[derive(Debug)]

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use skep_backend::state::ClusterState;
 use skep_proto::model::{DocumentId, Timestamp};
 
 use crate::Backend;
-use crate::state::ClusterState;
 
 /// Interval at which a silent stream checks its credential.
 const CHECK: Duration = Duration::from_millis(250);
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
     use crate::access::document;
-    use crate::state::testing::World;
+    use skep_backend::state::testing::World;
 
     #[test]
     fn a_credential_ends_with_its_time_and_its_document() {

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
+use skep_backend::ControlError;
 use skep_proto::model::image_transfer::{DeliveredImage, FetchImage};
 use skep_proto::model::storage::{ClusterImages, MissingNode, PlacedImage, StorageReport, StoredImage};
 use skep_proto::model::{NodeId, NodeState};
 
-use crate::{Backend, BackendError, ControlError};
+use crate::{Backend, BackendError};
 
 /// Nodes that are asked at the same time.
 const PARALLEL: usize = 16;

@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use skep_backend::ControlError;
+use skep_backend::control::Resolve;
+use skep_backend::engine::{Distribution, EngineError};
+use skep_backend::image_transfer::SharedManifest;
 use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{ContainerSpec, NodeId, NodeState, ServiceSpec};
-use skep_proto::reference;
+use skep_proto::reference::{self, is_builtin};
 
-use crate::engine::{Distribution, EngineError};
-use crate::image_transfer::SharedManifest;
-use crate::{Backend, ControlError};
+use crate::Backend;
 
 /// Nodes that are asked at the same time.
 const PARALLEL: usize = 64;
@@ -27,27 +29,11 @@ const REGISTRY: Duration = Duration::from_secs(15);
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 
-/// Which images of a service a request resolves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Resolve {
-    /// Those that the request changes.
-    #[default]
-    Changed,
-    Always,
-    /// The client has done so, or wants each node to resolve them on its own.
-    Never,
-}
-
 /// What a node has under a name.
 struct Copy {
     shared: SharedManifest,
     /// It is on the node that received the request.
     is_here: bool,
-}
-
-/// Whether an image came with skep. No registry has it, and its digest differs between releases.
-pub fn is_builtin(image: &str) -> bool {
-    image.strip_prefix("docker.io/").unwrap_or(image).starts_with("skep/")
 }
 
 impl Backend {

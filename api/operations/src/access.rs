@@ -1,63 +1,20 @@
-//! Who may do what: roles, and tokens that grant one.
+//! Tokens, each of which grants a role.
 //!
 //! A token is shown once. The store has a document with its hash, so that a copy of the store opens nothing.
 
 mod credential;
 
-use std::fmt;
-use std::str::FromStr;
-
 use bytes::Bytes;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use skep_backend::state::ClusterState;
+use skep_backend::{ControlError, ControlPlane};
+use skep_proto::model::role::Role;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta, Timestamp, Version};
 
-use crate::state::ClusterState;
-use crate::{ControlError, ControlPlane};
-
 pub use credential::Credential;
-
-/// What somebody may do. Each role may also do what those before it may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// Read the fields that are listed as harmless: no values of variables, arguments or contents of containers.
-    Viewer,
-    /// Scale, update, roll back and restart services, drain nodes.
-    Operator,
-    /// Everything. Who starts a container of their choice is root on its node.
-    Admin,
-}
-
-impl Role {
-    pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Admin];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for Role {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        // Kubernetes calls a viewer's role `view`.
-        let name = if text == "view" { "viewer" } else { text };
-        let found = Self::ALL.into_iter().find(|role| role.as_str() == name);
-        found.ok_or_else(|| format!("{text:?} is not a role: use viewer, operator or admin"))
-    }
-}
 
 /// Resource of tokens in the paths of documents.
 const RESOURCE: &str = "tokens.skep";
@@ -117,7 +74,7 @@ pub async fn create_token(
         }
     }
     let secret: [u8; 32] = rand::rng().random();
-    let token = format!("{PREFIX}{name}_{}", hex(&secret));
+    let token = format!("{PREFIX}{name}_{}", hex::encode(secret));
     let stored = Stored { hash: hash(&token), role, expires };
     control.put_document(document(RESOURCE, name, &stored)?).await.map_err(|error| match error {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a token {name} exists already")),
@@ -173,12 +130,7 @@ pub fn document(resource: &str, name: &str, content: &impl Serialize) -> Result<
 }
 
 fn hash(text: &str) -> String {
-    hex(&Sha256::digest(text))
-}
-
-/// Lower-case hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(text))
 }
 
 #[cfg(test)]
@@ -186,7 +138,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::state::testing::World;
+    use skep_backend::state::testing::World;
 
     #[test]
     fn a_token_is_valid_until_it_expires_and_only_as_a_whole() {
@@ -201,12 +153,5 @@ mod tests {
             assert_eq!(role(wrong, 0), None, "{wrong}");
         }
         assert_eq!(tokens(&world).iter().map(|token| token.name.as_str()).collect::<Vec<_>>(), ["ci"]);
-    }
-
-    #[test]
-    fn roles_include_those_below() {
-        assert!(Role::Viewer < Role::Operator && Role::Operator < Role::Admin);
-        assert_eq!("operator".parse(), Ok(Role::Operator));
-        assert!("root".parse::<Role>().is_err());
     }
 }
