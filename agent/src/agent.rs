@@ -1,7 +1,6 @@
 //! The composition root of the agent.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,23 +20,14 @@ use crate::reports::Reports;
 use crate::session::streams::StreamService;
 use crate::session::transport::Transport;
 use crate::session::{Session, SessionStatus};
+use crate::state::Opened;
 use crate::state::assignment_set::AssignmentSet;
 use crate::state::desired::Desired;
-use crate::state::{self, LocalState, StateError};
 use crate::task::Tasks;
 use crate::{collect, network, session, task};
 
 /// How long the last writes may take when the agent stops.
 const FLUSH: Duration = Duration::from_secs(5);
-
-#[derive(Debug, Clone)]
-pub struct AgentConfig {
-    pub node: NodeId,
-    /// File of the local state. Its folder must exist.
-    pub state: PathBuf,
-    /// The operator's addresses of managers, for use while no other is known.
-    pub managers: Vec<SocketAddr>,
-}
 
 /// What the agent uses.
 pub struct AgentDeps {
@@ -69,21 +59,12 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Reads the local state and runs its tasks, with or without managers. `cancel` ends the agent; await
-    /// [`Self::stopped`].
-    ///
-    /// # Errors
-    /// When the local state cannot be read.
-    pub fn start(config: AgentConfig, deps: AgentDeps, cancel: CancellationToken) -> Result<Self, StateError> {
-        let opened = state::open(&config.state)?;
-        Ok(Self::start_with(config.node, config.managers, opened, deps, cancel))
-    }
-
-    /// As [`Self::start`], with a local state that is already open.
-    pub fn start_with(
+    /// Runs the tasks of the local state, with or without managers. `seeds` are for use while no other manager is
+    /// known. `cancel` ends the agent; await [`Self::stopped`].
+    pub fn start(
         node: NodeId,
         seeds: Vec<SocketAddr>,
-        (state, loaded, writer): (LocalState, state::Loaded, state::Writer),
+        (state, loaded, writer): Opened,
         deps: AgentDeps,
         cancel: CancellationToken,
     ) -> Self {

@@ -20,4 +20,4 @@ pub mod task;
 #[cfg(test)]
 mod test_support;
 
-pub use agent::{Agent, AgentConfig, AgentDeps};
+pub use agent::{Agent, AgentDeps};

@@ -5,7 +5,7 @@ mod attachments;
 pub mod config;
 mod encryption;
 mod images;
-mod managers;
+pub mod managers;
 mod memory;
 pub mod net;
 mod network;
@@ -16,7 +16,7 @@ mod resources;
 pub mod restore;
 mod shutdown;
 mod stacks;
-mod swarm;
+pub mod swarm;
 mod sys;
 mod systemd;
 mod volumes;
@@ -40,6 +40,7 @@ use skep_observe::observer::Observer;
 use skep_operations::Backend;
 use skep_proto::model::ContainerId;
 use swarm::NodeSwarm;
+use swarm::host::Settings;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -87,7 +88,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     config.notes.iter().for_each(|note| tracing::info!("{note}"));
     config.api.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let services = Arc::new(NodeServices::start(&config, data_path(&config)).await?);
-    let swarm = Arc::new(NodeSwarm::new(config.clone(), services.clone()));
+    let swarm = Arc::new(NodeSwarm::new(swarm_settings(&config), services.clone(), services.managers.clone()));
     // Before the API is served: until then a manager would answer that it is none.
     swarm.resume().await;
     let cluster: Arc<dyn Swarm> = swarm.clone();
@@ -202,6 +203,11 @@ fn lock(config: &Config) -> anyhow::Result<File> {
             }
         }
     }
+}
+
+fn swarm_settings(config: &Config) -> Settings {
+    let Config { listen, advertise, data_path, wireguard_port, .. } = *config;
+    Settings { root: config.root.clone(), listen, advertise, data_path, wireguard_port }
 }
 
 /// The address for overlays, as far as it is known before the node joins a cluster.

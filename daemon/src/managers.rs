@@ -18,13 +18,16 @@ use tonic::{Code, Status};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The managers, if this node is in a cluster.
+#[derive(Default)]
 pub struct Managers {
     access: ArcSwap<ManagerAccess>,
 }
 
 /// How managers are reached.
+#[derive(Default)]
 pub enum ManagerAccess {
     /// The daemon has just started, and does not know yet whether the node is in a cluster.
+    #[default]
     Unknown,
     NoCluster,
     Cluster {
@@ -37,10 +40,6 @@ pub enum ManagerAccess {
 }
 
 impl Managers {
-    pub fn new() -> Self {
-        Self { access: ArcSwap::from_pointee(ManagerAccess::Unknown) }
-    }
-
     /// Changes how the managers are reached.
     pub fn set_access(&self, access: ManagerAccess) {
         self.access.store(Arc::new(access));

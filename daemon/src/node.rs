@@ -1,5 +1,8 @@
 //! The parts that a node runs in a cluster or alone: images, containers, volumes, its network, and the engine.
 
+mod announce;
+mod host;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -66,7 +69,7 @@ impl NodeServices {
         let containers = open_containers(config).await?;
         let netd = Arc::new(start_netd(config, program.clone()).await?);
         let network = Arc::new(ClusterNetwork::start(config, data_path, netd, program)?);
-        let managers = Arc::new(Managers::new());
+        let managers = Arc::new(Managers::default());
         let runner = Runner::new(RunnerParts {
             images: images.clone(),
             containers: containers.clone(),

@@ -22,6 +22,6 @@ impl PinImages for ImagePins {
     }
 }
 
-pub fn parts(images: Arc<ImagePins>) -> StackParts {
+pub fn parts(images: Arc<dyn PinImages>) -> StackParts {
     StackParts { planners: vec![Arc::new(skep_stack::Applies), Arc::new(skep_kubernetes::Manifests)], images }
 }

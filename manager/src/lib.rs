@@ -21,5 +21,5 @@ pub mod volumes;
 #[cfg(test)]
 mod world;
 
-pub use manager::{Config, Manager, ManagerError, NewCluster};
+pub use manager::{Config, Manager, ManagerDeps, ManagerError, NewCluster};
 pub use stacks::StackParts;

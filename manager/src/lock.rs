@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::Raft;
-use crate::raft::disk::Folder;
+use crate::raft::disk::{Disk, Folder};
 use crate::raft::keys::{DataKeys, KeyError, UnlockKey};
 use crate::store::Store;
 
@@ -46,14 +46,14 @@ pub fn guard(dir: &Path, unlock: Option<&UnlockKey>) -> Result<Guard, KeyError> 
 /// Keeps the keys of a running manager wrapped as the cluster's record says.
 pub(crate) struct Lock {
     keys: DataKeys,
-    disk: Arc<Folder>,
+    disk: Arc<dyn Disk>,
     /// The key that wraps them on disk.
     wrapped_with: Option<UnlockKey>,
     seal: watch::Sender<Option<[u8; 32]>>,
 }
 
 impl Lock {
-    pub(crate) fn new(keys: DataKeys, disk: Arc<Folder>, wrapped_with: Option<UnlockKey>) -> Self {
+    pub(crate) fn new(keys: DataKeys, disk: Arc<dyn Disk>, wrapped_with: Option<UnlockKey>) -> Self {
         let seal = watch::Sender::new(wrapped_with.as_ref().map(|_| keys.node_seal()));
         Self { keys, disk, wrapped_with, seal }
     }

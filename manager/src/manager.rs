@@ -17,6 +17,7 @@ use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_identity::Connector;
 use skep_proto::model::Clock;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -29,8 +30,9 @@ use crate::dispatcher::{self, Dispatcher, Leadership, Relay, StoreAdapter, Strea
 use crate::lock::Lock;
 use crate::membership::{self, Membership, MembershipService};
 use crate::raft::config::Config as RaftConfig;
-use crate::raft::disk::Folder;
+use crate::raft::disk::Disk;
 use crate::raft::keys::{DataKeys, KeyError, UnlockKey};
+use crate::raft::log::Workers;
 use crate::raft::proposer::Limits;
 use crate::raft::types::Peer;
 use crate::raft::{Proposer, Raft, RaftError, StartError};
@@ -39,7 +41,7 @@ use crate::rpc::Services;
 use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
 use crate::stacks::StackParts;
-use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, Store};
+use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
 use crate::{allocator, orchestrator, raft, reaper, scheduler};
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
@@ -62,6 +64,20 @@ pub struct Config {
     pub advertise: SocketAddr,
     /// The operator's unlock key, if the manager is locked.
     pub unlock: Option<UnlockKey>,
+}
+
+/// What a manager uses.
+pub struct ManagerDeps {
+    pub listener: Box<dyn Listener>,
+    /// It has the identity of this node.
+    pub connector: Connector,
+    pub clock: Clock,
+    /// Makes the client for calls to nodes.
+    pub remote: fn(Arc<dyn EngineStreams>) -> Arc<dyn RemoteImages>,
+    pub stacks: StackParts,
+    /// The files of [`Config::dir`].
+    pub disk: Arc<dyn Disk>,
+    pub raft: RaftConfig,
 }
 
 /// File with the events of the cluster's objects, beside the log.
@@ -129,42 +145,27 @@ pub struct Manager {
     seal: watch::Receiver<Option<[u8; 32]>>,
     stop: CancellationToken,
     parts: Mutex<JoinSet<()>>,
-    runtime: Mutex<Option<tokio::runtime::Runtime>>,
+    runtime: Mutex<Option<Runtime>>,
 }
 
 impl Manager {
     /// Starts a manager whose Raft member is on disk or is about to be added to the group. With `new`, it starts a new
-    /// cluster. It accepts connections from `listener`; `connector` has the identity of this node. `remote` makes the
-    /// client for calls to nodes.
+    /// cluster.
     ///
     /// # Errors
     /// [`ManagerError`], with what the operator can do.
-    pub async fn start(
-        config: Config,
-        listener: impl Listener,
-        connector: Connector,
-        clock: Clock,
-        remote: fn(Arc<dyn EngineStreams>) -> Arc<dyn RemoteImages>,
-        stacks: StackParts,
-        new: Option<NewCluster>,
-    ) -> Result<Self, ManagerError> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(RAFT_THREADS)
-            .thread_name("raft")
-            .enable_all()
-            .build()
-            .map_err(ManagerError::Threads)?;
+    pub async fn start(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
+        let ManagerDeps { listener, connector, clock, remote, stacks, disk, raft: settings } = deps;
+        let workers = settings.workers;
+        let runtime = raft_runtime(workers)?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
-        std::fs::create_dir_all(&config.dir).map_err(at)?;
-        let disk = Arc::new(Folder::open(&config.dir).map_err(at)?);
         let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
         let sealer = keys.sealer();
         let lock = Lock::new(keys, Arc::clone(&disk), config.unlock.clone());
         let seal = lock.seal();
         let (replica, store) = Replica::new();
-        let settings = RaftConfig::new(config.raft_id, config.cluster.0.to_be_bytes());
         let links = Arc::new(RaftLinks(connector.clone()));
-        let handle = runtime.handle().clone();
+        let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
         let raft = Raft::start(settings, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
 
         let now = Arc::clone(&clock);
@@ -223,12 +224,13 @@ impl Manager {
             clock: now,
             control: Arc::clone(&control),
             stacks,
+            workers,
         };
         parts.spawn(leader.run(stop.clone()));
         let dispatching = (Arc::clone(&dispatcher), stop.clone());
         parts.spawn(async move { dispatching.0.run(dispatching.1).await });
 
-        let (node, parts, runtime) = (config.node, Mutex::new(parts), Mutex::new(Some(runtime)));
+        let (node, parts, runtime) = (config.node, Mutex::new(parts), Mutex::new(runtime));
         let manager = Self { store, raft, control, membership, node, seal, stop, parts, runtime };
         if let Some(new) = new
             && let Err(error) = manager.create_cluster(&config, new, &*proposer).await
@@ -272,6 +274,15 @@ impl Manager {
     /// The control plane, for the API.
     pub fn control(&self) -> Arc<Control> {
         Arc::clone(&self.control)
+    }
+
+    /// The state as this manager has applied it.
+    pub fn state(&self) -> Arc<State> {
+        self.store.view()
+    }
+
+    pub fn raft(&self) -> &Raft {
+        &self.raft
     }
 
     pub fn membership(&self) -> &Arc<Membership> {
@@ -399,6 +410,21 @@ impl Drop for Manager {
     }
 }
 
+/// Raft's own threads, unless all work stays in the calling runtime.
+fn raft_runtime(workers: Workers) -> Result<Option<Runtime>, ManagerError> {
+    let mut builder = match workers {
+        Workers::Threads => tokio::runtime::Builder::new_multi_thread(),
+        Workers::Local { .. } => return Ok(None),
+    };
+    builder
+        .worker_threads(RAFT_THREADS)
+        .thread_name("raft")
+        .enable_all()
+        .build()
+        .map(Some)
+        .map_err(ManagerError::Threads)
+}
+
 /// Applies the snapshot settings of the cluster's record to Raft, until `stop`.
 async fn apply_snapshot_settings(store: Arc<Store>, raft: Raft, stop: CancellationToken) {
     let (mut state, mut watch) = store.view_and_watch();
@@ -424,6 +450,7 @@ struct Leader {
     clock: Clock,
     control: Arc<Control>,
     stacks: StackParts,
+    workers: Workers,
 }
 
 impl Leader {
@@ -458,7 +485,7 @@ impl Leader {
         self.run_planner(parts, reaper::Reaper, stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
         let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));
-        parts.spawn(crate::stacks::run(self.stacks.clone(), store, control, clock, stop.clone()));
+        parts.spawn(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone()));
         let (store, proposer) = (Arc::clone(&self.store), Arc::clone(&self.proposer));
         parts.spawn(membership::role::run(store, self.raft.clone(), proposer, stop.clone()));
     }

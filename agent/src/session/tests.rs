@@ -74,7 +74,7 @@ impl World {
             instance: 1,
         };
         self.cancel = CancellationToken::new();
-        self.agent = Some(Agent::start_with(NODE, vec![address(1), address(2)], state, deps, self.cancel.clone()));
+        self.agent = Some(Agent::start(NODE, vec![address(1), address(2)], state, deps, self.cancel.clone()));
     }
 
     /// As by SIGKILL: nothing is sent or flushed.

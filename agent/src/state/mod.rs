@@ -77,15 +77,18 @@ pub struct Writer {
 pub enum Placement {
     /// On a thread that can wait for the disk.
     Thread,
-    /// In the calling task: for databases in memory, so that simulations stay deterministic.
+    /// In the calling task: for databases and files in memory, so that simulations stay deterministic.
     Inline,
     /// Nowhere: for simulated agents, which are never restarted.
     Nowhere,
 }
 
+/// A state, what it contained, and its writer.
+pub type Opened = (LocalState, Loaded, Writer);
+
 /// An empty state that writes nothing.
 #[cfg(any(test, feature = "testing"))]
-pub fn forgotten() -> (LocalState, Loaded, Writer) {
+pub fn forgotten() -> Opened {
     let (sender, jobs) = mpsc::channel(QUEUE);
     let writer = Writer { database: None, path: None, jobs, placement: Placement::Nowhere };
     (LocalState { jobs: sender }, Loaded::default(), writer)
@@ -95,10 +98,10 @@ pub fn forgotten() -> (LocalState, Loaded, Writer) {
 ///
 /// # Errors
 /// [`StateError::Read`], [`StateError::Format`].
-pub fn open(path: &Path) -> Result<(LocalState, Loaded, Writer), StateError> {
+pub fn open(path: &Path, placement: Placement) -> Result<Opened, StateError> {
     let read = |source: redb::Error| StateError::Read { path: path.display().to_string(), source: Arc::new(source) };
     let database = open_file(path).map_err(|error| read(error.into()))?;
-    let (state, loaded, writer) = with_database(database, &path.display().to_string(), Placement::Thread)?;
+    let (state, loaded, writer) = with_database(database, &path.display().to_string(), placement)?;
     Ok((state, loaded, Writer { path: Some(path.to_owned()), ..writer }))
 }
 
@@ -110,11 +113,7 @@ fn open_file(path: &Path) -> Result<Arc<Database>, redb::DatabaseError> {
 ///
 /// # Errors
 /// As [`open`].
-pub fn with_database(
-    database: Arc<Database>,
-    name: &str,
-    placement: Placement,
-) -> Result<(LocalState, Loaded, Writer), StateError> {
+pub fn with_database(database: Arc<Database>, name: &str, placement: Placement) -> Result<Opened, StateError> {
     let read = |source: redb::Error| StateError::Read { path: name.to_owned(), source: Arc::new(source) };
     let format = load::format(&database).map_err(read)?;
     if let Some(found) = format.filter(|format| *format > FORMAT) {

@@ -179,19 +179,19 @@ async fn a_file_is_read_back_and_a_later_format_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("agent.redb");
     let manager = ManagerPeer { node: NodeId(1), address: address(1) };
-    let (state, _, writer) = open(&path).unwrap();
+    let (state, _, writer) = open(&path, Placement::Thread).unwrap();
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::manager(&manager), Write::number("index", 9)]).await.unwrap();
     drop(state);
     running.await.unwrap();
 
-    let (state, loaded, writer) = open(&path).unwrap();
+    let (state, loaded, writer) = open(&path, Placement::Thread).unwrap();
     assert_eq!((loaded.index, loaded.managers), (9, vec![manager]));
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::number("format", FORMAT + 1)]).await.unwrap();
     drop(state);
     running.await.unwrap();
-    assert!(matches!(open(&path).map(|_| ()), Err(StateError::Format { found: 2, .. })));
+    assert!(matches!(open(&path, Placement::Thread).map(|_| ()), Err(StateError::Format { found: 2, .. })));
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ impl Drop for Disk {
 async fn the_agent_s_state_is_written_again_once_there_is_room() {
     let disk = Disk::new("16m");
     let path = disk.path().join("agent.redb");
-    let (state, _, writer) = state::open(&path).unwrap();
+    let (state, _, writer) = state::open(&path, state::Placement::Thread).unwrap();
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::number("index", 1)]).await.unwrap();
     disk.fill();
@@ -63,7 +63,7 @@ async fn the_agent_s_state_is_written_again_once_there_is_room() {
     state.write(vec![Write::number("index", 2)]).await.unwrap();
     drop(state);
     running.await.unwrap();
-    assert_eq!(state::open(&path).unwrap().1.index, 2);
+    assert_eq!(state::open(&path, state::Placement::Thread).unwrap().1.index, 2);
 }
 
 #[tokio::test]

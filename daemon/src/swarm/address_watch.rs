@@ -65,7 +65,7 @@ impl NodeSwarm {
                 continue;
             }
             (last_check, fresh_for) = (Some((known, Instant::now())), QUIET_INTERVAL);
-            let now = address_change::detect(&saved, &addresses::of_this_host().0, &self.configured());
+            let now = address_change::detect(&saved, &self.host.addresses().0, &self.configured());
             match &now {
                 AddressChange::Unchanged => {}
                 AddressChange::Interface(noted) => {
@@ -99,8 +99,7 @@ impl NodeSwarm {
         // The node may have left since the check.
         let Some(member) = self.member.load_full() else { return Ok(()) };
         let old = member.saved();
-        let AddressChange::Address(new) =
-            address_change::detect(&old, &addresses::of_this_host().0, &self.configured())
+        let AddressChange::Address(new) = address_change::detect(&old, &self.host.addresses().0, &self.configured())
         else {
             return Ok(());
         };

@@ -19,18 +19,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
-use rustix::net::sockopt;
 use skep_agent::session::SessionStatus;
 use skep_backend::ControlError;
 use skep_identity::{Connector, Disk, NodeSeal};
+use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::keys::UnlockKey;
-use skep_manager::{Config as ManagerConfig, Manager, NewCluster, StackParts, ca, membership};
-use skep_proto::model::Clock;
+use skep_manager::{Config as ManagerConfig, Manager, ManagerDeps, NewCluster, ca, membership};
 use skep_proto::model::NodeRole;
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::host::Host;
 use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
 
@@ -47,8 +46,7 @@ pub struct ManagerRole {
     connector: Connector,
     dialer: ManagerDialer,
     disk: Disk,
-    clock: Clock,
-    stacks: StackParts,
+    host: Arc<dyn Host>,
     saved: Mutex<SavedMembership>,
     manager: ArcSwapOption<Manager>,
     /// Why the manager that this node should run has stopped.
@@ -62,8 +60,7 @@ impl ManagerRole {
         root: &Path,
         (connector, dialer): (Connector, ManagerDialer),
         disk: Disk,
-        clock: Clock,
-        stacks: StackParts,
+        host: Arc<dyn Host>,
         saved: SavedMembership,
     ) -> Self {
         let (saved, manager) = (Mutex::new(saved), ArcSwapOption::empty());
@@ -72,8 +69,7 @@ impl ManagerRole {
             connector,
             dialer,
             disk,
-            clock,
-            stacks,
+            host,
             saved,
             manager,
             failure: ArcSwapOption::empty(),
@@ -162,7 +158,7 @@ impl ManagerRole {
         let SavedMembership { listen, advertise, .. } = self.saved();
         let identity = self.connector.live().identity();
         // For a new cluster a wrong address is an error. An existing manager also starts while its link is down.
-        let listener = if new_cluster.is_some() { TcpListener::bind(listen).await } else { listen_freebind(listen) };
+        let listener = self.host.listen(listen, new_cluster.is_none()).await;
         let listener = listener.with_context(|| format!("listening on {listen} for the cluster"))?;
         let settings = ManagerConfig {
             node: identity.node,
@@ -172,10 +168,18 @@ impl ManagerRole {
             advertise,
             unlock,
         };
-        let remote = |streams| Arc::new(skep_docker::HttpEngines::new(streams)) as _;
-        let (listener, clock, stacks) = (self.dialer.listen(listener), Arc::clone(&self.clock), self.stacks.clone());
-        let manager =
-            Manager::start(settings, listener, self.connector.clone(), clock, remote, stacks, new_cluster).await?;
+        let mut raft = RaftConfig::new(number, identity.cluster.0.to_be_bytes());
+        let disk = self.host.open_raft(&settings.dir, &mut raft);
+        let deps = ManagerDeps {
+            disk: disk.with_context(|| format!("cannot use {}", settings.dir.display()))?,
+            raft,
+            listener: Box::new(self.dialer.listen(listener)),
+            connector: self.connector.clone(),
+            clock: self.host.clock(),
+            remote: |streams| Arc::new(skep_docker::HttpEngines::new(streams)),
+            stacks: crate::stacks::parts(self.host.image_pins()),
+        };
+        let manager = Manager::start(settings, deps, new_cluster).await?;
         self.manager.store(Some(Arc::new(manager)));
         self.failure.store(None);
         Ok(())
@@ -267,7 +271,7 @@ impl ManagerRole {
     /// Issues this manager a certificate with the root key in its own state, if its present one is not valid now. After
     /// all managers were off for long, they could not otherwise connect to elect the leader that renews certificates.
     fn replace_invalid_certificate(&self, manager: &Manager) -> anyhow::Result<()> {
-        let (live, now) = (self.connector.live(), (self.clock)());
+        let (live, now) = (self.connector.live(), self.connector.live().now());
         let Some(cluster) = manager.cluster().filter(|_| !live.current().validity.contains(now)) else { return Ok(()) };
         let new = ca::manager_credentials(&cluster, Some(live.identity().node), now, &mut rand::rng())?;
         self.disk.save(&new)?;
@@ -333,20 +337,4 @@ pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// Listens on an address that this host need not have yet, as of a network card without a cable or a VPN that is down.
-fn listen_freebind(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = if address.is_ipv4() {
-        let socket = TcpSocket::new_v4()?;
-        sockopt::set_ip_freebind(&socket, true)?;
-        socket
-    } else {
-        let socket = TcpSocket::new_v6()?;
-        sockopt::set_ipv6_freebind(&socket, true)?;
-        socket
-    };
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(1024)
 }

@@ -2,6 +2,7 @@
 //! the certificate.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,29 +10,25 @@ use anyhow::Context;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rustls::ServerConfig;
-use skep_agent::agent::{Agent, AgentConfig, AgentDeps};
 use skep_agent::executor::files::Files;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
+use skep_agent::{Agent, AgentDeps, state};
 use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::{Manager, NewCluster};
-use skep_proto::model::Clock;
 use skep_proto::model::{NodeDescription, NodeId, NodeRole};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::READY_TIMEOUT;
+use super::host::{AgentParts, Host, Membership};
 use super::manager_role::ManagerRole;
 use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
-use super::{READY_TIMEOUT, announce};
-use crate::config::Config;
-use crate::encryption;
-use crate::images;
-use crate::managers::ManagerAccess;
-use crate::node::NodeServices;
+use crate::managers::{ManagerAccess, Managers};
 
 /// For other nodes to start the tasks of one that shuts down, and for its connections to end.
 const HANDOVER_TIME: Duration = Duration::from_secs(4);
@@ -62,21 +59,19 @@ pub struct Member {
 impl Member {
     /// Starts the parts, and saves the membership once they run.
     pub async fn start(
-        config: &Config,
-        services: &Arc<NodeServices>,
+        root: &Path,
+        host: &Arc<dyn Host>,
+        managers: &Managers,
         disk: Disk,
-        clock: Clock,
         start: Start,
     ) -> anyhow::Result<Self> {
         let Start { saved, credentials, new_cluster, joins, unlock } = start;
         let identity = credentials.identity;
-        let live = LiveIdentity::new(credentials, Revoked::default(), Arc::clone(&clock));
-        let dialer = ManagerDialer::new(saved.advertise);
+        let live = LiveIdentity::new(credentials, Revoked::default(), host.clock());
+        let dialer = ManagerDialer::new(saved.advertise, host.dialer());
         let connector = Connector::new(live, Arc::new(dialer.clone()));
         let connections = (connector.clone(), dialer);
-        let stacks = crate::stacks::parts(Arc::clone(&services.image_pins));
-        let role =
-            Arc::new(ManagerRole::new(&config.root, connections, disk.clone(), Arc::clone(&clock), stacks, saved));
+        let role = Arc::new(ManagerRole::new(root, connections, disk.clone(), Arc::clone(host), saved));
         role.resume(new_cluster, unlock).await?;
         if joins && identity.role == NodeRole::Manager {
             role.promote(&role.saved().managers).await?;
@@ -84,31 +79,24 @@ impl Member {
             manager.wait_until_ready(READY_TIMEOUT).await.context("the cluster did not accept this manager")?;
         }
         let saved = role.saved();
-        services.network.enter_cluster(identity.node, saved.data_path).await?;
-        saved.save(&config.root)?;
+        let described = host.enter_cluster(identity.node, saved.data_path).await?;
+        saved.save(root)?;
         let stop = CancellationToken::new();
-        let initial = NodeDescription {
-            trust: Some(connector.live().current().trust()),
-            wireguard: encryption::announced(services.network.layer()),
-            ..services.description(services.network.announced(saved.data_path).await)
-        };
+        let initial = NodeDescription { trust: Some(connector.live().current().trust()), ..described };
         let (describe, description) = watch::channel(initial);
-        let agent = start_agent(config, services, &connector, &saved, description, stop.child_token())?;
+        let agent = start_agent(root, &**host, &connector, &saved, description, stop.child_token())?;
         let session = agent.status();
-        services.managers.set_access(ManagerAccess::Cluster {
+        managers.set_access(ManagerAccess::Cluster {
             connector: connector.clone(),
             seeds: seeds(&saved),
             session: session.clone(),
         });
         let user_tls = connector.live().user_server_config();
         let mut parts = JoinSet::new();
-        parts.spawn(announce::trust(connector.live().clone(), describe.clone(), stop.clone()));
-        let (owner, live) = (Arc::clone(services), connector.live().clone());
-        parts.spawn(encryption::run(owner, live, session.clone(), describe.clone(), stop.clone()));
-        parts.spawn(images::serve(Arc::clone(services), connector.live().clone(), stop.clone()));
-        parts.spawn(announce::health(config.root.clone(), connector.live().clone(), describe.clone(), stop.clone()));
-        parts.spawn(announce::volumes(Arc::clone(services), describe.clone(), stop.clone()));
-        parts.spawn(announce::addresses(Arc::clone(services), saved.data_path, describe, stop.clone()));
+        parts.spawn(announce_trust(connector.live().clone(), describe.clone(), stop.clone()));
+        let (live, data_path) = (connector.live().clone(), saved.data_path);
+        let membership = Membership { live, session: session.clone(), describe, data_path, stop: stop.clone() };
+        Arc::clone(host).accompany(membership, &mut parts);
         parts.spawn(renew(connector, disk, session.clone(), stop.clone()));
         parts.spawn(Arc::clone(&role).run(session.clone()));
         Ok(Self {
@@ -249,29 +237,43 @@ fn seeds(saved: &SavedMembership) -> Vec<SocketAddr> {
 }
 
 fn start_agent(
-    config: &Config,
-    services: &Arc<NodeServices>,
+    root: &Path,
+    host: &dyn Host,
     connector: &Connector,
     saved: &SavedMembership,
     description: watch::Receiver<NodeDescription>,
     stop: CancellationToken,
 ) -> anyhow::Result<Agent> {
     let node = connector.live().identity().node;
-    let settings = AgentConfig { node, state: config.root.join("state").join("agent.redb"), managers: seeds(saved) };
     let facts = description.borrow().clone();
     let files = Files::default();
+    let AgentParts { executor, network, streams, instance, commits } = host.agent_parts(node, facts, files.clone());
+    let state = state::open(&root.join("state").join("agent.redb"), commits)?;
     let deps = AgentDeps {
-        executor: services.executor(node, facts.clone(), files.clone()),
-        network: services.network.clone(),
+        executor,
+        network,
         transport: Arc::new(Grpc::new(Arc::new(connector.clone()))),
-        streams: services.streams(),
+        streams,
         description,
         clock: Arc::clone(connector.live().clock()),
         rng: StdRng::from_os_rng(),
         files,
-        instance: services.instance,
+        instance,
     };
-    Ok(Agent::start(settings, deps, stop)?)
+    Ok(Agent::start(node, seeds(saved), state, deps, stop))
+}
+
+/// Reports which root the node's certificate was issued by, each time it is renewed.
+async fn announce_trust(live: LiveIdentity, describe: watch::Sender<NodeDescription>, stop: CancellationToken) {
+    let mut credentials = live.subscribe();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            changed = credentials.changed() => if changed.is_err() { return },
+        }
+        let trust = credentials.borrow_and_update().trust();
+        describe.send_modify(|description| description.trust = Some(trust));
+    }
 }
 
 /// Renews the certificate by schedule, and at once when a manager reports another role.

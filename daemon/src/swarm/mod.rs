@@ -5,7 +5,7 @@
 mod address_change;
 mod address_watch;
 pub mod addresses;
-mod announce;
+pub mod host;
 mod manager_role;
 mod member;
 mod own_manager;
@@ -21,21 +21,18 @@ use addresses::{Addresses, RequestedAddresses};
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
-use ipnet::IpNet;
+use host::{Host, Ranges, Settings};
 use member::{Member, Start};
 use rand::SeedableRng;
 use rustix::fs::RenameFlags;
 use rustls::ServerConfig;
 use saved::SavedMembership;
 use skep_backend::control::{ControlError, ControlPlane, InitRequest, JoinRequest, LocalState, Swarm, SwarmStatus};
-use skep_identity::{
-    Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal, TcpDialer,
-};
-use skep_manager::NewCluster;
+use skep_identity::{Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal};
 use skep_manager::lock::{self, Guard};
 use skep_manager::raft::keys::{KeyError, UnlockKey};
-use skep_manager::{ca, control};
-use skep_network::config::{ENCRYPTED_PORT, INFRA};
+use skep_manager::{Manager, NewCluster, ca, control};
+use skep_network::config::ENCRYPTED_PORT;
 use skep_proto::model::Clock;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{
@@ -43,9 +40,7 @@ use skep_proto::model::{
 };
 use tokio::sync::{Mutex, Notify};
 
-use super::config::Config;
-use super::managers::ManagerAccess;
-use super::node::NodeServices;
+use super::managers::{ManagerAccess, Managers};
 
 /// Until a new manager is a voter.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,8 +51,9 @@ const FORMAT: u8 = 1;
 
 /// This node, in a cluster or not.
 pub struct NodeSwarm {
-    config: Config,
-    services: Arc<NodeServices>,
+    config: Settings,
+    host: Arc<dyn Host>,
+    managers: Arc<Managers>,
     clock: Clock,
     member: ArcSwapOption<Member>,
     /// Notified when [`Self::member`] is replaced, so that [`Self::watch_addresses`] checks its addresses.
@@ -72,12 +68,13 @@ pub struct NodeSwarm {
 
 impl NodeSwarm {
     /// Starts outside of any cluster, until [`Self::resume`].
-    pub fn new(config: Config, services: Arc<NodeServices>) -> Self {
+    pub fn new(config: Settings, host: Arc<dyn Host>, managers: Arc<Managers>) -> Self {
         let disk = Disk::new(config.root.join("ca"));
         Self {
             config,
-            services,
-            clock: Arc::new(skep_identity::clock::now),
+            clock: host.clock(),
+            host,
+            managers,
             member: ArcSwapOption::empty(),
             entered: Notify::new(),
             error: ArcSwapOption::empty(),
@@ -99,10 +96,10 @@ impl NodeSwarm {
 
     async fn try_resume(&self, unlock: Option<UnlockKey>) -> anyhow::Result<()> {
         let Some(saved) = SavedMembership::load(&self.config.root)? else {
-            self.services.managers.set_access(ManagerAccess::NoCluster);
-            return self.services.network.leave_cluster().await;
+            self.managers.set_access(ManagerAccess::NoCluster);
+            return self.host.leave_cluster().await;
         };
-        let locals = addresses::of_this_host().0;
+        let locals = self.host.addresses().0;
         let saved = saved.with_configured_address(&self.config, &locals);
         // The host may have a new address since the daemon stopped.
         let saved = match address_change::detect(&saved, &locals, &self.configured()) {
@@ -130,6 +127,11 @@ impl NodeSwarm {
         self.enter(start).await
     }
 
+    /// `None` unless this node runs as a manager.
+    pub fn manager(&self) -> Option<Arc<Manager>> {
+        self.member.load().as_ref()?.manager()
+    }
+
     /// TLS of the Kubernetes API, with the node's current certificate; `None` outside of a cluster.
     pub fn user_tls(&self) -> Option<Arc<ServerConfig>> {
         self.member.load().as_ref().map(|member| member.user_tls())
@@ -153,8 +155,7 @@ impl NodeSwarm {
     }
 
     async fn enter(&self, start: Start) -> anyhow::Result<()> {
-        let clock = Arc::clone(&self.clock);
-        let member = Member::start(&self.config, &self.services, self.disk.clone(), clock, start).await?;
+        let member = Member::start(&self.config.root, &self.host, &self.managers, self.disk.clone(), start).await?;
         self.member.store(Some(Arc::new(member)));
         self.entered.notify_one();
         self.error.store(None);
@@ -177,7 +178,7 @@ impl NodeSwarm {
     }
 
     fn addresses(&self, listen: &str, advertise: &str, data_path: &str) -> Result<Addresses, ControlError> {
-        let (locals, towards) = addresses::of_this_host();
+        let (locals, towards) = self.host.addresses();
         // Clients send 0.0.0.0:2377 when their user names no address; the daemon's own settings take precedence over
         // that.
         let is_default = matches!(listen, "" | "0.0.0.0:2377" | "0.0.0.0");
@@ -218,7 +219,7 @@ impl NodeSwarm {
         let made = ca::bootstrap(id, now, request.spec.cert_expiry, &mut rand::rngs::StdRng::from_os_rng())
             .map_err(|error| internal("creating the cluster's certificates", error))?;
         let node = made.credentials.identity.node;
-        let ranges = self.ranges().map_err(|error| internal("looking for free address ranges", error))?;
+        let ranges = self.host.free_ranges().map_err(|error| internal("looking for free address ranges", error))?;
         let cluster = cluster_record(id, &request, &made, ranges);
         let new_cluster = NewCluster { cluster, node: node_record(node, &request, found.advertise) };
         let saved =
@@ -232,12 +233,6 @@ impl NodeSwarm {
         })
         .await?;
         Ok(node)
-    }
-
-    /// Default address ranges of a new cluster.
-    fn ranges(&self) -> anyhow::Result<Ranges> {
-        let layer = self.services.network.layer();
-        Ok(Ranges { pool: layer.free_pool()?, infra: Some(layer.infra()).filter(|range| *range != INFRA.into()) })
     }
 
     /// `docker swarm init --force-new-cluster`: makes this node the only manager of its cluster, with the state that it
@@ -320,7 +315,7 @@ impl NodeSwarm {
     ) -> Result<(Credentials, SocketAddr), ControlError> {
         let mut last: Option<JoinError> = None;
         for manager in managers {
-            match skep_identity::join(*manager, request, Arc::new(TcpDialer), Arc::clone(&self.clock)).await {
+            match skep_identity::join(*manager, request, self.host.dialer(), Arc::clone(&self.clock)).await {
                 Ok(credentials) => return Ok((credentials, *manager)),
                 Err(error) => {
                     let is_temporary = error.is_temporary();
@@ -363,14 +358,6 @@ impl NodeSwarm {
 
 fn internal(context: &str, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> ControlError {
     ControlError::Internal { context: context.to_owned(), source: error.into() }
-}
-
-/// Address ranges that are free on the first node of a cluster.
-struct Ranges {
-    /// For the subnets of networks.
-    pool: IpNet,
-    /// For skep's own addresses, where the default range is not free.
-    infra: Option<IpNet>,
 }
 
 fn cluster_record(id: ClusterId, request: &InitRequest, made: &ca::Bootstrap, free: Ranges) -> Cluster {
@@ -441,11 +428,11 @@ impl Swarm for NodeSwarm {
     }
 
     async fn needed_volumes(&self, names: Vec<String>) -> Result<Vec<String>, ControlError> {
-        self.services.managers.needed_volumes(names).await
+        self.managers.needed_volumes(names).await
     }
 
     async fn volumes_removed(&self, names: Vec<String>) {
-        self.services.managers.volumes_removed(names).await;
+        self.managers.volumes_removed(names).await;
     }
 
     async fn init(&self, request: InitRequest) -> Result<NodeId, ControlError> {
@@ -495,8 +482,8 @@ impl Swarm for NodeSwarm {
                 "this node cannot take part in its cluster; use --force to leave it anyway".into(),
             ));
         }
-        self.services.managers.set_access(ManagerAccess::NoCluster);
-        if let Err(error) = self.services.network.leave_cluster().await {
+        self.managers.set_access(ManagerAccess::NoCluster);
+        if let Err(error) = self.host.leave_cluster().await {
             tracing::warn!(error = skep_proto::chain(error.as_ref()), "cannot remove all of the cluster's network");
         }
         self.error.store(None);

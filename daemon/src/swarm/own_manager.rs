@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
-use skep_identity::{Dialer, Stream, TcpDialer};
-use skep_manager::rpc::{Listener, TcpAcceptor};
+use skep_identity::{Dialer, Stream};
+use skep_manager::rpc::Listener;
 use tokio::io::DuplexStream;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 /// Connections that wait to be accepted.
@@ -23,19 +22,20 @@ const BUFFER: usize = 64 * 1024;
 pub struct ManagerDialer {
     /// Where other nodes reach this node's manager.
     own: SocketAddr,
+    tcp: Arc<dyn Dialer>,
     local: Arc<ArcSwapOption<mpsc::Sender<DuplexStream>>>,
 }
 
 impl ManagerDialer {
-    pub fn new(own: SocketAddr) -> Self {
-        Self { own, local: Arc::default() }
+    pub fn new(own: SocketAddr, tcp: Arc<dyn Dialer>) -> Self {
+        Self { own, tcp, local: Arc::default() }
     }
 
     /// A listener for this node's manager, which accepts connections in memory and from `tcp`.
-    pub fn listen(&self, tcp: TcpListener) -> ManagerListener {
+    pub fn listen(&self, tcp: Box<dyn Listener>) -> ManagerListener {
         let (sender, local) = mpsc::channel(BACKLOG);
         self.local.store(Some(Arc::new(sender)));
-        ManagerListener { tcp: TcpAcceptor(tcp), local, own: self.own }
+        ManagerListener { tcp, local, own: self.own }
     }
 }
 
@@ -50,13 +50,13 @@ impl Dialer for ManagerDialer {
                 return Ok(Box::new(ours));
             }
         }
-        TcpDialer.dial(to).await
+        self.tcp.dial(to).await
     }
 }
 
 /// Accepts connections for a manager.
 pub struct ManagerListener {
-    tcp: TcpAcceptor,
+    tcp: Box<dyn Listener>,
     local: mpsc::Receiver<DuplexStream>,
     own: SocketAddr,
 }
@@ -73,7 +73,10 @@ impl Listener for ManagerListener {
 
 #[cfg(test)]
 mod tests {
+    use skep_identity::TcpDialer;
+    use skep_manager::rpc::TcpAcceptor;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
 
     use super::*;
 
@@ -81,10 +84,10 @@ mod tests {
     async fn the_own_manager_is_reached_in_memory_and_others_by_tcp() {
         // From a documentation range (RFC 5737): packets to it are never answered.
         let own: SocketAddr = "192.0.2.1:2377".parse().unwrap();
-        let dialer = ManagerDialer::new(own);
+        let dialer = ManagerDialer::new(own, Arc::new(TcpDialer));
         let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let outside = tcp.local_addr().unwrap();
-        let mut listener = dialer.listen(tcp);
+        let mut listener = dialer.listen(Box::new(TcpAcceptor(tcp)));
         for to in [own, outside] {
             let (dialled, accepted) = tokio::join!(dialer.dial(to), listener.accept());
             let (mut client, (mut server, from)) = (dialled.unwrap(), accepted.unwrap());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use skep_io::file::{self, Kind};
 
 use super::addresses::Local;
-use crate::config::Config;
+use super::host::Settings;
 
 /// Format number of the file.
 const FORMAT: u8 = 1;
@@ -87,7 +87,7 @@ impl SavedMembership {
     /// Applies the configured advertise address, where it differs: the host was given a new one. Ports stay. A lost
     /// address is ignored, unless the host has it again according to `locals`.
     #[must_use]
-    pub fn with_configured_address(mut self, config: &Config, locals: &[Local]) -> Self {
+    pub fn with_configured_address(mut self, config: &Settings, locals: &[Local]) -> Self {
         let is_current = |ip: &IpAddr| !self.lost_addresses.contains(ip) || locals.iter().any(|(_, have)| have == ip);
         let configured = config.advertise.filter(|ip| *ip != self.advertise.ip() && is_current(ip));
         let Some(new) = configured else { return self };

@@ -35,6 +35,13 @@ pub trait Listener: Send + 'static {
     async fn accept(&mut self) -> io::Result<(Box<dyn Stream>, SocketAddr)>;
 }
 
+#[async_trait]
+impl Listener for Box<dyn Listener> {
+    async fn accept(&mut self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
+        (**self).accept().await
+    }
+}
+
 #[derive(Debug)]
 pub struct TcpAcceptor(pub TcpListener);
 

@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::{Control, View};
+use crate::raft::log::Workers;
 use crate::reconcile::{Reconciler, Round, drive, isolate};
 use crate::store::{Kind, State, Store, Touched};
 
@@ -60,11 +61,13 @@ pub async fn run(
     store: Arc<Store>,
     control: Arc<dyn Execute>,
     clock: Clock,
+    workers: Workers,
     stop: CancellationToken,
 ) {
     let surveys = parts.planners.iter().map(|_| Survey::default()).collect();
     let threads = Semaphore::new(MAX_THREADS);
-    let shell = Arc::new(Shell { parts, threads, store: Arc::clone(&store), control, clock: Arc::clone(&clock) });
+    let shell =
+        Arc::new(Shell { parts, workers, threads, store: Arc::clone(&store), control, clock: Arc::clone(&clock) });
     drive(Stacks { shell, surveys }, store, clock, stop).await;
 }
 
@@ -153,6 +156,7 @@ impl Stacks {
 
 struct Shell {
     parts: StackParts,
+    workers: Workers,
     threads: Semaphore,
     store: Arc<Store>,
     control: Arc<dyn Execute>,
@@ -206,7 +210,7 @@ impl Shell {
         let _thread = self.threads.acquire().await.expect("it is never closed");
         let state: Arc<dyn ClusterState> = Arc::new(View(self.store.view()));
         let (planner, name, now) = (Arc::clone(planner), stack.to_owned(), (self.clock)());
-        let answer = tokio::task::spawn_blocking(move || call(&*planner, &state, &name, now)).await;
+        let answer = self.workers.run(move || call(&*planner, &state, &name, now)).await;
         answer.map_err(|error| tracing::error!(stack, %error, "a stack cannot be planned")).ok()
     }
 

@@ -87,8 +87,14 @@ async fn a_stack_that_is_slow_refused_or_defective_delays_no_other() {
     }
     let parts = StackParts { planners: vec![Arc::new(Copies)], images: Arc::new(Copies) };
     let stop = CancellationToken::new();
-    let running =
-        tokio::spawn(run(parts, Arc::clone(&store), cluster.clone(), Arc::new(|| Timestamp(1)), stop.clone()));
+    let running = tokio::spawn(run(
+        parts,
+        Arc::clone(&store),
+        cluster.clone(),
+        Arc::new(|| Timestamp(1)),
+        Workers::Threads,
+        stop.clone(),
+    ));
     until("failed/b/refused").await;
     until("failed/defect/any").await;
     want("c/later").await;

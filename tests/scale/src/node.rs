@@ -98,7 +98,7 @@ impl SimulatedNode {
             instance: 1,
         };
         let cancel = CancellationToken::new();
-        let agent = Agent::start_with(node, access.managers.clone(), state::forgotten(), deps, cancel.clone());
+        let agent = Agent::start(node, access.managers.clone(), state::forgotten(), deps, cancel.clone());
         Ok(Self { name, agent, cancel, executor, _described: described })
     }
 

@@ -25,19 +25,6 @@ const ADDRESSES_INTERVAL: Duration = Duration::from_secs(30);
 /// From a change of the links to the check of the addresses, since changes seldom come alone.
 const ADDRESSES_DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// Reports which root the node's certificate was issued by, each time it is renewed.
-pub async fn trust(live: LiveIdentity, describe: watch::Sender<NodeDescription>, stop: CancellationToken) {
-    let mut credentials = live.subscribe();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            changed = credentials.changed() => if changed.is_err() { return },
-        }
-        let trust = credentials.borrow_and_update().trust();
-        describe.send_modify(|description| description.trust = Some(trust));
-    }
-}
-
 /// Reports the node's volumes, since tasks return to the node that has theirs. It polls, because volumes change in
 /// several ways and their list is in memory.
 pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDescription>, stop: CancellationToken) {
