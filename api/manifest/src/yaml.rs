@@ -153,14 +153,16 @@ pub fn parse(file: FileId, text: &str, problems: &mut Problems) -> Vec<Rc<Node>>
         problems.add(SourceLocation { file, line: 0, column: 0 }, message);
         return Vec::new();
     }
-    let (mut text, mut tries) = (Cow::Borrowed(text), MAX_REPARSED_BYTES / text.len().max(1));
+    let (mut text, mut reparsed) = (Cow::Borrowed(text), 0);
     loop {
         match documents(file, &text) {
             Ok(documents) => return documents,
             // The indentation of lines inside quotation marks has no meaning.
-            Err(Failure { location, kind: Some(ErrorKind::InvalidQuotedScalarIndent), .. }) if tries > 0 => {
+            Err(Failure { location, kind: Some(ErrorKind::InvalidQuotedScalarIndent), .. })
+                if reparsed + text.len() <= MAX_REPARSED_BYTES =>
+            {
                 text = Cow::Owned(indented(&text, location.line));
-                tries -= 1;
+                reparsed += text.len();
             }
             Err(Failure { location, message, .. }) => {
                 problems.add(location, message);
@@ -180,7 +182,9 @@ fn documents(file: FileId, text: &str) -> Result<Vec<Rc<Node>>, Failure> {
 /// Indents one line more than any mapping. Other parsers accept quoted texts that continue or end in the column of
 /// their key; this one does not.
 fn indented(text: &str, line: usize) -> String {
-    let at: usize = text.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
+    // A carriage return alone also ends a line (YAML 1.2, 5.4).
+    let ends = text.match_indices(['\n', '\r']).filter(|(at, _)| !text[*at..].starts_with("\r\n"));
+    let at = ends.take(line.saturating_sub(1)).last().map_or(0, |(at, _)| at + 1);
     format!("{}{}{}", &text[..at], " ".repeat(MAX_DEPTH * 4), &text[at..])
 }
 
@@ -403,6 +407,15 @@ mod tests {
                 scalar(&entries.iter().find(|e| e.key == *key).expect("the key is there").value, rest)
             }
             other => panic!("{other:?}"),
+        }
+    }
+
+    /// A line break inside quotation marks is a space (YAML 1.2, 7.3.1).
+    #[test]
+    fn a_quoted_text_continues_after_any_line_break() {
+        for line_break in ["\n", "\r\n", "\r"] {
+            let text = ["a:", "  b: 'one", "  two", "three'", ""].join(line_break);
+            assert_eq!(scalar(&parse("f.yml", &text).unwrap()[0], &["a", "b"]), "one two three", "{line_break:?}");
         }
     }
 
