@@ -67,7 +67,9 @@ impl DispatcherRpc for SessionService {
         &self,
         request: Request<Streaming<wire::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (peer, identity) = caller(&request)?;
+        let (peer, present) = caller(&request)?;
+        // With the role in its certificate: a manager that was demoted while it was away must be asked to renew it.
+        let identity = peer.identity.unwrap_or(present);
         let (sender, receiver) = mpsc::channel(QUEUE);
         let transport = Transport {
             inbound: Box::new(GrpcInbound(request.into_inner())),

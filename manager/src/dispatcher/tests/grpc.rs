@@ -22,7 +22,7 @@ use crate::ca::fake::START;
 use crate::ca::root::{Request, Signer, create_root};
 use crate::control::Vitals as _;
 use crate::rpc::fake::MemoryNet;
-use crate::rpc::{CertificateRoles, Server, Services};
+use crate::rpc::{Roles, Server, Services};
 
 /// Two managers, of which the first leads.
 struct Cluster {
@@ -110,11 +110,24 @@ fn manager(
         .with(SessionService(dispatcher.clone()).into_server())
         .with(StreamService(streams.clone()).into_server())
         .with(RelayService(dispatcher.clone()).into_server());
-    let server = Server::new(services, connector.live().clone(), Arc::new(CertificateRoles));
+    let server = Server::new(services, connector.live().clone(), Arc::new(StoredRoles(store.clone())));
     tokio::spawn(server.run(net.listen(address), stop.clone()));
     let (run, until) = (dispatcher.clone(), stop.clone());
     tokio::spawn(async move { run.run(until).await });
     (Manager { address, streams, relay, _leadership: leadership }, dispatcher)
+}
+
+struct StoredRoles(Arc<FakeStore>);
+
+impl Roles for StoredRoles {
+    fn role(&self, certificate: &Identity) -> Option<NodeRole> {
+        let node = super::super::store_api::ClusterStore::view(&*self.0).node(certificate.node);
+        Some(node.map_or(certificate.role, |node| node.spec.role))
+    }
+
+    fn is_current_without(&self, _: NodeId) -> bool {
+        true
+    }
 }
 
 struct GrpcAgent {
@@ -343,4 +356,15 @@ async fn a_worker_may_not_relay() {
     let channel = c.worker().channel(c.leader.address, Expect::Role(NodeRole::Manager));
     let status = RelayClient::new(channel).vitals(VitalsRequest { tasks: vec![] }).await.unwrap_err();
     assert_eq!(status.code(), Code::PermissionDenied);
+}
+
+#[tokio::test]
+async fn a_manager_that_was_demoted_while_it_was_away_is_asked_to_renew_its_certificate() {
+    let c = Cluster::new().await;
+    let former = connector(&c.net, &c.signer, &c.roots, NodeRole::Manager, "10.0.0.3".into());
+    c.store.put_node(Node { id: former.live().identity().node, ..super::node(3) });
+    let mut agent = c.session(&former).await;
+    let request =
+        async { while agent.next().await != (ManagerMessage::RenewCertificate { role: NodeRole::Worker }) {} };
+    timeout(Duration::from_secs(60), request).await.unwrap();
 }
