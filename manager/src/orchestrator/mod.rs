@@ -224,7 +224,8 @@ impl Input<'_> {
     pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
         let spec = &self.service.spec.task;
         let conflicts = |row: &TaskRow| mounts::conflicts(self.state, self.service, spec, row.slot, row);
-        if slot.tasks().any(|(_, row)| row.occupies_node() && conflicts(row)) { UpdateOrder::StopFirst } else { wanted }
+        // A task that still waits for a node would start together with its replacement.
+        if slot.tasks().any(|(_, row)| !row.is_dead() && conflicts(row)) { UpdateOrder::StopFirst } else { wanted }
     }
 
     /// Starts prepared tasks of a slot that may start, and plans again when the next one is due.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::volume::{MANY, MOVE};
-use skep_proto::model::{Service, TaskSpec};
+use skep_proto::model::{Service, TaskSpec, TaskState};
 use skep_proto::template::task::{TaskContext, expand_text};
 
 use crate::store::{NodeRef, State, TaskRow};
@@ -86,9 +86,10 @@ pub fn conflicts(state: &State, service: &Service, spec: &TaskSpec, slot: u32, o
     let (own, others) = (of_slot(spec, service, slot), of_task(state, other));
     let node = other.node.and_then(|node| state.nodes().lookup(node));
     // A volume that was created beforehand may be shared storage, which its node does not report. One that its node has
-    // just created is not reported yet.
+    // just created, or has yet to create, is not reported either.
     let is_on_node = |volume: &TaskVolume| node.is_some_and(|node| !node.description.lacks_volume(&volume.name));
-    let is_new = state.now().since(skep_proto::model::Timestamp(other.updated_ms)) < super::location::REPORTED_WITHIN;
+    let is_new = other.state < TaskState::Running
+        || state.now().since(skep_proto::model::Timestamp(other.updated_ms)) < super::location::REPORTED_WITHIN;
     let shared = |volume: &TaskVolume| others.iter().any(|other| other.is_written && other.name == volume.name);
     own.iter().any(|volume| volume.is_written && shared(volume) && (is_new || is_on_node(volume)))
 }

@@ -335,6 +335,24 @@ fn a_volume_has_one_writer_unless_the_service_allows_many() {
 }
 
 #[test]
+fn an_update_of_a_task_that_waits_for_its_node_leaves_one_writer() {
+    let mut world = world();
+    let id = world.deploy("db", 1, |spec| {
+        mount("data", None)(spec);
+        spec.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
+    });
+    let home = world.running(id)[0].node.unwrap();
+    world.scale(id, 0);
+    world.update_node(home, |node| node.spec.availability = Availability::Drain);
+    world.scale(id, 1);
+    world.pass(MINUTE);
+    world.update_service(id, |service| service.spec.task.force_update += 1);
+    world.settle();
+    world.update_node(home, |node| node.spec.availability = Availability::Active);
+    assert_eq!(world.most_running(), 1);
+}
+
+#[test]
 fn a_new_service_waits_for_the_task_of_a_removed_one() {
     let mut world = world();
     let first = world.deploy("db", 1, mount("data", None));
