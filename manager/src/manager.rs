@@ -357,9 +357,9 @@ impl Manager {
         })
     }
 
-    /// Why the log can no longer be written. The manager takes part again after a restart.
+    /// Why the log or a snapshot could not be written. The manager takes part again after a restart.
     pub fn disk_failure(&self) -> Option<String> {
-        self.raft.disk_failed().borrow().clone()
+        self.raft.storage_failure()
     }
 
     /// Waits for a change of the leader, the seal or the state of the disk.

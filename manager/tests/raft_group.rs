@@ -232,3 +232,15 @@ async fn a_follower_whose_disk_was_restored_from_earlier_catches_up() {
     eventually(|| restored.state().map.contains_key("acknowledged")).await;
     assert!(nodes[leader_of(&nodes).await].raft.members().iter().all(|member| !member.lags));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_cannot_write_a_snapshot_reports_it() {
+    let group = Group::new(|_| {});
+    let nodes = group.form(1).await;
+    propose(&nodes[0], "key", "1").await.unwrap();
+    assert_eq!(nodes[0].raft.storage_failure(), None);
+    // The log's file is open, and still takes writes.
+    std::fs::remove_dir_all(group.folder(1)).unwrap();
+    nodes[0].raft.snapshot().await.unwrap();
+    eventually(|| nodes[0].raft.storage_failure().is_some()).await;
+}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, InitializeError, RaftError as OpenraftError};
+use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError as OpenraftError};
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use skep_proto::wire::raft as pb;
 use skep_proto::wire::raft::raft_server::RaftServer;
@@ -210,7 +210,16 @@ impl Raft {
         self.shared.applied.clone()
     }
 
-    /// The disk error that stopped this member, if there was one.
+    /// The error of the log or of a snapshot that stopped this member, if there was one.
+    pub fn storage_failure(&self) -> Option<String> {
+        let of_log = self.shared.log.failed().borrow().clone();
+        of_log.or_else(|| match &self.shared.raft.metrics().borrow_watched().running_state {
+            Err(Fatal::StorageError(error)) => Some(error.to_string()),
+            Ok(()) | Err(Fatal::Panicked | Fatal::Stopped) => None,
+        })
+    }
+
+    /// Changes when the log can no longer be written.
     pub fn disk_failed(&self) -> watch::Receiver<Option<String>> {
         self.shared.log.failed()
     }

@@ -156,9 +156,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.snapshots.keep(meta.clone(), snapshot).await?;
         self.applied.clone_from(&meta.last_log_id);
         self.membership = meta.last_membership.clone();
-        let index = self.applied.as_ref().map(|id| id.index);
-        self.applied_index.send_replace(index);
-        tracing::info!(index, "installed a snapshot");
+        self.applied_index.send_replace(self.applied.as_ref().map(|id| id.index));
         Ok(())
     }
 

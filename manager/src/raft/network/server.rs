@@ -104,6 +104,7 @@ impl raft_server::Raft for Service {
         };
         let (vote, meta) = wire::head_in(head)?;
         let snapshot = self.receive(meta, parts).await?;
+        tracing::info!(index = snapshot.meta.last_log_id.map(|id| id.index), "received a snapshot from the leader");
         let file = snapshot.snapshot.clone();
         let answer = self.shared.raft.install_full_snapshot(vote, snapshot).await;
         file.delete_unless_current();
