@@ -106,7 +106,7 @@ impl ManagerRole {
         saved.save(&self.root)
     }
 
-    fn is_manager_by_certificate(&self) -> bool {
+    pub fn is_manager_by_certificate(&self) -> bool {
         self.connector.live().identity().role == NodeRole::Manager
     }
 

@@ -164,7 +164,15 @@ impl Member {
     /// # Errors
     /// Without `force`, for every manager.
     pub async fn prepare_to_leave(&self, force: bool) -> Result<(), ControlError> {
-        let Some(manager) = self.manager() else { return Ok(()) };
+        let Some(manager) = self.manager() else {
+            // The others may count on the vote of a manager that is stopped or starting.
+            if !force && self.role.is_manager_by_certificate() {
+                let text = "this node is a manager that does not run at present; without it the others may lose their \
+                            quorum. Demote it first, or use `--force` to ignore this message.";
+                return Err(ControlError::FailedPrecondition(text.into()));
+            }
+            return Ok(());
+        };
         if !force {
             let statuses = manager.membership().statuses().await;
             let reachable = statuses.values().filter(|m| m.reachable).count();

@@ -74,6 +74,8 @@ fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
         ensure!(refusal.contains("manager has stopped: it cannot write its log"), "{refusal}");
         Ok(())
     });
+    let refusal = lab.docker("m1", "swarm leave").unwrap_err().to_string();
+    assert!(refusal.contains("--force"), "{refusal}");
     disk.free();
     eventually("writes are accepted again", || lab.create_config("m1", "after", b"x"));
     let configs = lab.docker("m1", "config ls --format {{.Name}}").unwrap();
