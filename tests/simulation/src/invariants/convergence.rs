@@ -1,0 +1,123 @@
+//! After the last fault, managers, nodes, containers and routes all come to what users have asked for.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+use skep_backend::Swarm;
+use skep_backend::control::LocalState;
+use skep_manager::store::State;
+use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::{NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
+
+use super::own_secrets;
+use crate::machine::containers::{secrets_of, volumes_of};
+use crate::machine::{Machine, lock};
+use crate::world::World;
+
+pub const NAME: &str = "the cluster converges";
+
+/// Says what is still missing.
+pub fn check(world: &World) -> anyhow::Result<()> {
+    let state = world.state.as_deref().context("there is no cluster")?;
+    managers(world, state)?;
+    let tasks: Vec<Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
+    world.members().try_for_each(|(machine, node)| member(machine, node, state, &tasks))?;
+    state.services().values().try_for_each(|one| service(world, state, one))?;
+    manifests(state)
+}
+
+/// Every daemon runs, and the managers that the state lists are voters that have applied it.
+pub fn managers(world: &World, state: &State) -> anyhow::Result<()> {
+    for machine in &world.machines {
+        let status = machine.swarm().with_context(|| format!("{} has no daemon", machine.name))?.status();
+        ensure!(status.state != LocalState::Error, "{}: {}", machine.name, status.error);
+    }
+    let leader = world.leader().and_then(|machine| machine.manager()).context("there is no leader")?;
+    let voters: BTreeSet<u64> = leader.raft().members().iter().filter(|m| m.voter).map(|m| m.id).collect();
+    let running: BTreeSet<u64> = world.managers().map(|(_, manager)| manager.raft_id()).collect();
+    ensure!(voters == running, "the voters are {voters:?}, and the managers that run {running:?}");
+    for (machine, manager) in world.managers() {
+        ensure!(manager.state().index() == state.index(), "{} lags", machine.name);
+    }
+    ensure!(state.cluster().is_some_and(|cluster| cluster.rotation.is_none()), "the root is still being rotated");
+    Ok(())
+}
+
+fn member(machine: &Machine, id: NodeId, state: &State, running: &[Task]) -> anyhow::Result<()> {
+    let name = &machine.name;
+    let node = state.nodes().get(id).with_context(|| format!("{name} has no record"))?;
+    ensure!(node.state == NodeState::Ready, "{name} is {:?}: {}", node.state, node.message);
+    ensure!((node.spec.role == NodeRole::Manager) == machine.manager().is_some(), "{name} is no {:?}", node.spec.role);
+    let own: Vec<&Task> = running.iter().filter(|task| task.node == Some(id)).collect();
+    let recorded: BTreeSet<TaskId> = own.iter().map(|task| task.id).collect();
+    let real: BTreeSet<TaskId> = machine.containers.running().iter().map(|unit| unit.task.id).collect();
+    ensure!(recorded == real, "{name} runs {real:?}, and the managers think {recorded:?}");
+    for secret in own_secrets::held(machine, state) {
+        ensure!(own.iter().any(|task| secrets_of(&task.spec).any(|used| used == secret)), "{name} keeps {secret:?}");
+    }
+    let view = lock(&machine.view).clone();
+    ensure!(view.peers.len() == state.nodes().len(), "{name} knows {} nodes", view.peers.len());
+    let routed: BTreeSet<TaskId> = view.endpoints.values().filter(|e| e.serving).map(|e| e.task).collect();
+    let shares_network = |task: &Task| {
+        let mut networks = own.iter().flat_map(|own| &own.attachments);
+        networks.any(|mine| task.attachments.iter().any(|theirs| theirs.network == mine.network))
+    };
+    for task in running.iter().filter(|task| !task.ports.is_empty() || shares_network(task)) {
+        ensure!(routed.contains(&task.id), "{name} has no route to task {} of {}", task.id, task.service_name);
+    }
+    let stale = routed.iter().find(|id| running.iter().all(|task| task.id != **id));
+    ensure!(stale.is_none(), "{name} routes to {stale:?}");
+    Ok(())
+}
+
+fn service(world: &World, state: &State, service: &Service) -> anyhow::Result<()> {
+    let name = &service.spec.annotations.name;
+    ensure!(!service.pending_delete, "{name} is still being removed");
+    // Its data has left the cluster, and it waits for an operator.
+    let is_lost =
+        |volume| world.machines.iter().any(|m| world.has_left(&m.name) && m.containers.volumes().contains(volume));
+    if volumes_of(&service.spec.task).any(is_lost) {
+        return Ok(());
+    }
+    let update = service.update_status.as_ref().map(|status| status.state);
+    let is_settled = matches!(update, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted));
+    ensure!(is_settled, "the update of {name} is {update:?}");
+    let (goal, wanted) = match service.spec.mode {
+        ServiceMode::Replicated { replicas } => (TaskState::Running, Some(replicas)),
+        ServiceMode::Global => (TaskState::Running, Some(state.nodes().len() as u64)),
+        ServiceMode::ReplicatedJob { total_completions, .. } => (TaskState::Complete, Some(total_completions)),
+        // It runs on the nodes that were active at the time.
+        ServiceMode::GlobalJob => (TaskState::Complete, None),
+    };
+    let (mut count, mut slots) = (0, BTreeSet::new());
+    for task in state.tasks_of_service(service.id) {
+        let (is, desired) = (task.status.state, task.desired);
+        let is_right = is == goal && task.spec_version == service.spec_version;
+        let is_over = is.is_terminal() || (is < TaskState::Assigned && desired > TaskState::Running);
+        ensure!(is_right || is_over, "task {} of {name} is {is:?}, to be {desired:?} {}", task.id, task.status.error);
+        // A job's task on a lost node may complete beside its replacement.
+        count += u64::from(is_right && (goal == TaskState::Running || slots.insert(task.slot)));
+    }
+    ensure!(wanted.is_none_or(|wanted| wanted == count), "{name} has {count} of {wanted:?} tasks");
+    Ok(())
+}
+
+/// Each Deployment has a service with its image, and no other service is of a manifest.
+fn manifests(state: &State) -> anyhow::Result<()> {
+    let mut wanted = BTreeSet::new();
+    for document in state.documents().values().filter(|document| document.resource() == "deployments.apps") {
+        let object: serde_json::Value = serde_json::from_slice(&document.content.0)?;
+        let image = object["spec"]["template"]["spec"]["containers"][0]["image"].as_str().context("no image")?;
+        wanted.insert((document.id.to_string(), image.to_owned()));
+    }
+    let made = state.services().values().filter_map(|service| {
+        Some((
+            service.spec.annotations.labels.get(DOCUMENT_LABEL)?.clone(),
+            service.spec.task.containers[0].image.clone(),
+        ))
+    });
+    let made: BTreeSet<_> = made.collect();
+    ensure!(made == wanted, "the manifests are {wanted:?}, and their services {made:?}");
+    Ok(())
+}

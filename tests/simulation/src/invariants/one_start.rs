@@ -1,0 +1,43 @@
+//! A task is one attempt: its states only move forward, and its containers start once, on its own node.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use skep_manager::store::State;
+use skep_proto::model::TaskId;
+
+use super::Invariant;
+use crate::machine::Machine;
+use crate::machine::containers::Deed;
+use crate::world::World;
+
+#[derive(Default)]
+pub struct OneStart {
+    started: BTreeSet<TaskId>,
+}
+
+impl Invariant for OneStart {
+    fn name(&self) -> &'static str {
+        "a task is one attempt"
+    }
+
+    fn on_state(&mut self, _: &World, before: &State, after: &State) -> anyhow::Result<()> {
+        for (new, old) in before.tasks().filter_map(|old| Some((after.task(old.id)?, old))) {
+            let (id, states) = (old.id, [(old.status.state, new.status.state), (old.desired, new.desired)]);
+            ensure!(states.iter().all(|(old, new)| old <= new), "task {id} moved back: {states:?}");
+            ensure!(old.node.zip(new.node).is_none_or(|(old, new)| old == new), "task {id} moved to another node");
+        }
+        Ok(())
+    }
+
+    fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
+        // An old disk does not know what was started since.
+        if let Deed::Started(unit) = deed
+            && !world.restored.contains(&machine.name)
+        {
+            ensure!(self.started.insert(unit.task.id), "{} started task {} again", machine.name, unit.task.id);
+        }
+        ensure!(machine.containers.node().overlaps() == 0, "{} ran two operations on a task at once", machine.name);
+        Ok(())
+    }
+}

@@ -1,0 +1,59 @@
+//! An update takes no more tasks down at a time than its parallelism allows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::ensure;
+use skep_manager::store::State;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::{Availability, NodeState, Service, ServiceId, ServiceMode, Task, TaskState};
+
+use super::Invariant;
+use crate::world::World;
+
+#[derive(Default)]
+pub struct UpdateParallelism {
+    /// For each update, the slots that it has stopped and whose new task neither runs nor has failed.
+    down: BTreeMap<(ServiceId, u64), BTreeSet<u32>>,
+}
+
+impl Invariant for UpdateParallelism {
+    fn name(&self) -> &'static str {
+        "an update keeps to its parallelism"
+    }
+
+    fn on_state(&mut self, world: &World, before: &State, after: &State) -> anyhow::Result<()> {
+        for service in after.services().values().filter(|service| !world.is_disturbed(&service.spec.annotations.name)) {
+            let Some(parallelism) = parallelism(service) else { continue };
+            let (tasks, version) = (after.tasks_of_service(service.id), service.spec_version);
+            let is_stopped = |task: &&Task| {
+                let node = task.node.and_then(|node| after.nodes().get(node));
+                task.desired == TaskState::Shutdown
+                    && task.status.state == TaskState::Running
+                    && before.task(task.id).is_some_and(|old| old.desired == TaskState::Running)
+                    && node.is_some_and(|n| n.state == NodeState::Ready && n.spec.availability != Availability::Drain)
+            };
+            let down = self.down.entry((service.id, version)).or_default();
+            // A plan for the previous spec may be committed with the change of the spec, or just after it.
+            if before.services().get(service.id).is_some_and(|old| old.update_status == service.update_status) {
+                down.extend(tasks.iter().filter(is_stopped).map(|task| task.slot));
+            }
+            down.retain(|slot| {
+                let mut new = tasks.iter().filter(|task| task.slot == *slot && task.spec_version == version).peekable();
+                new.peek().is_some() && new.all(|task| task.status.state < TaskState::Running)
+            });
+            ensure!(down.len() as u64 <= parallelism, "slots {down:?} of {} are down", service.spec.annotations.name);
+        }
+        Ok(())
+    }
+}
+
+/// That of a replicated service's update or rollback, while one is under way and has a limit.
+fn parallelism(service: &Service) -> Option<u64> {
+    let config = match service.update_status.as_ref()?.state {
+        UpdateState::Updating => &service.spec.update,
+        UpdateState::RollbackStarted => &service.spec.rollback,
+        _ => return None,
+    };
+    let is_replicated = matches!(service.spec.mode, ServiceMode::Replicated { .. });
+    Some(config.clone().unwrap_or_default().parallelism).filter(|limit| is_replicated && *limit > 0)
+}

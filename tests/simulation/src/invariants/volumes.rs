@@ -1,0 +1,53 @@
+//! A volume has one writer, and no task starts on an empty or older copy.
+//!
+//! Data counts once the managers know of it: a node that is lost in the second before it reports a new volume
+//! takes that volume with it.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use skep_manager::store::State;
+use skep_proto::model::TaskState;
+
+use super::Invariant;
+use crate::machine::Machine;
+use crate::machine::containers::{Deed, volumes_of};
+use crate::world::World;
+
+#[derive(Default)]
+pub struct Volumes {
+    /// The machine with the data of each volume.
+    homes: BTreeMap<String, String>,
+}
+
+impl Invariant for Volumes {
+    fn name(&self) -> &'static str {
+        "a volume has one writer and keeps its data"
+    }
+
+    fn on_state(&mut self, _: &World, _: &State, state: &State) -> anyhow::Result<()> {
+        for task in
+            state.tasks().filter(|task| task.status.state == TaskState::Running && task.desired == TaskState::Running)
+        {
+            let Some(node) = task.node.and_then(|id| state.nodes().get(id)) else { continue };
+            for volume in volumes_of(&task.spec).filter(|name| node.description.has_volume(name)) {
+                self.homes.entry(volume.clone()).or_insert_with(|| node.description.hostname.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn on_deed(&mut self, _: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
+        let Deed::Started(unit) = deed else { return Ok(()) };
+        for volume in volumes_of(&unit.spec.task) {
+            let (here, task) = (&machine.name, unit.task.id);
+            let home = self.homes.get(volume).unwrap_or(here);
+            ensure!(home == here, "task {task} started on {here}, but the data of {volume} is on {home}");
+            for other in machine.containers.running().iter().filter(|other| other.task.id != task) {
+                let is_writer = volumes_of(&other.spec.task).any(|name| name == volume);
+                ensure!(!is_writer, "tasks {task} and {} both write to {volume} on {here}", other.task.id);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,257 @@
+//! A machine's containers and volumes: the agent's fake node, with programs that behave as their image's name says.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::FutureExt;
+use skep_agent::executor::fake::FakeNode;
+use skep_agent::executor::files::Files;
+use skep_agent::executor::{Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
+use skep_proto::model::session::FileId;
+use skep_proto::model::{HealthStatus, TaskId, TaskSpec};
+
+use super::lock;
+use crate::sys;
+
+/// How long a program runs until it ends or is healthy.
+const WARM_UP: Duration = Duration::from_millis(1500);
+/// Docker's default grace period, after which a program that ignores its signal is killed.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// What an image does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Program {
+    Serves,
+    /// It has a health check, which soon passes.
+    WarmsUp,
+    IgnoresSignals,
+    Completes,
+    Crashes,
+    NeverHealthy,
+    /// No registry has it.
+    Missing,
+}
+
+impl Program {
+    pub const GOOD: [Self; 3] = [Self::Serves, Self::WarmsUp, Self::IgnoresSignals];
+    pub const BAD: [Self; 3] = [Self::Crashes, Self::NeverHealthy, Self::Missing];
+
+    pub fn image(self) -> &'static str {
+        match self {
+            Self::Serves => "serves",
+            Self::WarmsUp => "warms-up",
+            Self::IgnoresSignals => "ignores-signals",
+            Self::Completes => "completes",
+            Self::Crashes => "crashes",
+            Self::NeverHealthy => "never-healthy",
+            Self::Missing => "missing",
+        }
+    }
+
+    pub fn of(spec: &TaskSpec) -> Self {
+        let mut all = Self::GOOD.into_iter().chain(Self::BAD).chain([Self::Completes]);
+        all.find(|program| spec.containers[0].image.starts_with(program.image())).unwrap_or(Self::Missing)
+    }
+
+    fn has_health_check(self) -> bool {
+        matches!(self, Self::WarmsUp | Self::NeverHealthy)
+    }
+}
+
+/// What an agent did to a container.
+pub enum Deed {
+    Started(TaskUnit),
+    /// It ran, and was not unhealthy.
+    Stopped(TaskUnit),
+}
+
+impl fmt::Display for Deed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (verb, unit) = match self {
+            Self::Started(unit) => ("started", unit),
+            Self::Stopped(unit) => ("stops", unit),
+        };
+        write!(f, "{verb} {}.{} {}", unit.spec.service_name, unit.task.slot, unit.task.id)
+    }
+}
+
+pub struct Runtime {
+    node: Arc<FakeNode>,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Containers that run, with the time of their start.
+    running: BTreeMap<TaskId, (TaskUnit, Duration)>,
+    volumes: BTreeSet<String>,
+    deeds: Vec<Deed>,
+    /// Those of the present daemon.
+    files: Files,
+}
+
+impl Runtime {
+    pub fn new(slowness: Duration, mesh: IpAddr) -> Self {
+        Self { node: FakeNode::with_mesh(slowness, Some(mesh)), inner: Mutex::default() }
+    }
+
+    pub fn node(&self) -> &FakeNode {
+        &self.node
+    }
+
+    pub fn files(&self) -> Files {
+        lock(&self.inner).files.clone()
+    }
+
+    pub fn set_files(&self, files: Files) {
+        lock(&self.inner).files = files;
+    }
+
+    pub fn volumes(&self) -> Vec<String> {
+        lock(&self.inner).volumes.iter().cloned().collect()
+    }
+
+    pub fn running(&self) -> Vec<TaskUnit> {
+        let inner = lock(&self.inner);
+        inner
+            .running
+            .values()
+            .filter(|(unit, _)| self.node.is_running(unit.task.id.0))
+            .map(|(u, _)| u.clone())
+            .collect()
+    }
+
+    pub fn take_deeds(&self) -> Vec<Deed> {
+        std::mem::take(&mut lock(&self.inner).deeds)
+    }
+
+    pub fn kill(&self, task: TaskId) {
+        self.node.end(task, Exit { code: 137, ..Exit::default() });
+    }
+
+    pub fn power_off(&self) {
+        self.present().into_iter().for_each(|task| self.kill(task));
+    }
+
+    /// The tasks of which anything is left.
+    pub fn present(&self) -> Vec<TaskId> {
+        self.node.tasks().now_or_never().and_then(Result::ok).expect("the fake node answers at once")
+    }
+
+    /// Lets the programs do what is due, also while no daemon runs.
+    pub fn advance(&self) {
+        let mut inner = lock(&self.inner);
+        inner.running.retain(|id, _| self.node.is_running(id.0));
+        for (id, (unit, _)) in inner.running.iter().filter(|(_, (_, since))| sys::elapsed() >= *since + WARM_UP) {
+            let is_starting = self.health(*id) == Some(Some(HealthStatus::Starting));
+            match Program::of(&unit.spec.task) {
+                Program::Completes => self.node.end(*id, Exit::default()),
+                Program::Crashes => self.node.end(*id, Exit { code: 1, ..Exit::default() }),
+                Program::WarmsUp if is_starting => self.node.set_health(*id, HealthStatus::Healthy),
+                Program::NeverHealthy if is_starting => self.node.set_health(*id, HealthStatus::Unhealthy),
+                _ => {}
+            }
+        }
+    }
+
+    /// `None` unless it runs.
+    fn health(&self, task: TaskId) -> Option<Option<HealthStatus>> {
+        match self.node.task(task.0)?.containers {
+            Containers::Running(running) => Some(running.health),
+            Containers::Absent | Containers::Created | Containers::Ended(_) => None,
+        }
+    }
+
+    /// Records the start of a container that runs, once. Its daemon may have ended before [`Executor::start`] returned.
+    fn adopt(&self, unit: &TaskUnit) {
+        let (mut inner, id) = (lock(&self.inner), unit.task.id);
+        if self.node.is_running(id.0) && !inner.running.contains_key(&id) {
+            inner.running.insert(id, (unit.clone(), sys::elapsed()));
+            inner.deeds.push(Deed::Started(unit.clone()));
+            if Program::of(&unit.spec.task).has_health_check() {
+                self.node.set_health(id, HealthStatus::Starting);
+            }
+        }
+    }
+
+    fn record_stop(&self, task: TaskId) {
+        let mut inner = lock(&self.inner);
+        let is_sound = self.health(task).is_some_and(|health| health != Some(HealthStatus::Unhealthy));
+        let unit = inner.running.get(&task).filter(|_| is_sound).map(|(unit, _)| Deed::Stopped(unit.clone()));
+        inner.deeds.extend(unit);
+    }
+}
+
+/// The names of the volumes that a task mounts.
+pub fn volumes_of(spec: &TaskSpec) -> impl Iterator<Item = &String> {
+    spec.containers.iter().flat_map(|container| &container.mounts).map(|mount| &mount.source)
+}
+
+/// The secrets that a task uses.
+pub fn secrets_of(spec: &TaskSpec) -> impl Iterator<Item = FileId> {
+    spec.containers.iter().flat_map(|container| &container.secrets).map(|secret| FileId::Secret(secret.id))
+}
+
+#[async_trait]
+impl Executor for Runtime {
+    async fn tasks(&self) -> Result<Vec<TaskId>, ExecutorError> {
+        self.node.tasks().await
+    }
+
+    async fn observe(&self, unit: &TaskUnit) -> Result<Containers, ExecutorError> {
+        self.adopt(unit);
+        self.node.observe(unit).await
+    }
+
+    async fn prepare(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        if Program::of(&unit.spec.task) == Program::Missing {
+            return Err(ExecutorError::Permanent("no such image".into()));
+        }
+        let secrets: Vec<FileId> = secrets_of(&unit.spec.task).collect();
+        self.files().get(&secrets).await.map_err(|_| ExecutorError::Permanent("no such secret".into()))?;
+        self.node.prepare(unit).await
+    }
+
+    async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        if unit.task.recorded_volumes.iter().any(|name| !lock(&self.inner).volumes.contains(name)) {
+            return Err(ExecutorError::Permanent("a volume is missing".into()));
+        }
+        lock(&self.inner).volumes.extend(volumes_of(&unit.spec.task).cloned());
+        self.node.create(unit).await
+    }
+
+    async fn start(&self, unit: &TaskUnit) -> Result<Running, ExecutorError> {
+        let running = self.node.start(unit).await?;
+        self.adopt(unit);
+        Ok(Running { health: self.health(unit.task.id).flatten(), ..running })
+    }
+
+    async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError> {
+        self.node.wait(unit, seen).await
+    }
+
+    async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {
+        self.record_stop(unit.task.id);
+        if Program::of(&unit.spec.task) == Program::IgnoresSignals && self.node.is_running(unit.task.id.0) {
+            tokio::time::sleep(GRACE).await;
+        }
+        self.node.stop(unit).await
+    }
+
+    async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
+        self.node.release(task).await
+    }
+
+    async fn remove(&self, task: TaskId) -> Result<(), ExecutorError> {
+        self.record_stop(task);
+        self.node.remove(task).await
+    }
+
+    async fn collect(&self, keep: &[TaskUnit]) -> Result<(), ExecutorError> {
+        self.node.collect(keep).await
+    }
+}

@@ -1,0 +1,63 @@
+//! Rare situations that the simulation is meant to reach. A long run fails if one of them never occurred.
+
+use serde::{Deserialize, Serialize};
+use skep_manager::store::State;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::{NodeState, Service};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+pub enum Situation {
+    NewLeader,
+    SnapshotReceived,
+    TornWrite,
+    LogFailed,
+    Promotion,
+    Demotion,
+    NodeDown,
+    NodeRemoved,
+    RootRotated,
+    UpdatePaused,
+    UpdateRolledBack,
+    TaskWaitsForVolume,
+    UnknownOutcome,
+}
+
+impl Situation {
+    /// The situation that a daemon logs with this message.
+    pub fn logged_as(message: &str) -> Option<Self> {
+        let known = [
+            ("received a snapshot", Self::SnapshotReceived),
+            ("removed an incomplete write", Self::TornWrite),
+            ("the raft log cannot be written", Self::LogFailed),
+            ("this node becomes a manager", Self::Promotion),
+            ("this node becomes a worker", Self::Demotion),
+        ];
+        known.into_iter().find(|(start, _)| message.starts_with(start)).map(|(_, situation)| situation)
+    }
+
+    /// The situations that begin between two versions of the state.
+    pub fn between(before: &State, after: &State) -> Vec<Self> {
+        let mut found = Vec::new();
+        for old in before.nodes().values() {
+            match after.nodes().get(old.id).map(|new| new.state) {
+                None => found.push(Self::NodeRemoved),
+                Some(NodeState::Down) if old.state != NodeState::Down => found.push(Self::NodeDown),
+                Some(_) => {}
+            }
+        }
+        let update = |service: &Service| service.update_status.as_ref().map(|status| status.state);
+        for new in after.services().values() {
+            match update(new).filter(|state| before.services().get(new.id).and_then(|old| update(old)) != Some(*state))
+            {
+                Some(UpdateState::Paused) => found.push(Self::UpdatePaused),
+                Some(UpdateState::RollbackCompleted) => found.push(Self::UpdateRolledBack),
+                _ => {}
+            }
+        }
+        let rotates = |state: &State| state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
+        found.extend((rotates(before) && !rotates(after)).then_some(Self::RootRotated));
+        let waits = |state: &State| state.tasks().any(|task| task.status.error.starts_with("the volume"));
+        found.extend((!waits(before) && waits(after)).then_some(Self::TaskWaitsForVolume));
+        found
+    }
+}

@@ -1,0 +1,124 @@
+//! What an operator does before and after the storm. Each phase is repeated until it succeeds.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use skep_backend::{ControlError, Swarm};
+use skep_proto::model::container::{Driver, SecretReference};
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::{Availability, NetworkSpec, NodeId, NodeRole, NodeSpec, Version};
+use tokio::sync::oneshot;
+
+use super::specs::{self, NETWORKS, SERVICES, named};
+use super::{Client, report};
+use crate::invariants::acknowledged;
+use crate::machine::containers::Program;
+use crate::world::World;
+
+const RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy)]
+pub enum Phase {
+    /// Creates the networks and the first services.
+    Deploy,
+    /// Undoes what users broke on purpose: drained nodes and bad images. Removes nodes that no machine is.
+    Recover,
+    /// Removes all services and manifests.
+    Clear,
+}
+
+impl Phase {
+    /// Begins it at the leader. The receiver gets a message at its success, and is closed when there is no leader.
+    pub fn begin(self, world: &World, rng: StdRng) -> oneshot::Receiver<()> {
+        let (done, receiver) = oneshot::channel();
+        let (ledger, members) = (Arc::clone(&world.ledger), world.members().map(|(_, node)| node).collect());
+        let Some(leader) = world.leader() else { return receiver };
+        leader.serve(|swarm| async move {
+            let Ok(control) = swarm.control() else { return };
+            let mut client = Client { control, ledger, rng, label: format!("{self:?}") };
+            let outcome = match self {
+                Self::Deploy => client.deploy().await,
+                Self::Recover => client.recover(&members).await,
+                Self::Clear => client.clear().await,
+            };
+            report(&client.label, &outcome);
+            match outcome {
+                Ok(()) => _ = done.send(()),
+                Err(_) => tokio::time::sleep(RETRY).await,
+            }
+        });
+        receiver
+    }
+}
+
+impl Client {
+    async fn deploy(&mut self) -> Result<(), ControlError> {
+        let is_done = |outcome| match outcome {
+            Ok(()) | Err(ControlError::NameConflict(_)) => Ok(()),
+            Err(error) => Err(error),
+        };
+        for name in NETWORKS {
+            let driver = Driver { name: "overlay".into(), ..Driver::default() };
+            let spec = NetworkSpec { annotations: named(name), driver, ..NetworkSpec::default() };
+            is_done(self.control.create_network(spec).await.map(drop))?;
+        }
+        for name in ["web", "db"] {
+            let mut spec = specs::service(name, None, &mut self.rng);
+            spec.endpoint.take_if(|_| name == "db");
+            is_done(self.control.create_service(spec).await.map(drop))?;
+        }
+        Ok(())
+    }
+
+    async fn recover(&mut self, members: &BTreeSet<NodeId>) -> Result<(), ControlError> {
+        acknowledged::read(&*self.control, &self.ledger).await?;
+        let state = self.control.current_state().await?;
+        for node in state.nodes() {
+            let (id, at, spec) = (node.id, node.meta.version, node.spec.clone());
+            if members.contains(&id) {
+                self.control.update_node(id, at, NodeSpec { availability: Availability::Active, ..spec }).await?;
+                continue;
+            }
+            if spec.role == NodeRole::Manager {
+                self.control.update_node(id, at, NodeSpec { role: NodeRole::Worker, ..spec }).await?;
+            }
+            self.control.remove_node(&id.to_string(), true).await?;
+        }
+        for service in &state.services() {
+            // An update that is under way may still pause, or return to a bad image.
+            let is_settled = service
+                .update_status
+                .as_ref()
+                .is_none_or(|status| matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted));
+            // A rollback may have returned to a secret that was removed.
+            let exists = |used: &SecretReference| state.secrets().iter().any(|secret| secret.id == used.id);
+            if Program::BAD.contains(&Program::of(&service.spec.task))
+                || !service.spec.task.containers[0].secrets.iter().all(exists)
+            {
+                let program = if service.spec.mode.is_job() { Program::Completes } else { Program::Serves };
+                let image = specs::image(program, &mut self.rng);
+                self.update(service, |spec| {
+                    spec.task.containers[0].image = image;
+                    spec.task.containers[0].secrets.retain(exists);
+                })
+                .await?;
+            } else if !is_settled {
+                self.update(service, |spec| spec.task.force_update += 1).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn clear(&mut self) -> Result<(), ControlError> {
+        let state = self.control.current_state().await?;
+        for document in state.documents("deployments.apps/") {
+            self.control.remove_document(document.id, Version(0)).await?;
+        }
+        for service in state.services().iter().filter(|s| SERVICES.contains(&&*s.spec.annotations.name)) {
+            self.control.remove_service(&service.id.to_string()).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! The objects that simulated users create.
+
+use std::time::Duration;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use serde_json::json;
+use skep_proto::model::container::{FileTarget, Mount, MountKind, SecretReference};
+use skep_proto::model::service::{
+    EndpointSpec, FailureAction, PortConfig, Protocol, PublishMode, UpdateConfig, UpdateOrder,
+};
+use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
+use skep_proto::model::{Annotations, ContainerSpec, Secret, ServiceMode, ServiceSpec, TaskSpec};
+
+use crate::machine::containers::Program;
+
+/// Few names, so that requests collide.
+pub const SERVICES: [&str; 6] = ["web", "api", "queue", "agent", "job", "db"];
+pub const NETWORKS: [&str; 2] = ["front", "back"];
+pub const DEPLOYMENTS: [&str; 2] = ["shop", "blog"];
+
+pub fn named(name: &str) -> Annotations {
+    Annotations { name: name.to_owned(), ..Annotations::default() }
+}
+
+pub fn pick<T: Copy>(choices: &[T], rng: &mut StdRng) -> T {
+    *choices.choose(rng).expect("there are choices")
+}
+
+/// `agent` is global, `job` runs to completion, and `db` is one task with a volume.
+pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> ServiceSpec {
+    let mode = match name {
+        "agent" => ServiceMode::Global,
+        "job" if rng.random() => ServiceMode::GlobalJob,
+        "job" => ServiceMode::ReplicatedJob { max_concurrent: 2, total_completions: 3 },
+        "db" => ServiceMode::Replicated { replicas: 1 },
+        _ => ServiceMode::Replicated { replicas: rng.random_range(1..6) },
+    };
+    let program = if mode.is_job() { Program::Completes } else { pick(&Program::GOOD, rng) };
+    let container = ContainerSpec {
+        image: image(program, rng),
+        mounts: Vec::from_iter((name == "db").then(volume)),
+        secrets: Vec::from_iter(secret.map(reference)),
+        ..ContainerSpec::default()
+    };
+    let networks = NETWORKS.into_iter().filter(|_| rng.random());
+    let networks = networks.map(|name| NetworkAttachmentSpec { target: name.into(), ..Default::default() }).collect();
+    let condition = if mode.is_job() { RestartCondition::OnFailure } else { RestartCondition::Any };
+    let delay = Some(Duration::from_millis(rng.random_range(0..5000)));
+    let restart = Some(RestartPolicy { condition, delay, ..RestartPolicy::default() });
+    ServiceSpec {
+        annotations: named(name),
+        task: TaskSpec { containers: vec![container], networks, restart, ..TaskSpec::default() },
+        mode,
+        update: (!mode.is_job()).then(|| update(rng)),
+        rollback: None,
+        endpoint: (!mode.is_job() && rng.random()).then(|| endpoint(rng)),
+    }
+}
+
+pub fn image(program: Program, rng: &mut StdRng) -> String {
+    format!("{}:{}", program.image(), rng.random_range(1..1000))
+}
+
+pub fn reference(secret: &Secret) -> SecretReference {
+    let file = FileTarget { name: "secret".into(), uid: "0".into(), gid: "0".into(), mode: 0o400 };
+    SecretReference { id: secret.id, name: secret.spec.annotations.name.clone(), file: Some(file) }
+}
+
+fn volume() -> Mount {
+    Mount {
+        kind: MountKind::Volume,
+        source: "data".into(),
+        target: "/data".into(),
+        read_only: false,
+        consistency: String::new(),
+        bind: None,
+        volume: None,
+        tmpfs: None,
+    }
+}
+
+fn update(rng: &mut StdRng) -> UpdateConfig {
+    UpdateConfig {
+        parallelism: rng.random_range(1..3),
+        delay: Duration::from_secs(rng.random_range(0..2)),
+        failure_action: pick(&[FailureAction::Pause, FailureAction::Rollback, FailureAction::Continue], rng),
+        order: pick(&[UpdateOrder::StopFirst, UpdateOrder::StartFirst], rng),
+        ..UpdateConfig::default()
+    }
+}
+
+fn endpoint(rng: &mut StdRng) -> EndpointSpec {
+    let published = pick(&[None, Some(8080), Some(30000)], rng);
+    let port =
+        PortConfig { name: String::new(), protocol: Protocol::Tcp, target: 80, published, mode: PublishMode::Ingress };
+    EndpointSpec { ports: vec![port], ..EndpointSpec::default() }
+}
+
+/// A Deployment as the Kubernetes API stores it.
+pub fn deployment(name: &str, generation: u64, rng: &mut StdRng) -> serde_json::Value {
+    let labels = json!({"app": name});
+    let container = json!({"name": name, "image": image(Program::Serves, rng)});
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": {"name": name, "namespace": "default", "generation": generation},
+        "spec": {
+            "replicas": rng.random_range(1..4),
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}},
+        },
+    })
+}

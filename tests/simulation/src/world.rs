@@ -1,0 +1,67 @@
+//! The machines of a run, and what is known of them from outside.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use skep_manager::Manager;
+use skep_manager::store::State;
+use skep_proto::model::NodeId;
+
+use crate::machine::{Machine, lock};
+use crate::sys;
+use crate::work::Ledger;
+
+#[derive(Default)]
+pub struct World {
+    pub machines: Vec<Arc<Machine>>,
+    /// The latest version that any manager has applied.
+    pub state: Option<Arc<State>>,
+    pub ledger: Arc<Mutex<Ledger>>,
+    /// The machines that have started from an old disk.
+    pub restored: BTreeSet<String>,
+    /// Until when each machine was the target of a fault.
+    troubled: BTreeMap<String, Duration>,
+}
+
+impl World {
+    /// The managers that run.
+    pub fn managers(&self) -> impl Iterator<Item = (&Arc<Machine>, Arc<Manager>)> {
+        self.machines.iter().filter_map(|machine| Some((machine, machine.manager()?)))
+    }
+
+    pub fn leader(&self) -> Option<&Arc<Machine>> {
+        let terms = self.managers().filter_map(|(machine, manager)| Some((machine, manager.raft().term_led()?)));
+        terms.max_by_key(|(_, term)| *term).map(|(machine, _)| machine)
+    }
+
+    /// The machines whose daemon runs and is in the cluster.
+    pub fn members(&self) -> impl Iterator<Item = (&Arc<Machine>, NodeId)> {
+        self.machines.iter().filter_map(|machine| Some((machine, machine.node()?)))
+    }
+
+    pub fn trouble(&mut self, machine: &Machine, until: Duration) {
+        let known = self.troubled.entry(machine.name.clone()).or_default();
+        *known = until.max(*known);
+    }
+
+    /// Whether a fault, or its leaving the cluster, has affected the machine of this name within `time`.
+    pub fn was_troubled(&self, name: &str, time: Duration) -> bool {
+        self.troubled.get(name).is_some_and(|until| *until + time > sys::elapsed()) || self.has_left(name)
+    }
+
+    /// Whether it was ever asked to leave the cluster.
+    pub fn has_left(&self, name: &str) -> bool {
+        lock(&self.ledger).left.contains(name)
+    }
+
+    /// Whether a user has asked to replace tasks of the service of this name.
+    pub fn is_disturbed(&self, service: &str) -> bool {
+        lock(&self.ledger).disturbed.contains(service)
+    }
+
+    /// Whether no fault has affected any machine within `time`.
+    pub fn is_calm(&self, time: Duration) -> bool {
+        self.troubled.values().all(|until| *until + time <= sys::elapsed())
+    }
+}
