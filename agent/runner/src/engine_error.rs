@@ -90,7 +90,10 @@ pub fn sandbox(error: SandboxError) -> EngineError {
         SandboxError::Taken(text) | SandboxError::InUse(text) => EngineError::Conflict(text),
         SandboxError::Invalid(text) => EngineError::Invalid(text),
         SandboxError::NoSuchBridge(name) => EngineError::NoSuchNetwork(name),
-        SandboxError::Unavailable(source) | SandboxError::Failed(source) => internal("making a sandbox", source),
+        SandboxError::Unavailable(source) | SandboxError::Failed(source) => {
+            // Only the kernel's reason tells the client what to correct.
+            internal(format!("configuring the node's network: {}", chain(&*source)), source)
+        }
     }
 }
 

@@ -333,6 +333,7 @@ impl Inner {
     }
 
     pub(super) fn sync_node(&self) -> Result<(), NetworkError> {
+        let _one = lock(&self.local_networks);
         let mut node = lock(&self.node);
         let ipv6 = sysctl::has_ipv6(&self.netns);
         let (index, underlay, facts, bridges, infra) = {

@@ -70,6 +70,9 @@ struct Inner {
     netns: Netns,
     netd: Arc<dyn NetdClient>,
     state: Mutex<State>,
+    /// Held while local networks are created, changed, removed or restored, so that their state, links and records
+    /// change together. Taken before `node`.
+    local_networks: Mutex<()>,
     node: Mutex<Node>,
     switches: Cells<NetworkId, Mutex<Option<Switch>>>,
     live: Cells<SandboxId, AsyncMutex<Option<LiveSandbox>>>,
@@ -279,7 +282,7 @@ impl NodeNetwork {
     pub async fn create_bridge(&self, spec: BridgeSpec) -> Result<Bridge, NetworkError> {
         let inner = self.inner.clone();
         let made = move || {
-            let bridge = inner.create_bridge(spec)?;
+            let bridge = inner.with_local_networks(|| inner.create_bridge(spec))?;
             if bridge.options.link.is_some() {
                 inner.open_firewalls();
             }
@@ -297,7 +300,7 @@ impl NodeNetwork {
     /// when another local network has addresses of the subnet.
     pub async fn create_shared(&self, spec: SharedSpec) -> Result<SharedNetwork, NetworkError> {
         let inner = self.inner.clone();
-        let made = blocking(move || inner.create_shared(spec)).await?;
+        let made = blocking(move || inner.with_local_networks(|| inner.create_shared(spec))).await?;
         self.inner.publish_zones().await;
         Ok(made)
     }
@@ -310,7 +313,7 @@ impl NodeNetwork {
     /// Changes how an existing bridge treats its containers. Its link name and MTU stay the same.
     pub async fn change_bridge(&self, name: &str, options: BridgeOptions) -> Result<(), NetworkError> {
         let (inner, name) = (self.inner.clone(), name.to_owned());
-        blocking(move || inner.change_bridge(&name, &options)).await
+        blocking(move || inner.with_local_networks(|| inner.change_bridge(&name, &options))).await
     }
 
     /// Removes a local network, with or without a bridge. A missing one is not an error.
@@ -319,7 +322,7 @@ impl NodeNetwork {
     /// [`NetworkError::Bridge`] for the default bridge, and while sandboxes are attached.
     pub async fn remove_bridge(&self, name: &str) -> Result<(), NetworkError> {
         let (inner, name) = (self.inner.clone(), name.to_owned());
-        blocking(move || inner.remove_bridge(&name)).await?;
+        blocking(move || inner.with_local_networks(|| inner.remove_bridge(&name))).await?;
         self.inner.publish_zones().await;
         Ok(())
     }

@@ -76,6 +76,7 @@ pub fn recover(
         changed: watch::Sender::new(0),
         mtu: AtomicU32::new(0),
         keys: Mutex::new(None),
+        local_networks: Mutex::default(),
         applying: AsyncMutex::new(()),
         needs_full_apply: AtomicBool::new(false),
         stale_sandboxes_removed: AtomicBool::new(false),

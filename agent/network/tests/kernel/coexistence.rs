@@ -111,3 +111,27 @@ async fn doctor_names_the_rule_that_blocks_containers() {
     ));
     assert!(!left.contains("trace") && !left.contains("out@") && !left.contains("outside"), "{left}");
 }
+
+/// The watch restores missing links, and must not take a bridge that is being created or removed for one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn bridges_are_created_and_removed_while_the_watch_runs() {
+    let w = World::new(1);
+    let (network, stop) = (w.nodes[0].network.clone(), tokio_util::sync::CancellationToken::new());
+    let watching = tokio::spawn({
+        let (network, stop) = (network.clone(), stop.clone());
+        async move { network.watch(stop).await }
+    });
+    let links = || run(&format!("nsenter --net={} ip -o link show type bridge", w.nodes[0].netns.display()));
+    let before = links().lines().count();
+    let churn = async |name: &str| {
+        for _ in 0..25 {
+            network.create_bridge(bridge(name, None, false)).await.unwrap();
+            network.remove_bridge(name).await.unwrap();
+        }
+    };
+    tokio::join!(churn("a"), churn("b"), churn("c"), churn("d"));
+    stop.cancel();
+    watching.await.unwrap();
+    assert_eq!(links().lines().count(), before, "{}", links());
+}
