@@ -17,10 +17,11 @@ pub fn authorize(user: &Token, verb: Verb, target: &Target) -> Result<(), Refusa
     if is_allowed(user.role, verb, target.kind.plural, sub) {
         return Ok(());
     }
+    let needed = if is_allowed(Role::Operator, verb, target.kind.plural, sub) { Role::Operator } else { Role::Admin };
     let of = if sub.is_empty() { String::new() } else { format!("/{sub}") };
     Err(Refusal::forbidden(format!(
         "{resource}{of} is forbidden: \"{}\" has the role {}, which cannot {verb} it: use a kubeconfig of \
-         skep kubeconfig --role admin",
+         skep kubeconfig --role {needed}",
         user.name, user.role
     )))
 }

@@ -8,7 +8,7 @@ use skep_manifest::stack::{Content, DeclaredFile};
 pub use skep_proto::labels::CONTENT_LABEL;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::{EMPTY_LABEL, SecretData};
-use skep_proto::model::{Annotations, ConfigId, ConfigSpec, FileKind, SecretId, SecretSpec, ServiceSpec};
+use skep_proto::model::{Annotations, ConfigId, ConfigSpec, FileKind, Labels, SecretId, SecretSpec, ServiceSpec};
 
 use super::Step;
 use super::inputs::Inputs;
@@ -84,23 +84,19 @@ impl Files {
     }
 }
 
-/// Steps that remove the planner's files that no service uses, neither now nor after a rollback.
-pub fn unused(inputs: &Inputs<'_>) -> Vec<Step> {
+/// Steps that remove the selected files that no service uses, neither now nor after a rollback.
+pub fn unused(inputs: &Inputs<'_>, selects: impl Fn(&Labels) -> bool) -> Vec<Step> {
     let services = inputs.world.0.services();
     let specs =
         services.iter().flat_map(|s| [Some(&s.spec), s.previous.as_ref().map(|previous| &previous.spec)]).flatten();
     let containers: Vec<_> = specs.flat_map(|spec| &spec.task.containers).collect();
-    let is_ours = |annotations: &Annotations| {
-        annotations.labels.contains_key(CONTENT_LABEL)
-            && annotations.labels.get(skep_manifest::stack::STACK_LABEL).is_some_and(|stack| stack == inputs.namespace)
-    };
     let state = &inputs.world.0;
     let secrets = state.secrets().into_iter().filter(|secret| {
-        is_ours(&secret.spec.annotations)
+        selects(&secret.spec.annotations.labels)
             && !containers.iter().any(|c| c.secrets.iter().any(|used| used.id == secret.id))
     });
     let configs = state.configs().into_iter().filter(|config| {
-        is_ours(&config.spec.annotations)
+        selects(&config.spec.annotations.labels)
             && !containers.iter().any(|c| c.configs.iter().any(|used| used.id == config.id))
     });
     let secrets = secrets.map(|secret| Step::RemoveSecret(secret.id));

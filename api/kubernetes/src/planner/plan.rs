@@ -9,7 +9,7 @@ pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::{Document, DocumentId, NetworkId, Service, ServiceMode, ServiceSpec};
+use skep_proto::model::{Document, DocumentId, Labels, NetworkId, Service, ServiceMode, ServiceSpec};
 
 use super::applied::Applied;
 use super::files::{self, Files};
@@ -214,8 +214,11 @@ impl Plan {
         }
         // Objects created by the steps above stay unused until the next round.
         if self.steps.is_empty() {
-            self.steps.extend(files::unused(inputs));
-            self.steps.extend(unused_networks(inputs));
+            let is_planned = |labels: &Labels, mark: &str| {
+                labels.contains_key(mark) && labels.get(STACK_LABEL).is_some_and(|stack| stack == inputs.namespace)
+            };
+            self.steps.extend(files::unused(inputs, |labels| is_planned(labels, files::CONTENT_LABEL)));
+            self.steps.extend(unused_networks(inputs, |labels| is_planned(labels, NETWORK_LABEL)));
         }
     }
 
@@ -227,8 +230,12 @@ impl Plan {
         }
         self.steps.extend(inputs.services.iter().map(|(service, _)| Step::RemoveService(service.id)));
         if self.steps.is_empty() {
-            self.steps.extend(files::unused(inputs));
-            self.steps.extend(unused_networks(inputs));
+            // As `docker stack rm`, including what other clients made.
+            let is_of_stack = |labels: &Labels| {
+                labels.get(STACK_LABEL).is_some_and(|stack| crate::view::meta::dns_label(stack) == inputs.namespace)
+            };
+            self.steps.extend(files::unused(inputs, is_of_stack));
+            self.steps.extend(unused_networks(inputs, is_of_stack));
         }
         if self.steps.is_empty()
             && let Some(record) = &inputs.record
@@ -238,20 +245,18 @@ impl Plan {
     }
 }
 
-/// Networks that the planner made and no service uses.
-fn unused_networks(inputs: &Inputs<'_>) -> Vec<Step> {
+/// Steps that remove the selected networks that no service uses.
+fn unused_networks(inputs: &Inputs<'_>, selects: impl Fn(&Labels) -> bool) -> Vec<Step> {
     let state = &inputs.world.0;
     let services = state.services();
     let is_used = |id: NetworkId| {
         let specs = services.iter().flat_map(|s| [Some(&s.spec), s.previous.as_ref().map(|previous| &previous.spec)]);
         specs.flatten().any(|spec| spec.task.networks.iter().any(|network| network.target == id.to_string()))
     };
-    let networks = state.networks().into_iter().filter(|network| {
-        let labels = &network.spec.annotations.labels;
-        labels.contains_key(NETWORK_LABEL)
-            && labels.get(STACK_LABEL).is_some_and(|stack| stack == inputs.namespace)
-            && !is_used(network.id)
-    });
+    let networks = state
+        .networks()
+        .into_iter()
+        .filter(|network| selects(&network.spec.annotations.labels) && !is_used(network.id));
     networks.map(|network| Step::RemoveNetwork(network.id)).collect()
 }
 

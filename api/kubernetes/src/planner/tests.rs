@@ -55,6 +55,35 @@ fn a_deployment_becomes_a_service_and_goes_with_it() {
 }
 
 #[test]
+fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
+    use skep_backend::stacks::{Draft, Step};
+    use skep_proto::model::secret::SecretData;
+    use skep_proto::model::{Annotations, ConfigSpec, Document, NetworkSpec, SecretSpec};
+
+    let mut fake = Fake::default();
+    for stack in ["shop", "other"] {
+        let labels = [(skep_manifest::stack::STACK_LABEL.to_owned(), stack.to_owned())].into();
+        let named = Annotations { name: stack.to_owned(), labels };
+        let (data, templating) = (SecretData::default(), None);
+        fake.apply(Step::CreateSecret(SecretSpec { annotations: named.clone(), data, driver: None, templating }));
+        fake.apply(Step::CreateConfig(ConfigSpec { annotations: named.clone(), data: "x".into(), templating: None }));
+        fake.apply(Step::CreateNetwork(NetworkSpec { annotations: named, ..NetworkSpec::default() }));
+    }
+    assert_eq!(fake.settle(), 0, "they stay while the namespace does");
+    let record =
+        json!({"kind": "Namespace", "metadata": {"name": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let path = Document::path("namespaces", "", "shop");
+    fake.apply(Step::Put(Draft::new(None, path, SecretData(record.to_string().into()))));
+    fake.settle();
+    let state = fake.world().0;
+    let mut left: Vec<String> = state.secrets().iter().map(|found| found.spec.annotations.name.clone()).collect();
+    left.extend(state.configs().iter().map(|found| found.spec.annotations.name.clone()));
+    left.extend(state.networks().iter().map(|found| found.spec.annotations.name.clone()));
+    assert_eq!(left, ["other"; 3]);
+    assert!(state.documents("").is_empty());
+}
+
+#[test]
 fn workloads_of_different_kinds_share_a_name() {
     let mut fake = Fake::default();
     let service = |fake: &Fake, kind: &str| {
