@@ -7,7 +7,7 @@ use skep_docker_json::credentials::Credentials;
 use skep_docker_json::requests::{read_network, read_service_spec};
 use skep_docker_json::spec::validate;
 use skep_docker_json::time::rfc3339;
-use skep_manifest::plan::{Observed, Plan, Refusal, Step, Wanted, plan, remembered};
+use skep_manifest::plan::{Observed, Plan, Refusal, Step, Wanted, attempted, plan, remembered};
 use skep_manifest::reader::is_stack_name;
 use skep_proto::convert::{WireForm, encode};
 use skep_proto::labels::FILE_LABEL;
@@ -16,10 +16,10 @@ use skep_proto::model::service::UpdateState;
 use skep_proto::model::{FileKind, ServiceSpec, Timestamp};
 
 use crate::StackError;
-use crate::messages::{Accepted, Answer, Base64, Request};
-use crate::observe;
+use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
 use crate::record::{Object, Spec, Target, digest};
 use crate::revisions::{self, History, Revision};
+use crate::{conflicts, observe};
 
 /// Services in one apply: their names must fit into its record.
 const MAX_SERVICES: usize = 10_000;
@@ -59,32 +59,49 @@ pub fn decide(request: &Request, state: &dyn ClusterState, now: Timestamp) -> Re
     let plan = plan(wanted, &observed, request.how);
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
-    answer.refusals = [observe::missing(state, wanted), plan.refusals.clone()].concat();
-    let mut targets = Targets::default();
+    answer.refusals = [observe::missing(state, wanted), plan.refusals.clone(), conflicts::find(state, &plan)].concat();
+    let mut changes = Vec::new();
     for step in &plan.steps {
         match target(step, request, state) {
-            (name, Ok(object)) => targets.push(name, object),
+            (name, Ok(object)) => changes.push((name, object)),
             (name, Err(message)) => answer.refusals.push(Refusal { about: name.clone(), message }),
         }
     }
     if request.dry_run || !answer.refusals.is_empty() || (request.stop_at_doubts && !plan.doubts.is_empty()) {
         return Ok(Decision { answer, targets: Vec::new() });
     }
-    if history.last().map_or(0, |last| last.number) != request.last_revision {
+    if history.last_number() != request.last_revision {
         return Err(StackError::Conflict(wanted.name.clone()));
     }
+    let mut targets = Targets::default();
+    let attempt = if plan.is_empty() { Vec::new() } else { history.pack_attempt(attempted(wanted, &plan, &observed)) };
+    let mut obsolete: Vec<(String, String)> =
+        history.attempt_configs().map(|config| (config.spec.annotations.name.clone(), config.id.to_string())).collect();
+    if !attempt.is_empty() {
+        let own = attempt.iter().map(|(name, _)| (name.clone(), String::new())).collect();
+        targets.add_configs(attempt);
+        // The new attempt contains the earlier ones.
+        targets.remove_configs(std::mem::replace(&mut obsolete, own));
+    }
+    changes.into_iter().for_each(|(name, object)| targets.push(name, object));
     let whole = remembered(wanted, &plan, &observed);
-    // The same files again succeed only when their release does. Attempts share a revision, or they would displace the
+    // The same files again succeed only when their release does. Retries share a revision, or they would displace the
     // good ones.
     let last = history.last().filter(|last| revisions::are_same(&last.wanted, &whole));
     let mut accepted = awaited(wanted, &plan, last, state);
     match last.filter(|last| plan.is_empty() || last.failed) {
-        Some(same) => accepted.revision = same.number,
+        Some(same) => {
+            accepted.revision = same.number;
+            targets.remove_configs(obsolete);
+        }
         None => {
             accepted.revision = history.next_number();
             let (at, source, summary) = (rfc3339(now), request.source.clone(), plan.summary());
-            let revision = Revision { number: accepted.revision, at, source, summary, failed: false, wanted: whole };
-            targets.add_revision(revision, &mut history, &mut observed, request);
+            let revision =
+                Revision { number: accepted.revision, at, source, summary, wanted: whole, ..Revision::default() };
+            targets.add_configs(revisions::pack(&revision));
+            targets.remove_configs(obsolete);
+            targets.make_room(revision, &mut history, &mut observed, request);
         }
     }
     answer.accepted = Some(accepted);
@@ -169,12 +186,21 @@ impl Targets {
         self.all.push(Target { phase: self.phase, name: name.to_owned(), wanted });
     }
 
-    /// Stores a revision, and removes the oldest ones with the secrets and configs that only they needed.
-    fn add_revision(&mut self, revision: Revision, history: &mut History, observed: &mut Observed, request: &Request) {
+    /// Creates configs in a phase of their own.
+    fn add_configs(&mut self, configs: Vec<(String, FileContent)>) {
         self.phase += 1;
-        for (name, content) in revisions::pack(&revision) {
-            self.push(&name, Object::File(FileKind::Config, content));
-        }
+        configs.into_iter().for_each(|(name, content)| self.push(&name, Object::File(FileKind::Config, content)));
+        self.phase += 1;
+    }
+
+    /// Removes configs, given by name and id, after all earlier targets are reached.
+    fn remove_configs(&mut self, configs: Vec<(String, String)>) {
+        self.phase += 1;
+        configs.into_iter().for_each(|(name, id)| self.push(&name, Object::NoFile(FileKind::Config, id)));
+    }
+
+    /// Removes the oldest revisions for a new one, with the secrets and configs that only they needed.
+    fn make_room(&mut self, revision: Revision, history: &mut History, observed: &mut Observed, request: &Request) {
         let dropped = history.push(revision);
         for config in &dropped {
             self.push(&config.spec.annotations.name, Object::NoFile(FileKind::Config, config.id.to_string()));

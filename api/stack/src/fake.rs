@@ -18,7 +18,7 @@ use skep_proto::model::{
 use crate::decide::{Decision, decide};
 use crate::record::{Apply, Record, Stage};
 use crate::revisions::History;
-use crate::{Answer, Applies, Request};
+use crate::{Answer, Applies, Request, Revision};
 
 pub const STACK: &str = "demo";
 
@@ -37,7 +37,11 @@ pub struct Fake {
 
 impl Fake {
     pub fn request(&self, text: &str) -> Request {
-        let input = Input { name: "compose.yml".into(), text: text.into(), directory: "/".into() };
+        self.request_of("compose.yml", text)
+    }
+
+    pub fn request_of(&self, file: &str, text: &str) -> Request {
+        let input = Input { name: file.into(), text: text.into(), directory: "/".into() };
         let options = Options {
             stack: Some(STACK.into()),
             env_files: Some(Vec::new()),
@@ -55,7 +59,10 @@ impl Fake {
 
     /// Stores an apply, and leaves its record in `stage`.
     pub fn store(&mut self, text: &str, stage: Stage) -> Answer {
-        let request = self.request(text);
+        self.store_request(self.request(text), stage)
+    }
+
+    fn store_request(&mut self, request: Request, stage: Stage) -> Answer {
         let Decision { answer, targets } = decide(&request, self, self.now).unwrap();
         if !targets.is_empty() {
             let services = request.wanted.services.into_keys().collect();
@@ -70,9 +77,21 @@ impl Fake {
     }
 
     pub fn apply(&mut self, text: &str) -> Answer {
-        let answer = self.store(text, Stage::Running);
+        self.run(self.request(text))
+    }
+
+    pub fn run(&mut self, request: Request) -> Answer {
+        let answer = self.store_request(request, Stage::Running);
         self.settle();
         answer
+    }
+
+    /// Does what `skep stack rollback` does.
+    pub fn roll_back(&mut self, number: Option<u64>) -> Answer {
+        let all = self.history().revisions;
+        let found = number.map_or(Revision::previous(&all), |number| all.iter().find(|found| found.number == number));
+        let request = Request::of_rollback(found.unwrap(), all.last().unwrap());
+        self.run(Request { how: How { force: false, prune: Prune::Owned }, ..request })
     }
 
     pub fn last(&self) -> Apply {

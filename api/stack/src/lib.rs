@@ -5,6 +5,7 @@
 //!                                                    planner.rs: documents -> services; the leader runs it
 //! ```
 
+mod conflicts;
 mod decide;
 #[cfg(test)]
 mod fake;
@@ -20,7 +21,7 @@ mod tests;
 
 use skep_backend::ControlError;
 
-pub use messages::{Accepted, Answer, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
+pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
 pub use planner::Applies;
 pub use revisions::Revision;
 pub use skep_manifest::export::Exported;

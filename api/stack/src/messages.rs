@@ -13,6 +13,9 @@ use skep_proto::model::Labels;
 
 use crate::Revision;
 
+/// Among [`Progress::failures`] of an apply that a client has stopped.
+pub const CANCELLED: &str = "the apply was cancelled";
+
 /// Asks for the plan of a stack, and for its execution. It holds secrets, and so has no `Debug`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -34,7 +34,7 @@ pub fn observe(
     let show = |node| json(&node::show(&NodeStatus { node, manager: None, tls: NodeTls::default() }));
     let mut observed = Observed {
         nodes: state.nodes().into_iter().map(show).collect(),
-        last: history.last().map(|last| last.wanted.clone()),
+        last: history.last_wanted().cloned(),
         held: held(history),
         ..Observed::default()
     };

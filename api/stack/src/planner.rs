@@ -55,7 +55,7 @@ impl StackPlanner for Applies {
             }
             Some(apply) => match apply.document.meta.updated_at.after(STORING_TIMEOUT) {
                 deadline if deadline > now => plan.recheck_at = Some(deadline),
-                _ => plan.actions = end(apply, Some("the apply was not stored completely; nothing was changed")),
+                _ => plan.actions = vec![Step::Put(apply.abandon()).into()],
             },
         }
         plan
@@ -142,7 +142,10 @@ fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Opti
         Object::NoService(id) => id.parse().ok().filter(|id| state.service(*id).is_some()).map(Step::RemoveService),
         Object::NoNetwork(id) => id.parse().ok().filter(|id| state.network(*id).is_some()).map(Step::RemoveNetwork),
         Object::NoFile(kind, id) => {
-            let id = id.parse::<SecretId>().ok().filter(|id| files.get(&(kind, name.clone())) == Some(&id.0));
+            let id = files
+                .get(&(kind, name.clone()))
+                .map(|found| SecretId(*found))
+                .filter(|found| id.is_empty() || id.parse::<SecretId>().is_ok_and(|id| id == *found));
             id.map(
                 |id| if kind == FileKind::Secret { Step::RemoveSecret(id) } else { Step::RemoveConfig(ConfigId(id.0)) },
             )

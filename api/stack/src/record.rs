@@ -94,6 +94,11 @@ impl Apply {
         self.draft()
     }
 
+    /// Ends an apply that never started.
+    pub fn abandon(self) -> Draft {
+        self.end(Some("the apply was not stored completely; nothing was changed"))
+    }
+
     /// The documents of its remaining targets, in order.
     pub fn targets(&self, state: &dyn ClusterState) -> Vec<Arc<Document>> {
         state.documents(&self.prefix())
@@ -171,6 +176,7 @@ pub enum Object {
     /// With the id of the object to remove.
     NoService(String),
     NoNetwork(String),
+    /// The id is empty for a config that the same apply creates.
     NoFile(FileKind, String),
 }
 

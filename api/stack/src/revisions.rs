@@ -2,8 +2,12 @@
 //!
 //! A revision is the desired stack as compressed JSON, in as many configs as it needs. They have the stack's label, so
 //! that `docker stack rm` removes them. Clients of earlier releases read and write them too.
+//!
+//! Before its first change, an apply stores an *attempt* in the same format, and it removes that at its end. An attempt
+//! that is left tells the next plan what an incomplete apply may have written. Its label is no number, so earlier
+//! releases ignore it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
 
@@ -31,7 +35,7 @@ const PART_BYTES: usize = 900 * 1024;
 const MAX_BYTES: u64 = 256 << 20;
 
 /// What one apply wanted. The format is stored: fields may only be added.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Revision {
     /// Counts from 1.
     pub number: u64,
@@ -46,8 +50,25 @@ pub struct Revision {
     /// Its services did not converge. Stored as a label, because the content of a config cannot change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
+    /// A later apply has begun and is not complete. Not stored; only the last revision can have it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partly_replaced: bool,
     /// The desired stack, with secrets and configs by their names in the cluster.
     pub wanted: Wanted,
+}
+
+impl Revision {
+    /// Where a rollback without a number goes: to the newest revision that did not fail and that the stack has left.
+    pub fn previous(revisions: &[Self]) -> Option<&Self> {
+        let is_current = revisions.last().is_some_and(|last| !last.is_partly_replaced);
+        revisions.iter().rev().skip(usize::from(is_current)).find(|revision| !revision.failed)
+    }
+
+    /// The first of `services` that has another spec in a `later` revision.
+    pub fn first_replaced<'a>(&self, later: &Self, services: &'a BTreeSet<String>) -> Option<&'a String> {
+        let spec = |revision: &Self, name: &String| revision.wanted.services.get(name).map(canonical);
+        services.iter().find(|name| spec(self, name) != spec(later, name))
+    }
 }
 
 /// The revisions of a stack.
@@ -57,6 +78,10 @@ pub struct History {
     pub revisions: Vec<Revision>,
     /// Configs by revision, including those of incomplete ones.
     configs: BTreeMap<u64, Vec<Arc<Config>>>,
+    /// The newest attempt since the last revision.
+    attempt: Option<Wanted>,
+    /// Configs of all attempts, by the revision that they follow (0 for none) and their count.
+    attempts: BTreeMap<(u64, u64), Vec<Arc<Config>>>,
 }
 
 impl History {
@@ -67,8 +92,12 @@ impl History {
     fn read(configs: impl Iterator<Item = Arc<Config>>) -> Result<Self, StackError> {
         let mut history = Self::default();
         for config in configs {
-            if let Some(number) = config.spec.annotations.labels.get(REVISION_LABEL).and_then(|n| n.parse().ok()) {
+            let Some(label) = config.spec.annotations.labels.get(REVISION_LABEL) else { continue };
+            let attempt = label.split_once('-').and_then(|(after, count)| after.parse().ok().zip(count.parse().ok()));
+            if let Ok(number) = label.parse() {
                 history.configs.entry(number).or_default().push(config);
+            } else if let Some(key) = attempt {
+                history.attempts.entry(key).or_default().push(config);
             }
         }
         for (number, configs) in &history.configs {
@@ -81,7 +110,34 @@ impl History {
             };
             history.revisions.extend(unpack(configs).map_err(unreadable)?);
         }
+        let after = history.last_number();
+        let mut attempts = history.attempts.range((after, 0)..=(after, u64::MAX)).rev();
+        // One that cannot be read must not block the stack. The next apply removes it.
+        history.attempt = attempts.find_map(|(_, configs)| unpack(configs).ok().flatten()).map(|found| found.wanted);
+        if let Some(last) = history.revisions.last_mut() {
+            last.is_partly_replaced = history.attempt.is_some();
+        }
         Ok(history)
+    }
+
+    /// The stack at the last apply, complete or not.
+    pub fn last_wanted(&self) -> Option<&Wanted> {
+        self.attempt.as_ref().or(self.last().map(|last| &last.wanted))
+    }
+
+    /// 0 without a revision.
+    pub fn last_number(&self) -> u64 {
+        self.last().map_or(0, |last| last.number)
+    }
+
+    pub fn attempt_configs(&self) -> impl Iterator<Item = &Arc<Config>> {
+        self.attempts.values().flatten()
+    }
+
+    /// The configs that store the next attempt, with their names.
+    pub fn pack_attempt(&self, wanted: Wanted) -> Vec<(String, FileContent)> {
+        let count = self.attempts.keys().map(|(_, count)| count.saturating_add(1)).max().unwrap_or(1);
+        pack_as(&Revision { wanted, ..Revision::default() }, &format!("{}-{count}", self.last_number()))
     }
 
     pub fn last(&self) -> Option<&Revision> {
@@ -126,15 +182,19 @@ fn unpack(configs: &[Arc<Config>]) -> Result<Option<Revision>, serde_json::Error
 
 /// The configs that store a revision, with their names.
 pub fn pack(revision: &Revision) -> Vec<(String, FileContent)> {
+    pack_as(revision, &revision.number.to_string())
+}
+
+fn pack_as(revision: &Revision, number: &str) -> Vec<(String, FileContent)> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let plain = serde_json::to_vec(revision).expect("a revision has no key that is not text");
     let packed = std::io::Write::write_all(&mut encoder, &plain).and_then(|()| encoder.finish());
     let packed = packed.expect("writing to memory cannot fail");
-    let (stack, number, total) = (&revision.wanted.name, revision.number, packed.len().div_ceil(PART_BYTES));
+    let (stack, total) = (&revision.wanted.name, packed.len().div_ceil(PART_BYTES));
     let config = |(part, index): (&[u8], usize)| {
         let labels = [
             (STACK_LABEL, stack.clone()),
-            (REVISION_LABEL, number.to_string()),
+            (REVISION_LABEL, number.to_owned()),
             (PART_LABEL, format!("{index}/{total}")),
         ];
         let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
@@ -143,13 +203,17 @@ pub fn pack(revision: &Revision) -> Vec<(String, FileContent)> {
     packed.chunks(PART_BYTES).zip(1..).map(config).collect()
 }
 
+pub fn config_name(stack: &str, number: impl std::fmt::Display, part: usize) -> String {
+    format!("{}{number}.{part}", config_prefix(stack))
+}
+
 /// Names of configs have at most 64 characters: a long name of a stack is truncated and gets a checksum (FNV-1a).
-pub fn config_name(stack: &str, number: u64, part: usize) -> String {
+pub fn config_prefix(stack: &str) -> String {
     if stack.len() <= 32 {
-        return format!("{stack}.revision.{number}.{part}");
+        return format!("{stack}.revision.");
     }
     let sum = stack.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
-    format!("{}-{:08x}.revision.{number}.{part}", &stack[..stack.floor_char_boundary(23)], sum >> 32)
+    format!("{}-{:08x}.revision.", &stack[..stack.floor_char_boundary(23)], sum >> 32)
 }
 
 /// Whether two desired stacks are the same, whichever of the stack's files was applied last.
@@ -166,7 +230,11 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
         let of_services = wanted.services.keys().map(|name| origin_key("service", name));
         of_services.filter_map(|key| wanted.origins.get(&key).map(|files| (key, files.clone()))).collect()
     };
-    a.networks == b.networks && origins(a) == origins(b) && objects(a) == objects(b) && services(a) == services(b)
+    a.networks == b.networks
+        && a.unsettled == b.unsettled
+        && origins(a) == origins(b)
+        && objects(a) == objects(b)
+        && services(a) == services(b)
 }
 
 #[cfg(test)]
@@ -187,14 +255,7 @@ mod tests {
         let text: String = (0..noise).map(|_| next()).collect();
         let services = BTreeMap::from([("demo_web".to_owned(), json!({"Name": "demo_web", "Labels": {"x": text}}))]);
         let wanted = Wanted { name: "demo".into(), services, ..Wanted::default() };
-        Revision {
-            number,
-            at: "2026-01-01T00:00:00Z".into(),
-            source: String::new(),
-            summary: String::new(),
-            failed: false,
-            wanted,
-        }
+        Revision { number, at: "2026-01-01T00:00:00Z".into(), wanted, ..Revision::default() }
     }
 
     fn stored(revision: &Revision) -> Vec<Arc<Config>> {

@@ -19,7 +19,7 @@ use crate::decide::{self, Decision};
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::revisions::{self, History};
-use crate::{Answer, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, observe};
+use crate::{Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, observe};
 
 /// Services whose images are looked up at a time.
 const PARALLEL_PINS: usize = 16;
@@ -128,7 +128,7 @@ impl Stacks {
             let state = self.control.current_state().await?;
             let Some(apply) = Apply::all(&*state, stack).into_iter().find(Apply::is_open) else { return Ok(()) };
             let targets = apply.targets(&*state);
-            match self.control.put_document(apply.end(Some("the apply was cancelled")).into_document()).await {
+            match self.control.put_document(apply.end(Some(CANCELLED)).into_document()).await {
                 Err(ControlError::OutOfSequence) => continue,
                 ended => drop(ended?),
             }
@@ -211,7 +211,7 @@ async fn store(
     let writes: Vec<_> = targets.into_iter().enumerate().map(write).collect();
     if let Err(error) = stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<Vec<_>>().await {
         // If this fails too, the leader ends it after a while.
-        let _ = control.put_document(apply.end(None).into_document()).await;
+        let _ = control.put_document(apply.abandon().into_document()).await;
         return Err(error.into());
     }
     apply.record.stage = Stage::Running;

@@ -2,14 +2,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use skep_backend::stacks::Step;
 use skep_backend::state::ClusterState;
-use skep_proto::model::ServiceMode;
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::{Annotations, ConfigSpec, ServiceMode};
 
-use crate::StackError;
 use crate::decide::{check, decide};
 use crate::fake::{Fake, STACK};
 use crate::record::{Stage, all_targets};
+use crate::{Request, StackError};
 
 /// Services with one image, a config and a secret.
 fn file(names: &[&str], image: &str, config: &str) -> String {
@@ -115,6 +116,7 @@ fn an_apply_that_was_not_stored_completely_changes_nothing() {
     fake.now = fake.now.after(Duration::from_secs(60));
     fake.settle();
     assert!(!fake.last().is_open() && all_targets(&fake, STACK).is_empty() && fake.networks().is_empty());
+    assert_eq!(fake.last().record.failures, ["the apply was not stored completely; nothing was changed"]);
 }
 
 #[test]
@@ -161,4 +163,135 @@ fn specs_that_no_reader_of_files_makes_are_refused() {
         request.wanted.services.insert("demo_a".into(), spec.clone());
         assert!(matches!(check(&request), Err(StackError::Invalid(_))), "{spec}");
     }
+}
+
+fn configs(fake: &Fake) -> Vec<String> {
+    fake.configs().iter().map(|config| config.spec.annotations.name.clone()).collect()
+}
+
+/// Revisions 1 and 2, and an apply that changes `a`, creates `extra`, and fails at `b`.
+fn half_applied() -> Fake {
+    let mut fake = Fake::default();
+    fake.apply(&file(&["a", "b"], "x:1", "one"));
+    fake.apply(&file(&["a", "b"], "x:2", "one"));
+    fake.refused = vec!["demo_b"];
+    fake.apply(&file(&["a", "b", "extra"], "x:3", "two"));
+    fake.refused.clear();
+    assert_eq!(images(&fake), ["demo_a x:3", "demo_b x:2", "demo_extra x:3"]);
+    fake
+}
+
+#[test]
+fn an_incomplete_apply_is_undone_by_the_earlier_files_and_by_a_rollback() {
+    let ways: [fn(&mut Fake) -> crate::Answer; 3] = [
+        |fake| fake.apply(&file(&["a", "b"], "x:2", "one")),
+        |fake| fake.roll_back(Some(2)),
+        |fake| fake.roll_back(None),
+    ];
+    for undo in ways {
+        let mut fake = half_applied();
+        scale(&mut fake, "demo_a", 7);
+        undo(&mut fake);
+        assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2"]);
+        assert_eq!(fake.services["demo_a"].spec.mode, ServiceMode::Replicated { replicas: 7 }, "changed by hand");
+        assert_eq!(configs(&fake), ["demo_conf", "demo.revision.1.1", "demo.revision.2.1", "demo.revision.3.1"]);
+    }
+}
+
+#[test]
+fn an_apply_that_is_cancelled_after_any_step_can_be_undone_or_completed() {
+    let (good, bad) = (file(&["a", "b", "old"], "x:1", "one"), file(&["a", "b", "new"], "x:2", "two"));
+    let mut running = Fake::default();
+    running.apply(&good);
+    running.store(&bad, Stage::Running);
+    while let Some(action) = running.plan().pop() {
+        for (text, expected) in [
+            (&good, ["demo_a x:1", "demo_b x:1", "demo_old x:1"]),
+            (&bad, ["demo_a x:2", "demo_b x:2", "demo_new x:2"]),
+        ] {
+            let mut fake = running.clone();
+            fake.execute(Step::Put(fake.last().end(None)).into()).unwrap();
+            fake.settle();
+            assert_eq!(fake.apply(text).plan.drift, []);
+            assert_eq!(images(&fake), expected);
+            assert_eq!(fake.history().attempt_configs().count(), 0);
+        }
+        running.execute(action).unwrap();
+    }
+}
+
+#[test]
+fn incomplete_applies_add_up_and_displace_no_revision() {
+    let mut fake = half_applied();
+    fake.refused = vec!["demo_a"];
+    (0..12).for_each(|_| drop(fake.apply(&file(&["a", "b"], "x:2", "one"))));
+    assert_eq!((revisions(&fake), fake.history().attempt_configs().count()), (vec![1, 2], 1));
+    fake.refused.clear();
+    fake.roll_back(None);
+    assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2"]);
+}
+
+#[test]
+fn an_incomplete_apply_is_remembered_while_other_files_are_applied() {
+    let mut fake = half_applied();
+    fake.run(fake.request_of("other.yml", "services: {z: {image: 'z:1'}}"));
+    fake.apply(&file(&["a", "b"], "x:2", "one"));
+    assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2", "demo_z z:1"]);
+    assert!(fake.history().last().unwrap().wanted.unsettled.is_empty());
+}
+
+#[test]
+fn what_an_incomplete_first_apply_created_belongs_to_its_files() {
+    let mut fake = Fake::default();
+    fake.refused = vec!["demo_a"];
+    fake.apply(&file(&["a", "b"], "x:1", "one"));
+    fake.apply(&file(&["c"], "x:1", "one"));
+    assert_eq!(images(&fake), ["demo_c x:1"]);
+}
+
+#[test]
+fn a_name_that_a_revision_refers_to_gets_no_other_content() {
+    let mut fake = Fake::default();
+    for content in ["one", "two", "one"] {
+        fake.apply(&file(&["a"], "x:1", content));
+    }
+    let second = fake.configs().into_iter().find(|config| config.spec.annotations.name == "demo_conf-2").unwrap();
+    fake.execute(Step::RemoveConfig(second.id).into()).unwrap();
+    assert!(fake.apply(&file(&["a"], "x:1", "three")).text.starts_with("+ create config demo_conf-3\n"));
+    assert!(fake.roll_back(Some(2)).refusals[0].message.starts_with("the config demo_conf-2 must exist"));
+}
+
+#[test]
+fn the_plan_refuses_names_and_subnets_that_are_taken() {
+    let mut fake = Fake::default();
+    let annotations = Annotations { name: "taken".into(), ..Annotations::default() };
+    fake.execute(Step::CreateConfig(ConfigSpec { annotations, data: "x".into(), templating: None }).into()).unwrap();
+    let network = skep_docker_json::requests::read_network("taken", json!({"Name": "taken", "Driver": "overlay"}));
+    fake.execute(Step::CreateNetwork(network.unwrap()).into()).unwrap();
+    let subnet = |subnet: &str| format!("{{ipam: {{config: [{{subnet: {subnet}}}]}}}}");
+    let overlapping = format!("networks: {{m: {}, n: {}}}", subnet("10.9.0.0/16"), subnet("10.9.1.0/24"));
+    for (uses, declared, expected) in [
+        ("configs: [c]", "configs: {c: {name: taken, content: hi}}", "the config taken exists and does not belong"),
+        (
+            "configs: [c]",
+            "configs: {c: {name: demo.revision.1.1, content: hi}}",
+            "the name demo.revision.1.1 is reserved",
+        ),
+        ("networks: [n]", "networks: {n: {name: taken}}", "the network taken exists and does not belong"),
+        ("networks: [m, n]", &overlapping, "the subnet 10.9.1.0/24 of the network demo_n overlaps 10.9.0.0/16"),
+    ] {
+        let request = fake.request(&format!("services: {{a: {{image: x, {uses}}}}}\n{declared}"));
+        let refusals = fake.run(Request { dry_run: true, ..request }).refusals;
+        assert!(refusals.len() == 1 && refusals[0].message.starts_with(expected), "{refusals:?}");
+    }
+}
+
+#[test]
+fn a_later_revision_replaces_only_the_services_that_it_changes() {
+    let mut fake = Fake::default();
+    fake.apply("services: {a: {image: 'x:1'}, b: {image: 'x:1'}}");
+    fake.apply("services: {a: {image: 'x:1'}, b: {image: 'x:2'}}");
+    let all = fake.history().revisions;
+    let replaced = |name: &str| all[0].first_replaced(&all[1], &[name.to_owned()].into()).is_some();
+    assert_eq!((replaced("demo_a"), replaced("demo_b")), (false, true));
 }

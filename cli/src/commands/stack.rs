@@ -13,7 +13,7 @@ use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::File;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::stack::STACK_LABEL;
-use skep_stack::{Request, Revision};
+use skep_stack::{CANCELLED, Request, Revision};
 use tokio::time::Instant;
 
 use super::apply::{ApplyCommand, ApplyOptions, InputFlags, cluster};
@@ -85,8 +85,11 @@ enum Action {
     Rollback {
         /// The stack
         stack: String,
-        /// The revision, as `skep stack history` lists it [default: the newest before the last that did not fail]
+        /// The revision, as `skep stack history` lists it [default: the newest before the last apply that did not fail]
         revision: Option<u64>,
+        /// Only show what would be changed
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         how: Box<super::apply::ApplyOptions>,
     },
@@ -144,7 +147,7 @@ impl DeployFlags {
             ResolveImage::Never => skep_stack::ResolveImage::Never,
         };
         let how = ApplyOptions::of_deploy(prune, with_registry_auth, detach, resolve).quietly(self.quiet);
-        Ok(ApplyCommand::new(InputFlags::of_stack(self.stack, self.compose_file), how))
+        Ok(ApplyCommand::of_deploy(InputFlags::of_stack(self.stack, self.compose_file), how))
     }
 }
 
@@ -172,7 +175,13 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack, json).await?,
-        Action::Rollback { stack, revision, how } => rollback(client, &stack, revision, &how).await?,
+        Action::Rollback { stack, revision, dry_run: true, how } => {
+            super::apply::show_rollback(client, rollback(client, &stack, revision).await?, &how).await?;
+        }
+        Action::Rollback { stack, revision, dry_run: false, how } => {
+            how.until_idle(client, &stack).await?;
+            super::apply::apply(client, rollback(client, &stack, revision).await?, None, &how).await?;
+        }
         Action::Rm { stacks } => {
             for stack in &stacks {
                 remove(client, stack).await?;
@@ -184,24 +193,28 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
 
 async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()> {
     // An apply becomes a revision only when all its steps have succeeded.
-    match cluster::last_apply(client, stack).await? {
+    let (apply, revisions) = (cluster::last_apply(client, stack).await?, revisions_of(client, stack).await);
+    match apply {
         Some(apply) if !apply.has_ended => {
             eprintln!("note: an apply is in progress, with {} of {} steps left", apply.pending, apply.steps);
         }
+        // `skep stack rm` has cancelled it, and removed what it made.
+        Some(apply) if revisions.is_err() && apply.failures.iter().any(|failure| failure == CANCELLED) => {}
         Some(apply) => {
             apply.failures.iter().for_each(|failure| eprintln!("note: the last apply is incomplete: {failure}"))
         }
         None => {}
     }
-    let revisions = revisions_of(client, stack).await?;
+    let revisions = revisions?;
     if json {
         println!("{}", serde_json::to_string_pretty(&revisions)?);
         return Ok(());
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);
     for revision in revisions.iter().rev() {
-        let Revision { number, at, source, summary, failed, wanted } = revision;
-        let status = if *failed { "failed" } else { "applied" }.to_owned();
+        let Revision { number, at, source, summary, failed, is_partly_replaced, wanted } = revision;
+        let status = if *failed { "failed" } else { "applied" };
+        let status = if *is_partly_replaced { format!("{status}, partly replaced") } else { status.to_owned() };
         table.row([
             number.to_string(),
             at.clone(),
@@ -220,17 +233,17 @@ async fn revisions_of(client: &Client, stack: &str) -> anyhow::Result<Vec<Revisi
     let revisions = cluster::revisions(client, stack).await?;
     if revisions.is_empty() {
         services_of(client, stack, &[]).await?;
-        anyhow::bail!("no revision of stack {stack}: `skep apply` stores them, `docker stack deploy` does not");
+        anyhow::bail!("no revision of stack {stack}: only a complete `skep apply` stores one");
     }
     Ok(revisions)
 }
 
-async fn rollback(client: &Client, stack: &str, number: Option<u64>, how: &ApplyOptions) -> anyhow::Result<()> {
-    how.until_idle(client, stack).await?;
+/// The request that returns a stack to a revision.
+async fn rollback(client: &Client, stack: &str, number: Option<u64>) -> anyhow::Result<Request> {
     let revisions = revisions_of(client, stack).await?;
     let found = match number {
         Some(number) => revisions.iter().find(|r| r.number == number),
-        None => revisions.iter().rev().skip(1).find(|revision| !revision.failed),
+        None => Revision::previous(&revisions),
     };
     let found = found.with_context(|| {
         let known: Vec<String> = revisions.iter().map(|r| r.number.to_string()).collect();
@@ -239,8 +252,7 @@ async fn rollback(client: &Client, stack: &str, number: Option<u64>, how: &Apply
             None => format!("stack {stack} has no earlier revision to return to"),
         }
     })?;
-    let request = Request::of_rollback(found, revisions.last().unwrap_or(found));
-    super::apply::apply(client, request, None, how).await
+    Ok(Request::of_rollback(found, revisions.last().unwrap_or(found)))
 }
 
 /// The services of a stack; an error when it has none.

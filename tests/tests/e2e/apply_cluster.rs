@@ -127,20 +127,46 @@ fn the_next_leader_completes_an_apply() {
 #[ignore = "needs root"]
 fn a_service_that_the_cluster_refuses_fails_alone() {
     let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
-    // The plan sees that a service of the stack has the port, but not that it keeps it.
-    let text = |more: &str| format!("services:\n  a: {{image: skep/whoami, deploy: {{replicas: 0}}}}\n{more}");
+    let idle = |name: &str, more: &str| format!("  {name}: {{image: skep/whoami, deploy: {{replicas: 0}}, {more}}}\n");
     let apply = |text: &str| lab.skep("m1", &["apply", "-d", "--stack", "two", "-f", &write(dir.path(), text)]);
-    apply(&text("")).unwrap();
-    lab.docker("m1", "service update -d --publish-add 8080:80 two_a").unwrap();
-    let more =
-        text("  b: {image: skep/whoami, ports: ['8080:80']}\n  c: {image: skep/whoami, deploy: {replicas: 0}}\n");
-    let error = apply(&more).unwrap_err().to_string();
-    assert!(error.contains("creating the service two_b: port '8080' is already in use by service 'two_a'"), "{error}");
-    assert_eq!(lab.docker("m1", "service ls --format {{.Name}}").unwrap(), "two_a\ntwo_c\n");
+    let services = || lab.docker("m1", "service ls --format {{.Name}}").unwrap();
+    let user =
+        || lab.inspect("m1", "service", "two_a").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["User"].clone();
+    apply(&format!("services:\n{}{}", idle("a", "user: one"), idle("old", "ports: ['8080:80']"))).unwrap();
+    // The plan sees that the network exists, but not that no service may use it.
+    let all = [idle("a", "user: two"), idle("b", "networks: [ingress]"), idle("c", "ports: ['8080:80']")].concat();
+    let bad = format!("services:\n{all}networks: {{ingress: {{external: true}}}}\n");
+    let error = apply(&bad).unwrap_err().to_string();
+    assert!(error.contains("creating the service two_b: Service cannot be explicitly attached"), "{error}");
+    assert_eq!((services(), user()), ("two_a\ntwo_c\n".into(), "two".into()));
     let history = lab.skep_command("m1", "stack history two").output().unwrap();
     assert!(String::from_utf8_lossy(&history.stderr).contains("the last apply is incomplete"), "{history:?}");
-    lab.docker("m1", "service update -d --publish-rm 80 two_a").unwrap();
-    assert!(apply(&more).unwrap().ends_with("stack two: 1 to create\n"));
+    assert!(String::from_utf8_lossy(&history.stdout).contains("applied, partly replaced"), "{history:?}");
+    for release in earlier_releases() {
+        let client = Shop { dir: tempfile::tempdir().unwrap(), socket: lab.socket("m1").to_owned() };
+        let table = client.run(&programs(&release), &["stack", "history", "two"]).unwrap();
+        assert_eq!(table.lines().count(), 2, "earlier releases see the revision only: {table}");
+    }
+
+    let plan = lab.skep("m1", "stack rollback --dry-run two").unwrap();
+    assert_eq!(lab.skep("m1", "stack rollback -d two").unwrap(), plan);
+    assert_eq!((services(), user()), ("two_a\ntwo_old\n".into(), "one".into()));
+    apply(&bad).unwrap_err();
+    assert!(apply(&bad.replace("networks: [ingress]", "")).unwrap().ends_with("stack two: 1 to create\n"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_apply_that_another_one_replaces_while_it_waits_fails() {
+    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    let file =
+        |deploy: &str| write(dir.path(), &format!("services: {{web: {{image: skep/whoami, deploy: {deploy}}}}}"));
+    let mut first = start(&lab, "m1", &file("{placement: {constraints: [node.hostname==none]}}"));
+    lab.skep("m1", &["apply", "-d", "--stack", "big", "-f", &file("{replicas: 0}")]).unwrap();
+    assert_eq!(first.wait().unwrap().code(), Some(1));
+    let history = lab.skep("m1", "stack history big").unwrap();
+    let states: Vec<_> = history.lines().skip(1).filter_map(|line| line.split_whitespace().nth(2)).collect();
+    assert_eq!(states, ["applied", "failed"]);
 }
 
 /// A stack with a config, applied by clients of any release.

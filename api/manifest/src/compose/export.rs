@@ -151,7 +151,7 @@ impl Writer<'_> {
             .and_then(|v| v.as_str().map(str::to_owned))
             .unwrap_or_default();
         // The image as the file had it. If a client resolved its digest, the next apply finds the digest again.
-        let tagged = without_digest(&image);
+        let tagged = full_image(without_digest(&image));
         out["image"] = json!(written.filter(|w| full_image(w) == image || full_image(w) == tagged).unwrap_or(image));
         let prefix = format!("{}_", self.from.stack);
         let all = labels.iter().map(|(k, v)| (k.clone(), v.as_str().unwrap_or_default().to_owned())).collect();

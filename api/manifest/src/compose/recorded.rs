@@ -134,6 +134,16 @@ fn an_exported_stack_applies_to_no_changes() {
 }
 
 #[test]
+fn a_built_image_is_exported_by_the_name_in_its_label() {
+    let stack = fake::read(&[("f.yml", "services: {web: {build: .}}")], &fake::options(), &disk()).unwrap();
+    let Wanted { mut services, networks, .. } = Wanted::from(&stack);
+    let pinned = format!("demo-web@sha256:{}", "0".repeat(64));
+    services.get_mut("demo_web").unwrap()["TaskTemplate"]["ContainerSpec"]["Image"] = json!(pinned);
+    let text = export(&Export { stack: "demo", services, networks, ..Export::default() }).unwrap();
+    assert!(text.contains("image: demo-web\n"), "{text}");
+}
+
+#[test]
 fn a_service_may_have_a_build_an_image_or_both() {
     let text = "services:\n  redis:\n    image: redis\n  web:\n    build:\n      context: .\n      dockerfile: Dockerfile\n    ports:\n      - 8080:5000\n";
     let image = |files: &[(&str, &str)]| {

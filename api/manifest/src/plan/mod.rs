@@ -14,8 +14,10 @@ mod diff;
 mod files_tests;
 mod follow;
 mod images;
+mod memory;
 mod observed;
 mod owner;
+mod ports;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -30,14 +32,14 @@ use skep_docker_json::requests::each_reference;
 pub use canonical::{canonical, full_image, plain};
 pub use diff::{Field, at, diff, shown, value_shown};
 pub use images::each_image;
+pub use memory::{attempted, remembered};
 pub use observed::{FileSeen, NetworkSeen, Observed, PortSeen, ServiceSeen};
 pub use text::{Change, Report};
 pub use wanted::{FileWanted, Wanted};
 
 use owner::Ownership;
+use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL, STACK_LABEL};
 use skep_proto::model::FileKind;
-
-use super::stack::origin_key;
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -163,50 +165,13 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
         }
     }
     plan.removals(wanted, observed, how.prune);
-    plan.ports(wanted, observed);
+    plan.ports(observed);
     let specs = plan.steps.iter().filter_map(|step| match step {
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => Some((name, spec)),
         _ => None,
     });
     plan.notes.extend(specs.filter_map(|(name, spec)| describe::one_writer(name, spec)));
     plan
-}
-
-/// The content of the next revision: the given files, and the remaining objects of earlier files.
-pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
-    let mut whole = Wanted {
-        scope: Vec::new(),
-        is_return: false,
-        followers: BTreeMap::new(),
-        other_names: BTreeMap::new(),
-        ..wanted.resolved(&plan.names)
-    };
-    let is_removed = |kind: &str, name: &str| {
-        plan.steps.iter().any(|step| match step {
-            Step::RemoveService { name: gone, .. } => kind == "service" && gone == name,
-            Step::RemoveNetwork { name: gone, .. } => kind == "network" && gone == name,
-            _ => false,
-        })
-    };
-    if let Some(last) = &observed.last {
-        let services = last.services.iter().filter(|(name, _)| observed.services.contains_key(*name));
-        let networks = last.networks.iter().filter(|(name, _)| observed.networks.contains_key(*name));
-        let services = services.map(|(name, spec)| ("service", name, plan.followed.get(name).unwrap_or(spec)));
-        for (kind, name, value) in services.chain(networks.map(|(name, body)| ("network", name, body))) {
-            let into = if kind == "service" { &mut whole.services } else { &mut whole.networks };
-            if into.contains_key(name) || is_removed(kind, name) {
-                continue;
-            }
-            into.insert(name.clone(), value.clone());
-            let key = origin_key(kind, name);
-            if let Some(files) = last.origins.get(&key) {
-                whole.origins.insert(key, files.clone());
-            }
-        }
-    }
-    let services = &whole.services;
-    whole.objects.retain(|object| object.service.as_ref().is_none_or(|name| services.contains_key(name)));
-    whole
 }
 
 impl Plan {
@@ -247,7 +212,10 @@ impl Plan {
                 self.names.insert(key, same.name.clone());
                 continue;
             }
-            let last = versions.iter().map(number).max();
+            // A revision may name a version that was removed. Under that name, a rollback would get other content.
+            let held = observed.held.iter().filter(|(kind, _)| *kind == file.kind && !file.is_named);
+            let held = held.filter_map(|(_, name)| version_of(name, &file.name));
+            let last = versions.iter().map(number).chain(held).max();
             let name = match last {
                 Some(_) if file.is_named => {
                     let word = file.kind.word();
@@ -302,7 +270,8 @@ impl Plan {
         let released: Vec<Value> = observed.rolled_back.get(name).into_iter().flatten().map(canonical).collect();
         for field in diff::diff(&old, &new) {
             let has_it = |spec: &Value| diff::at(spec, &field.path) == field.new.as_ref();
-            let was_wanted = last.as_ref().is_some_and(has_it) && released.iter().all(has_it);
+            let is_unsettled = observed.last.as_ref().is_some_and(|last| last.is_unsettled(name, &field.path));
+            let was_wanted = !is_unsettled && last.as_ref().is_some_and(has_it) && released.iter().all(has_it);
             let is_minor = !how.force && (was_wanted || !is_known) && !observed.lacks_folder.contains(name);
             if is_minor && follow::is_minor(&field, other_names) {
                 minor.push(field);
@@ -328,6 +297,10 @@ impl Plan {
             self.drift.push(Drift { service: name.to_owned(), fields: drift });
         }
         if changes.is_empty() {
+            return;
+        }
+        if let Some(message) = of_kubectl(name, &seen.spec) {
+            self.refusals.push(Refusal { about: name.to_owned(), message });
             return;
         }
         // Minor changes are applied together with others.
@@ -387,38 +360,6 @@ impl Plan {
         }
     }
 
-    /// Finds ports that another service publishes. If the plan removes that service, the removal comes first; otherwise
-    /// the port is a refusal.
-    fn ports(&mut self, wanted: &Wanted, observed: &Observed) {
-        let mut first = BTreeSet::new();
-        for step in &self.steps {
-            let (Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. }) = step else {
-                continue;
-            };
-            for port in spec["EndpointSpec"]["Ports"].as_array().into_iter().flatten() {
-                let Some(number) = port["PublishedPort"].as_u64().filter(|number| *number > 0) else { continue };
-                let protocol = port["Protocol"].as_str().unwrap_or("tcp").to_owned();
-                let Some(holder) = observed.ports.get(&(number, protocol)) else { continue };
-                let is_shared = !holder.is_mesh && port["PublishMode"] == "host";
-                if holder.service == *name || is_shared || wanted.services.contains_key(&holder.service) {
-                    continue;
-                }
-                let goes = |step: &Step| matches!(step, Step::RemoveService { name, .. } if *name == holder.service);
-                if self.steps.iter().any(goes) {
-                    first.insert(holder.service.clone());
-                } else {
-                    let message = format!(
-                        "the port {number} of the nodes is published by the service {}: publish another one, or remove that service",
-                        holder.service
-                    );
-                    self.refusals.push(Refusal { about: name.clone(), message });
-                }
-            }
-        }
-        let goes_first = |step: &Step| matches!(step, Step::RemoveService { name, .. } if first.contains(name));
-        self.steps.sort_by_key(|step| !goes_first(step));
-    }
-
     /// Secrets and configs that services of the stack use after the plan.
     fn used_files(&self, observed: &Observed) -> BTreeSet<(FileKind, String)> {
         let removed: BTreeSet<&str> = self
@@ -436,6 +377,17 @@ impl Plan {
         });
         kept.chain(changed).flat_map(wanted::references).collect()
     }
+}
+
+/// Why a service that is made from a stored object of Kubernetes cannot be changed: that object would overwrite it.
+fn of_kubectl(name: &str, spec: &Value) -> Option<String> {
+    spec["Labels"].get(DOCUMENT_LABEL)?;
+    let object = spec["Labels"][OBJECT_LABEL].as_str().and_then(|text| text.split_once(' '));
+    let object = object.and_then(|(kind, path)| Some(format!("{} {}", kind.to_lowercase(), path.split_once('/')?.1)));
+    let (object, stack) = (object.unwrap_or_else(|| "KIND NAME".to_owned()), spec["Labels"][STACK_LABEL].as_str()?);
+    Some(format!(
+        "the service {name} belongs to kubectl: change it there, or release it with `kubectl -n {stack} delete --cascade=orphan {object}`"
+    ))
 }
 
 /// The version in the name of a secret or config: 1 for `NAME`, 2 for `NAME-2`.

@@ -20,7 +20,7 @@ pub struct Observed {
     /// Services with wanted names that belong to no stack or to another one: the stack by service name (empty for
     /// none).
     pub foreign: BTreeMap<String, String>,
-    /// The stack at the last apply; `None` without one.
+    /// The stack at the last apply, complete or not; `None` without one.
     pub last: Option<Wanted>,
     /// Published ports of services, by number and protocol.
     pub ports: BTreeMap<(u64, String), PortSeen>,

@@ -280,3 +280,35 @@ fn links_order_the_start_unless_they_form_a_cycle() {
     assert_eq!(order("", "depends_on: {db: {condition: service_healthy}}"), "demo_db:service_healthy");
     assert_eq!(order("links: [web]", ""), Value::Null);
 }
+
+#[test]
+fn ports_may_move_along_a_chain_but_not_in_a_cycle() {
+    let text = |[a, b, c]: [u64; 3]| {
+        format!(
+            "services: {{a: {{image: x, ports: ['{a}:80']}}, b: {{image: x, ports: ['{b}:80']}}, c: {{image: x, ports: ['{c}:80']}}}}"
+        )
+    };
+    let (_, mut observed) = applied(&text([1, 2, 3]));
+    for (number, name) in [(1, "demo_a"), (2, "demo_b"), (3, "demo_c"), (9, "demo_c")] {
+        observed.ports.insert((number, "tcp".into()), PortSeen { service: name.into(), is_mesh: true });
+    }
+    let refusals = |ports| plan(&wanted(&text(ports)), &observed, PRUNE).refusals;
+    let refused = |ports| refusals(ports).into_iter().map(|refusal| refusal.about).collect::<Vec<_>>();
+    assert_eq!(refusals([2, 3, 4]), []);
+    assert_eq!(refused([2, 1, 3]), ["demo_a", "demo_b"]);
+    assert_eq!(refused([2, 3, 1]), ["demo_a", "demo_b", "demo_c"]);
+    assert!(refusals([2, 1, 3])[0].message.contains("needs the port 2 of demo_b, and services cannot exchange ports"));
+    assert_eq!(refused([9, 2, 3]), ["demo_a"], "demo_c keeps the port that it got by hand");
+}
+
+#[test]
+fn a_service_of_kubectl_is_not_changed() {
+    let (_, mut observed) = applied("services: {web: {image: x}}");
+    let labels = &mut observed.services.get_mut("demo_web").unwrap().spec["Labels"];
+    labels[DOCUMENT_LABEL] = json!("1");
+    labels[OBJECT_LABEL] = json!("Deployment demo/web");
+    let refused = plan(&wanted("services: {web: {image: y}}"), &observed, PRUNE);
+    let message = "the service demo_web belongs to kubectl: change it there, or release it with \
+        `kubectl -n demo delete --cascade=orphan deployment web`";
+    assert_eq!(refused.refusals, [Refusal { about: "demo_web".into(), message: message.into() }]);
+}

@@ -41,6 +41,9 @@ pub struct Wanted {
     /// Aliases that are no reason to replace tasks that another client created.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_names: BTreeMap<String, Vec<String>>,
+    /// By service, the paths of fields that an incomplete apply may have written. A difference there is no manual change.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unsettled: BTreeMap<String, BTreeSet<Vec<String>>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +88,7 @@ impl From<&Stack> for Wanted {
             is_return: false,
             followers: followers.collect(),
             other_names: other_names.collect(),
+            unsettled: BTreeMap::new(),
         }
     }
 }
@@ -111,6 +115,11 @@ impl Wanted {
     /// Secrets and configs that its services and objects refer to.
     pub fn references(&self) -> impl Iterator<Item = (FileKind, String)> + '_ {
         self.services.values().flat_map(references).chain(self.objects.iter().flat_map(Object::references))
+    }
+
+    /// Whether an incomplete apply may have written the field of a service, or a part of it.
+    pub(super) fn is_unsettled(&self, service: &str, field: &[String]) -> bool {
+        self.unsettled.get(service).into_iter().flatten().any(|path| path.starts_with(field) || field.starts_with(path))
     }
 
     /// Replaces the names of secrets and configs by those in the cluster.

@@ -10,13 +10,14 @@ mod interrupt;
 mod wait;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
 use skep_manifest::Stack;
 use skep_manifest::plan::{How, Prune};
-use skep_stack::{Accepted, Answer, Request, ResolveImage, Revision};
+use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision};
 
 use crate::client::Client;
 pub use inputs::InputFlags;
@@ -31,6 +32,9 @@ pub struct ApplyCommand {
     inputs: InputFlags,
     #[command(flatten)]
     how: ApplyOptions,
+    /// Build no images: those of `build` sections must exist
+    #[arg(long)]
+    no_build: bool,
     /// Only show what would be changed
     #[arg(long)]
     dry_run: bool,
@@ -40,8 +44,9 @@ pub struct ApplyCommand {
 }
 
 impl ApplyCommand {
-    pub fn new(inputs: InputFlags, how: ApplyOptions) -> Self {
-        Self { inputs, how, dry_run: false, watch: false }
+    /// As `docker stack deploy`, which builds nothing.
+    pub fn of_deploy(inputs: InputFlags, how: ApplyOptions) -> Self {
+        Self { inputs, how, no_build: true, dry_run: false, watch: false }
     }
 }
 
@@ -49,18 +54,15 @@ impl ApplyCommand {
 #[derive(Debug, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "Docker's flags")]
 pub struct ApplyOptions {
-    /// Remove everything of the stack that is not in these files, whatever its origin
+    /// Remove everything of the stack that is not in the files or the revision, whatever its origin
     #[arg(long)]
     prune: bool,
-    /// Remove nothing, not even what earlier versions of these files had
+    /// Remove nothing, not even what earlier applies of the same files created
     #[arg(long, conflicts_with = "prune")]
     no_prune: bool,
     /// Also undo manual changes
     #[arg(long)]
     force: bool,
-    /// Build no images: those of `build` sections must exist
-    #[arg(long)]
-    no_build: bool,
     /// Send the stored credentials for the images' registries to the nodes that pull them
     #[arg(long)]
     with_registry_auth: bool,
@@ -98,7 +100,6 @@ impl ApplyOptions {
             prune,
             no_prune: !prune,
             force: false,
-            no_build: true,
             with_registry_auth,
             wait: true,
             detach,
@@ -158,10 +159,19 @@ pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
 
 async fn show_plan(client: &Client, inputs: &InputFlags, how: How, output: Output) -> anyhow::Result<()> {
     let (stack, last) = read(inputs, client, how, None).await?;
-    let request = Request { how, dry_run: true, ..Request::of(&stack, String::new(), last.as_ref()) };
-    let answer = cluster::submit(client, &request).await?;
+    let request = Request { how, ..Request::of(&stack, String::new(), last.as_ref()) };
+    print_plan(client, request, Some(&stack), output).await
+}
+
+/// Shows what a rollback would change.
+pub async fn show_rollback(client: &Client, request: Request, flags: &ApplyOptions) -> anyhow::Result<()> {
+    print_plan(client, Request { how: flags.how(), ..request }, None, flags.output).await
+}
+
+async fn print_plan(client: &Client, request: Request, files: Option<&Stack>, output: Output) -> anyhow::Result<()> {
+    let answer = cluster::submit(client, &Request { dry_run: true, ..request }).await?;
     print(&answer, output)?;
-    refuse(Some(&stack), &answer)
+    refuse(files, &answer)
 }
 
 /// Reads the files, with the objects of the last revision for reference. Prints warnings to standard error. `applying` is
@@ -201,7 +211,7 @@ async fn build_and_apply(
     mut stack: Stack,
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
-    if !command.how.no_build {
+    if !command.no_build {
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
     let request = Request::of(&stack, command.inputs.names().join(", "), last.as_ref());
@@ -254,17 +264,54 @@ pub async fn apply(
     if let Some(number) = apply {
         let stopped = || "stopped waiting; the cluster has stored the apply, and completes it".to_owned();
         let failures = interrupt.or(cluster::until_ended(client, stack, number, show != Show::Text), stopped).await?;
-        ensure!(failures.is_empty(), "{}\nthe apply is incomplete; the next one does the rest", failures.join("\n"));
+        ensure!(failures.is_empty(), "{}", incomplete(&request, &failures));
     }
     if !flags.wait || flags.detach {
         return Ok(());
     }
     let converged = wait::wait(client, stack, &awaited, timeout, show, &mut interrupt).await?;
+    // The tasks that were seen may be those of a later apply.
+    let converged = match replaced(client, stack, revision, &awaited).await {
+        Ok(Some(text)) => Err(anyhow::Error::msg(text)),
+        Ok(None) | Err(_) => converged,
+    };
     let recorded = match converged.is_err() == is_retry {
         true => Ok(()),
         false => cluster::mark(client, stack, revision, converged.is_err()).await,
     };
     converged.and(recorded)
+}
+
+/// The failures of an apply, and what the user can do.
+fn incomplete(request: &Request, failures: &[String]) -> String {
+    let mut text = failures.join("\n");
+    if !failures.iter().any(|failure| failure == CANCELLED) {
+        text.push_str("\nthe apply is incomplete: remove the cause and apply again");
+        if request.last_revision > 0 {
+            text.push_str(&format!(", or undo it with `skep stack rollback {}`", request.wanted.name));
+        }
+    }
+    text
+}
+
+/// The message for the user if a later revision has changed one of the awaited services.
+async fn replaced(
+    client: &Client,
+    stack: &str,
+    own: u64,
+    awaited: &BTreeSet<String>,
+) -> anyhow::Result<Option<String>> {
+    if awaited.is_empty() {
+        return Ok(None);
+    }
+    let Some(last) = cluster::last_revision(client, stack).await?.filter(|last| last.number > own) else {
+        return Ok(None);
+    };
+    let own = cluster::revisions(client, stack).await?.into_iter().find(|revision| revision.number == own);
+    let name = own.and_then(|own| own.first_replaced(&last, awaited));
+    Ok(name.map(|name| {
+        format!("another apply (revision {}) replaced the service {name} while waiting for it", last.number)
+    }))
 }
 
 fn print(answer: &Answer, output: Output) -> anyhow::Result<()> {
