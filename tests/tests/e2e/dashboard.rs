@@ -132,7 +132,17 @@ fn every_page_is_served(lab: &Lab, browser: &Visitor) {
     let file = "text=services%3A+%7Bextra%3A+%7Bimage%3A+skep%2Fwhoami%7D%7D&stack=shop&step=plan";
     let (_, plan) = browser.send("POST /apply", &own, file).unwrap();
     assert!(plan.contains("create service shop_extra") && plan.contains("Apply these changes"), "{plan}");
-    let (_, done) = browser.send("POST /apply", &own, &file.replace("step=plan", "step=apply")).unwrap();
+    let seen = plan.split("name=\"seen\" value=\"").nth(1).unwrap().split('"').next().unwrap();
+    let confirmed = file.replace("step=plan", &format!("step=apply&seen={seen}"));
+    let (_, edited) = browser.send("POST /apply", &own, &confirmed.replace("whoami", "whoami%2C+user%3A+x")).unwrap();
+    assert!(edited.contains("Nothing was applied") && edited.contains("<h2>Plan</h2>"), "{edited}");
+    for (from, to, expected) in
+        [("image", "build", "images cannot be built here"), ("=shop", "=", "the stack has no name")]
+    {
+        let (_, refused) = browser.send("POST /apply", &own, &file.replace(from, to)).unwrap();
+        assert!(refused.contains(expected), "{refused}");
+    }
+    let (_, done) = browser.send("POST /apply", &own, &confirmed).unwrap();
     assert!(done.contains("<h2>Applied</h2>"), "{done}");
     assert!(lab.skep("m1", "stack history shop").unwrap().contains("the dashboard"));
     lab.wait_for_running("m1", "shop_extra", 1);

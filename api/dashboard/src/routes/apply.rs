@@ -9,9 +9,11 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode};
-use skep_manifest::plan::{How, Prune};
+use sha2::{Digest, Sha256};
+use skep_manifest::plan::{How, Prune, Refusal};
 use skep_manifest::reader::{Isolated, STANDARD_INPUT};
-use skep_manifest::{Input, Options};
+use skep_manifest::stack::StackService;
+use skep_manifest::{Input, Options, Stack};
 use skep_operations::Backend;
 use skep_proto::model::role::Role;
 use skep_stack::{Request, StackError, Stacks};
@@ -30,7 +32,7 @@ pub async fn show(State(app): State<App>, Extension(session): Extension<Session>
     answer(&app, &session, &headers, Applied::default()).await
 }
 
-/// The fields `text`, `stack`, and `step`: `plan` or `apply`.
+/// The fields `text`, `stack`, `step` (`plan` or `apply`), and `seen`: the [`fingerprint`] of the plan that was shown.
 pub async fn run(
     State(app): State<App>,
     Extension(session): Extension<Session>,
@@ -45,7 +47,8 @@ pub async fn run(
     // Browsers send line ends as in MS-DOS.
     let (text, stack, step) = (take("text").replace("\r\n", "\n"), take("stack"), take("step"));
     let backend = app.observer.backend().by(&session.name);
-    let output = apply(backend, text.clone(), stack.clone(), step != "apply").await.map_err(|error| error.0);
+    let seen = (step == "apply").then(|| take("seen"));
+    let output = apply(backend, text.clone(), stack.clone(), seen).await.map_err(|error| error.0);
     answer(&app, &session, &headers, Applied { text, stack, output: Some(output) }).await
 }
 
@@ -58,8 +61,10 @@ impl From<StackError> for Refused {
     }
 }
 
-/// Does what `skep apply --detach` does with standard input.
-async fn apply(backend: Backend, text: String, name: String, dry_run: bool) -> Result<Outcome, Refused> {
+/// Does what `skep apply --detach` does with standard input. Only shows the plan unless it is the one that was `seen`.
+async fn apply(backend: Backend, text: String, name: String, seen: Option<String>) -> Result<Outcome, Refused> {
+    // Browsers drop a line end at the start of a text area.
+    let file = fingerprint(&[&name, text.trim_start_matches('\n')]);
     let (stacks, runtime) = (Arc::new(Stacks::new(backend)?), tokio::runtime::Handle::current());
     let of_thread = Arc::clone(&stacks);
     // Parsed files cannot move between threads, and large ones take a while.
@@ -69,6 +74,9 @@ async fn apply(backend: Backend, text: String, name: String, dry_run: bool) -> R
         let options = Options { stack, directory: "/".into(), env_files: Some(Vec::new()), ..Options::default() };
         // `env_file: /etc/shadow` must not find the manager's.
         let opened = skep_manifest::open(&[input], &options, &Isolated);
+        if opened.name.is_empty() {
+            return Err(Refused("the stack has no name: fill in the field Stack, or add name: to the file".into()));
+        }
         let last = if opened.is_sound() { runtime.block_on(of_thread.revisions(&opened.name))?.pop() } else { None };
         let objects = last.as_ref().map_or(&[][..], |last| &last.wanted.objects);
         let stack = opened.read(objects).map_err(|problems| Refused(problems.to_string()))?;
@@ -76,7 +84,16 @@ async fn apply(backend: Backend, text: String, name: String, dry_run: bool) -> R
     });
     let (request, stack) =
         read.await.map_err(|_| Refused("the file cannot be read: see the daemon's log".into()))??;
-    let answer = stacks.apply(Request { dry_run, how: How { force: false, prune: Prune::Owned }, ..request }).await?;
+    let builds = unbuilt(&stack);
+    if !builds.is_empty() {
+        return Err(Refused(stack.locate(&builds)));
+    }
+    let request = Request { how: How { force: false, prune: Prune::Owned }, ..request };
+    let mut answer = stacks.apply(Request { dry_run: true, ..request.clone() }).await?;
+    let shown = fingerprint(&[&file, &answer.text]);
+    if seen.as_ref() == Some(&shown) {
+        answer = stacks.apply(request).await?;
+    }
     if !answer.refusals.is_empty() {
         return Err(Refused(stack.locate(&answer.refusals)));
     }
@@ -93,7 +110,23 @@ async fn apply(backend: Backend, text: String, name: String, dry_run: bool) -> R
         pending: progress.filter(|progress| !progress.has_ended).map_or(0, |progress| progress.pending),
         warnings: [stack.warnings, answer.warnings].concat(),
         plan: answer.text,
+        is_other: seen.is_some_and(|seen| seen != shown),
+        fingerprint: shown,
     })
+}
+
+fn fingerprint(texts: &[&str]) -> String {
+    hex::encode(texts.iter().fold(Sha256::new(), |all, text| all.chain_update(Sha256::digest(text))).finalize())
+}
+
+/// Refusals for the services that have no image without a build.
+fn unbuilt(stack: &Stack) -> Vec<Refusal> {
+    let services = stack.parts.services.iter().filter(|s| s.build.as_ref().is_some_and(|build| !build.has_image));
+    let refusal = |service: &StackService| Refusal {
+        about: service.spec.annotations.name.clone(),
+        message: "images cannot be built here: name an image, or run `skep apply` where the sources are".into(),
+    };
+    services.map(refusal).collect()
 }
 
 async fn answer(app: &App, session: &Session, headers: &HeaderMap, applied: Applied) -> Response {

@@ -17,6 +17,10 @@ pub struct Outcome {
     /// In the text of `skep apply`.
     pub plan: String,
     pub warnings: Vec<String>,
+    /// Identifies the file and its plan.
+    pub fingerprint: String,
+    /// The user asked to apply another plan than this one.
+    pub is_other: bool,
     pub has_changes: bool,
     /// The plan was not only shown.
     pub is_done: bool,
@@ -36,7 +40,7 @@ pub fn page(applied: &Applied) -> Markup {
                 label.wide-label { "Compose file or Kubernetes manifest"
                     textarea name="text" rows="22" spellcheck="false" required placeholder=(EXAMPLE) { (applied.text) }
                 }
-                label { "Stack " input name="stack" value=(applied.stack) placeholder="name: in the file" pattern="[A-Za-z0-9][A-Za-z0-9_.\\-]*"; }
+                label { "Stack " input name="stack" value=(applied.stack) placeholder="name: in the file" pattern="[a-z0-9][a-z0-9_\\-]*"; }
                 button.primary[!has_changes] name="step" value="plan" { "Show changes" }
             }
             section {
@@ -44,7 +48,9 @@ pub fn page(applied: &Applied) -> Markup {
                     None => p.quiet { "Nothing changes before you have seen the plan." },
                     Some(Ok(output)) => {
                         h2 { @if output.is_done { "Applied" } @else { "Plan" } }
+                        @if output.is_other { p { "Nothing was applied: the file or the cluster has changed. This is the new plan." } }
                         (plan(&output.plan))
+                        input type="hidden" name="seen" value=(output.fingerprint);
                         @for warning in &output.warnings { p.quiet { "Warning: " (warning) } }
                         @if output.pending > 0 { p { "Steps that the cluster is still working on: " (output.pending) } }
                         @if has_changes { button.primary name="step" value="apply" { "Apply these changes" } }
