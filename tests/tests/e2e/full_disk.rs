@@ -72,6 +72,8 @@ fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     eventually("the manager says why it has stopped", || {
         let refusal = lab.create_config("m1", "more", &content).err().context("a write was accepted")?.to_string();
         ensure!(refusal.contains("manager has stopped: it cannot write its log"), "{refusal}");
+        let found = String::from_utf8(lab.skep_command("m1", "doctor").output()?.stdout)?;
+        ensure!(found.contains("manager: it has stopped: it cannot write its log"), "{found}");
         Ok(())
     });
     disk.free();

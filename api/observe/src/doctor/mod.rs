@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use skep_proto::model::doctor::{Diagnosis, Member, NodeDiagnosis, Outcome, Question, Report};
+use skep_proto::model::doctor::{Check, Diagnosis, Member, NodeDiagnosis, Outcome, Question, Report};
 use skep_proto::model::finding::{Finding, Subject};
 
 use self::findings::{
@@ -115,7 +115,11 @@ async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
     let question = Question { members: status.managers.iter().map(manager).collect() };
     let (report, info) = tokio::join!(backend.engine.doctor(question), backend.engine.info());
     let id = status.node.map(|id| id.to_string()).unwrap_or_default();
-    let node = NodeDiagnosis { id, name: info?.name, checks: report?.checks };
+    let mut node = NodeDiagnosis { id, name: info?.name, checks: report?.checks };
+    if let Err(ControlError::ManagerStopped(reason)) = backend.control() {
+        let advice = "remove the cause; the manager starts again by itself";
+        node.checks.insert(0, Check::failed("manager", format!("it has stopped: {reason}"), advice));
+    }
     Ok(Diagnosis { nodes: vec![node], whole: status.node.is_none(), findings: Vec::new() })
 }
 
@@ -149,8 +153,6 @@ async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, Con
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::doctor::Check;
-
     use super::*;
 
     #[test]
