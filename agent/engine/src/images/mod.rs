@@ -269,7 +269,7 @@ impl Images {
                 reference.familiar()
             )));
         }
-        self.0.registries.session(&reference, auth).await?.distribution().await
+        self.0.registries.ask(&reference, auth, |session| async move { session.distribution().await }).await
     }
 }
 

@@ -87,16 +87,32 @@ impl Registries {
         Self { insecure, mirrors, index: "https://index.docker.io".into(), certificates, schemes: Mutex::default() }
     }
 
-    /// Opens a session: detects the registry's transport and authentication, and requests a token if necessary.
+    /// The answer of the first source of `reference` that has one. Errors of mirrors are only logged.
     ///
     /// # Errors
     /// [`ImageError::Invalid`] for malformed credentials, [`ImageError::Unauthorized`] for wrong ones,
     /// [`ImageError::Registry`] if the registry does not answer.
-    pub async fn session(&self, reference: &Reference, auth: Option<&RegistryAuth>) -> Result<Session, ImageError> {
-        self.session_with(reference, None, Caller::parse(auth)?).await
+    pub async fn ask<T, F: Future<Output = Result<T, ImageError>>>(
+        &self,
+        reference: &Reference,
+        auth: Option<&RegistryAuth>,
+        question: impl Fn(Session) -> F,
+    ) -> Result<T, ImageError> {
+        for mirror in self.sources(reference).flatten() {
+            let answer = match self.session_with(reference, Some(mirror.clone()), Caller::parse(auth)?).await {
+                Ok(session) => question(session).await,
+                Err(error) => Err(error),
+            };
+            match answer {
+                Ok(answer) => return Ok(answer),
+                Err(error) => pull::log_mirror(&mirror, reference, &error),
+            }
+        }
+        question(self.session_with(reference, None, Caller::parse(auth)?).await?).await
     }
 
-    /// Opens a session with a mirror of the reference's registry, or as [`Self::session`].
+    /// Opens a session with the reference's registry or a mirror of it: detects its transport and authentication, and
+    /// requests a token if necessary.
     async fn session_with(
         &self,
         reference: &Reference,

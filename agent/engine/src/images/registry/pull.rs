@@ -104,7 +104,7 @@ impl Images {
         }
     }
 
-    /// All tags of a repository in its registry.
+    /// All tags of a repository, from a mirror or its registry.
     ///
     /// # Errors
     /// As [`Self::pull`].
@@ -113,7 +113,7 @@ impl Images {
         if reference.is_builtin() {
             return Ok(BTreeSet::from(["latest".to_owned()]));
         }
-        self.0.registries.session(&reference, auth).await?.tags().await
+        self.0.registries.ask(&reference, auth, |session| async move { session.tags().await }).await
     }
 
     /// Reports a built-in image as up to date, because no registry has it.
@@ -143,7 +143,7 @@ impl Images {
         let lease = Arc::new(self.0.pins.lease());
         let (mut wanted, mut first, mut index) = (reference.clone(), None, None);
         for _ in 0..MAX_NESTING {
-            let found = match self.known_manifest(&session, &wanted, &lease).await {
+            let found = match self.known_manifest(&session, &wanted, index.is_some(), &lease).await {
                 Some(known) => known,
                 None => session.manifest(&wanted).await?,
             };
@@ -192,12 +192,25 @@ impl Images {
         Err(ImageError::Malformed(format!("indexes are nested more than {MAX_NESTING} deep")))
     }
 
-    /// The manifest for `wanted`, if it is in the content store.
-    async fn known_manifest(&self, session: &Session, wanted: &Reference, lease: &Lease) -> Option<FoundManifest> {
+    /// The manifest for `wanted`, if it is in the content store and the repository has it too. `is_listed`: an index of
+    /// the repository names it.
+    async fn known_manifest(
+        &self,
+        session: &Session,
+        wanted: &Reference,
+        is_listed: bool,
+        lease: &Lease,
+    ) -> Option<FoundManifest> {
+        let was_pulled = |name: &Reference| self.0.catalog.state().names.contains_key(name);
         let digest = match wanted.digest() {
-            Some(digest) => digest,
+            Some(digest) if is_listed || was_pulled(&wanted.with_digest(digest)) => digest,
+            // It may be here from another repository.
+            Some(digest) => {
+                self.0.content.size(&digest)?;
+                session.digest(wanted).await.filter(|found| *found == digest)?
+            }
             // Only if the tag was pulled before can its manifest be here.
-            None if self.0.catalog.state().names.contains_key(wanted) => session.digest(wanted).await?,
+            None if was_pulled(wanted) => session.digest(wanted).await?,
             None => return None,
         };
         lease.hold(digest);
@@ -346,7 +359,7 @@ impl Images {
     }
 }
 
-fn log_mirror(mirror: &Mirror, reference: &Reference, error: &ImageError) {
+pub(super) fn log_mirror(mirror: &Mirror, reference: &Reference, error: &ImageError) {
     tracing::warn!(%mirror, image = reference.familiar(), %error, "the mirror does not provide the image; trying the next source");
 }
 

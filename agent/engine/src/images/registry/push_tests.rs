@@ -165,6 +165,7 @@ async fn mirrors_are_tried_in_order_and_their_errors_are_not_the_client_s() {
     pull(&images, "app:1").await.unwrap();
     assert_eq!(images.get("app:1").unwrap().id, sample.id());
     assert!(empty.manifests() > 0, "the first mirror was asked");
+    assert_eq!(images.distribution("app:1", None).await.unwrap().digest, Digest::of(&sample.manifest).to_string());
 }
 
 #[tokio::test]

@@ -201,6 +201,18 @@ async fn the_nodes_platform_is_pulled_from_an_index_and_the_index_digest_is_kept
 }
 
 #[tokio::test]
+async fn a_digest_is_pulled_only_from_a_repository_that_has_it() {
+    let (world, registry, sample) = setup(Login::None, Faults::default()).await;
+    pull(&world, &format!("{}/app:1", registry.address), None).await.unwrap();
+    let other = format!("{}/other@{}", registry.address, Digest::of(&sample.manifest));
+    assert!(matches!(pull(&world, &other, None).await, Err(ImageError::NoManifest(_))));
+    registry.add("other", "1", &sample);
+    registry.clear_requests();
+    pull(&world, &other, None).await.unwrap();
+    assert_eq!(registry.manifests(), 0, "the stored manifest is used");
+}
+
+#[tokio::test]
 async fn a_missing_manifest_is_reported_in_dockers_words() {
     let (world, registry, _) = setup(Login::None, Faults::default()).await;
     let reference = format!("{}/nosuch:2", registry.address);
