@@ -162,22 +162,24 @@ pub fn read(id: ContainerId, name: &str, request: json::ContainerCreate) -> Resu
         volume_driver,
         posted,
     };
-    check_conflicts(&config)?;
+    check_conflicts(&config, publish_all_ports)?;
     let publish_all = publish_all_ports;
     Ok(NewContainer { config, sharing, named_mounts, links, publish_all, only_images_command, warnings })
 }
 
 /// Refuses settings that a shared namespace would leave without effect (moby `runconfig/hostconfig.go`).
-fn check_conflicts(config: &ContainerConfig) -> Result<(), RequestError> {
+fn check_conflicts(config: &ContainerConfig, publish_all: bool) -> Result<(), RequestError> {
     let (spec, isolation) = (&config.spec, &config.isolation);
     let shares_network = matches!(config.network, NetworkMode::ContainerNamed(_));
     let has_servers = spec.dns.as_ref().is_some_and(|dns| !dns.nameservers.is_empty());
+    let publishes = publish_all || !config.ports.is_empty();
     let conflicts = [
         (isolation.host_uts && !spec.hostname.is_empty(), "hostname and the UTS mode"),
         (isolation.host_uts && !isolation.domainname.is_empty(), "domainname and the UTS mode"),
         (shares_network && has_servers, "dns and the network mode"),
         (shares_network && !spec.hosts.is_empty(), "custom host-to-IP mapping and the network mode"),
-        (shares_network && !config.ports.is_empty(), "port publishing and the container type network mode"),
+        (shares_network && publishes, "port publishing and the container type network mode"),
+        (shares_network && !config.exposed.is_empty(), "port exposing and the container type network mode"),
     ];
     match conflicts.into_iter().find(|(is_given, _)| *is_given) {
         Some((_, what)) => Err(RequestError::bad_request(format!("conflicting options: {what}"))),
@@ -331,6 +333,14 @@ mod tests {
             (
                 json!({"Hostname": "a", "HostConfig": {"UTSMode": "host"}}),
                 "conflicting options: hostname and the UTS mode",
+            ),
+            (
+                json!({"HostConfig": {"NetworkMode": "container:a", "PublishAllPorts": true}}),
+                "conflicting options: port publishing and the container type network mode",
+            ),
+            (
+                json!({"ExposedPorts": {"80/tcp": {}}, "HostConfig": {"NetworkMode": "container:a"}}),
+                "conflicting options: port exposing and the container type network mode",
             ),
             (json!({"Env": ["=x"]}), "invalid environment variable: =x"),
             (json!({"Hostname": "a\nb"}), "invalid host name \"a\\nb\": it must not contain control characters"),
