@@ -25,6 +25,11 @@ impl Build<'_> {
         self.named_steps().await.is_none_or(|named| named.instructions.contains(text))
     }
 
+    /// Whether the steps of this image of `--cache-from` are reused, though it has no exported cache.
+    pub(super) async fn is_named_cache(&self, name: &str) -> bool {
+        self.request.client.is_classic() && matches!(self.builder.images().layer_source_here(name).await, Ok(Some(_)))
+    }
+
     /// `None` if all of the node's cache may be used.
     async fn named_steps(&self) -> Option<&NamedSteps> {
         if !self.request.client.is_classic() || self.request.cache_from.is_empty() {

@@ -108,6 +108,7 @@ impl Build<'_> {
             let step = self.reporter.step(format!("importing cache manifest from {name}"), Vec::new());
             match self.open_source(name).await {
                 Ok(source) => sources.push(source),
+                Err(_) if self.is_named_cache(name).await => {}
                 Err(reason) => self.reporter.notice(step.id, &format!("cache-from {name} is not used: {reason}")),
             }
             step.done(false);

@@ -140,7 +140,8 @@ fn only_the_images_of_cache_from_are_a_cache(lab: &Lab, dir: &Path) {
     let reused = |arguments: &[&str]| built(lab, dir, arguments).matches("Using cache").count();
     assert_eq!(reused(&["-t", "named:1", "."]), 0);
     assert_eq!(reused(&["--cache-from", "named:1", "."]), 3);
-    assert_eq!(reused(&["--cache-from", "busybox:test", "."]), 0);
+    let other = built(lab, dir, &["--cache-from", "busybox:test", "."]);
+    assert!(!other.contains("Using cache") && !other.contains("is not used"), "{other}");
     assert_eq!(reused(&["--cache-from", "localhost:1/absent", "."]), 0);
     assert_eq!(reused(&["."]), 3);
 }
