@@ -133,11 +133,16 @@ fn a_service_that_the_cluster_refuses_fails_alone() {
     let user =
         || lab.inspect("m1", "service", "two_a").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["User"].clone();
     apply(&format!("services:\n{}{}", idle("a", "user: one"), idle("old", "ports: ['8080:80']"))).unwrap();
-    // The plan sees that the network exists, but not that no service may use it.
-    let all = [idle("a", "user: two"), idle("b", "networks: [ingress]"), idle("c", "ports: ['8080:80']")].concat();
-    let bad = format!("services:\n{all}networks: {{ingress: {{external: true}}}}\n");
+    // Only the cluster checks the target of a secret.
+    let all = [
+        idle("a", "user: two"),
+        idle("b", "secrets: [{source: key, target: a/../b}]"),
+        idle("c", "ports: ['8080:80']"),
+    ]
+    .concat();
+    let bad = format!("services:\n{all}secrets: {{key: {{file: ./key}}}}\n");
     let error = apply(&bad).unwrap_err().to_string();
-    assert!(error.contains("creating the service two_b: Service cannot be explicitly attached"), "{error}");
+    assert!(error.contains("creating the service two_b: secret 'two_key' has an invalid target"), "{error}");
     assert_eq!((services(), user()), ("two_a\ntwo_c\n".into(), "two".into()));
     let history = lab.skep_command("m1", "stack history two").output().unwrap();
     assert!(String::from_utf8_lossy(&history.stderr).contains("the last apply is incomplete"), "{history:?}");
@@ -152,7 +157,7 @@ fn a_service_that_the_cluster_refuses_fails_alone() {
     assert_eq!(lab.skep("m1", "stack rollback -d two").unwrap(), plan);
     assert_eq!((services(), user()), ("two_a\ntwo_old\n".into(), "one".into()));
     apply(&bad).unwrap_err();
-    assert!(apply(&bad.replace("networks: [ingress]", "")).unwrap().ends_with("stack two: 1 to create\n"));
+    assert!(apply(&bad.replace("a/../b", "b")).unwrap().ends_with("stack two: 1 to create\n"));
 }
 
 #[test]
