@@ -81,11 +81,18 @@ impl Containers {
 
     pub async fn kill(&self, id: ContainerId, signal: i32) -> Result<(), ContainerError> {
         let entry = self.entry(id)?;
+        let ends = signal == libc::SIGKILL || signal == entry.record().process.stop_signal;
+        while ends && entry.state().status == ContainerStatus::Restarting {
+            if self.stop_restarting(&entry).await {
+                self.publish(id, EventKind::Kill { signal });
+                return Ok(());
+            }
+        }
         let record = entry.record();
         if record.state.pid == 0 {
             return Err(ContainerError::Conflict(format!("Container {id} is not running")));
         }
-        if signal == libc::SIGKILL || signal == record.process.stop_signal {
+        if ends {
             entry.mark_stopped();
         }
         self.signal(&entry, signal).await?;

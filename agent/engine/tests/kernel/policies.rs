@@ -59,6 +59,25 @@ async fn a_failing_container_is_restarted_up_to_the_limit_of_its_policy() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn killing_a_container_between_two_runs_ends_its_restarts() {
+    let node = Node::new().await;
+    let mut config = node.config(&["sh", "-c", "exit 3"]);
+    config.restart = ContainerRestart::Always;
+    let id = node.create(config).await;
+    node.start(id).await;
+    // By then, a restart waits for 1.6 s.
+    while node.containers.inspect(id).unwrap().restart_count < 4
+        || node.containers.inspect(id).unwrap().state.status != ContainerStatus::Restarting
+    {
+        node.wait(id).await;
+    }
+    node.containers.kill(id, libc::SIGKILL).await.unwrap();
+    assert_eq!(node.containers.inspect(id).unwrap().state.status, ContainerStatus::Exited);
+    node.containers.remove(id, false).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn waiting_for_removal_returns_the_exit_code() {
     let node = Node::new().await;
     let mut config = node.config(&["sh", "-c", "exit 5"]);
