@@ -49,24 +49,25 @@ impl Containers {
     pub fn stats(&self, id: ContainerId) -> Result<watch::Receiver<Reading>, ContainerError> {
         let entry = self.entry(id)?;
         let mut senders = self.inner.watched.senders();
-        if let Some(sender) = senders.get(&id) {
+        // Without watchers, the last measurement is one that an earlier request got.
+        if let Some(sender) = senders.get(&id).filter(|sender| sender.receiver_count() > 0) {
             return Ok(sender.subscribe());
         }
         let sender = watch::Sender::new(Reading::Pending);
         let receiver = sender.subscribe();
-        senders.insert(id, sender);
+        senders.insert(id, sender.clone());
         drop(senders);
-        tokio::spawn(self.clone().measure(entry));
+        tokio::spawn(self.clone().measure(entry, sender));
         Ok(receiver)
     }
 
-    async fn measure(self, entry: Arc<Entry>) {
+    async fn measure(self, entry: Arc<Entry>, sender: watch::Sender<Reading>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut probe, mut before) = (None, None);
         loop {
             timer.tick().await;
-            if !self.is_watched(&entry) {
+            if !self.is_watched(&entry, &sender) {
                 return;
             }
             let reading = match entry.state().pid {
@@ -85,21 +86,18 @@ impl Containers {
                     Reading::Measured(Measured { before: before.replace(now.clone()), now })
                 }
             };
-            if let Some(sender) = self.inner.watched.senders().get(&entry.id) {
-                sender.send_replace(reading);
-            }
+            sender.send_replace(reading);
         }
     }
 
     /// Whether anybody receives the next measurement. Otherwise the container is forgotten.
-    fn is_watched(&self, entry: &Entry) -> bool {
+    fn is_watched(&self, entry: &Entry, sender: &watch::Sender<Reading>) -> bool {
         let mut senders = self.inner.watched.senders();
-        let is_watched = senders.get(&entry.id).is_some_and(|sender| sender.receiver_count() > 0);
-        let is_removed = entry.progress.borrow().removed;
-        if !is_watched || is_removed {
+        let is_watched = sender.receiver_count() > 0 && !entry.progress.borrow().removed;
+        if !is_watched && senders.get(&entry.id).is_some_and(|current| current.same_channel(sender)) {
             senders.remove(&entry.id);
         }
-        is_watched && !is_removed
+        is_watched
     }
 
     /// `None` only if the daemon stops.

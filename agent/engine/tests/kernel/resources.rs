@@ -152,6 +152,13 @@ async fn a_running_container_is_measured_while_somebody_watches() {
     assert!(now.cpu.online > 0 && now.at_nanos > before.at_nanos);
     let first = node.containers.stats(id).unwrap().borrow().clone();
     assert!(matches!(first, Reading::Measured(_)), "watchers share the measurements: {first:?}");
+    drop(latest);
+    let mut latest = node.containers.stats(id).unwrap();
+    let next = within(latest.wait_for(|reading| *reading != Reading::Pending)).await.unwrap().clone();
+    assert!(
+        matches!(next, Reading::Measured(Measured { before: None, .. })),
+        "a lone watcher gets a new one: {next:?}"
+    );
     node.containers.remove(id, true).await.unwrap();
     within(async { while latest.changed().await.is_ok() {} }).await;
 }
