@@ -83,6 +83,8 @@ fn plan(state: &State, text: &str, force: bool, usage: &[ImageUse]) -> Result<Re
     let by_id = text.parse::<Reference>().ok().and_then(|reference| state.lookup(&reference)).is_none();
 
     if by_id {
+        // First what force does not overcome.
+        refuse_used(id, true, running, stopped)?;
         if !force && !is_single(&names) {
             return Err(delete_conflict(id, "must be forced", "image is referenced in multiple repositories"));
         }

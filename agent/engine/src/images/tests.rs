@@ -237,6 +237,7 @@ async fn an_image_in_use_is_refused_in_dockers_words() {
         )
     );
     load(&world, &sample, &["other:1"]).await;
+    assert!(refuse(&id, false, true).await.contains("(cannot be forced) - image is being used by running container"));
     assert_eq!(
         world.images.remove(&id, false, &[]).await.unwrap_err().to_string(),
         format!("conflict: unable to delete {short} (must be forced) - image is referenced in multiple repositories")
