@@ -121,11 +121,11 @@ fn is_daemon_of(command_line: &[u8], dir: &Path) -> bool {
     let text = String::from_utf8_lossy(command_line);
     let words: Vec<&str> = text.split('\0').collect();
     let Some((program, arguments)) = words.split_first() else { return false };
-    let is_skep = Path::new(program).file_name().is_some_and(|name| name.to_string_lossy().starts_with("skep"));
-    // Excludes this command, and others that use the lab.
-    let is_lab_command = arguments.first() == Some(&"lab");
+    let name = Path::new(program).file_name().unwrap_or_default().to_string_lossy();
+    // Clients name sockets and files of the lab too.
+    let is_server = name.starts_with("skep-shim") || matches!(arguments.first(), Some(&("daemon" | "net")));
     let prefix = format!("{}/", dir.display());
-    is_skep && !is_lab_command && arguments.iter().any(|word| word.trim_start_matches("unix://").starts_with(&prefix))
+    name.starts_with("skep") && is_server && arguments.iter().any(|word| word.starts_with(&prefix))
 }
 
 /// Unmounts everything below a directory, the innermost first.
@@ -212,6 +212,9 @@ mod tests {
         assert!(is_daemon_of(&line(&["skep-shim", "/tmp/lab/m1/root/containers/ab"]), dir));
         assert!(!is_daemon_of(&line(&["skep", "lab", "down", "--dir", "/tmp/lab/"]), dir));
         assert!(!is_daemon_of(&line(&["/usr/bin/skep", "daemon", "--root", "/tmp/lab2/m1"]), dir));
+        assert!(is_daemon_of(&line(&["skep", "net", "--dir", "/tmp/lab/m1/root/network/netd"]), dir));
+        assert!(!is_daemon_of(&line(&["skep", "-H", "unix:///tmp/lab/m1/docker.sock", "events"]), dir));
+        assert!(!is_daemon_of(&line(&["skep", "apply", "-f", "/tmp/lab/compose.yml"]), dir));
         assert!(!is_daemon_of(&line(&["vim", "/tmp/lab/m1/daemon.log"]), dir));
     }
 
