@@ -80,5 +80,17 @@ fn the_main_verbs_work(lab: &Lab, kubectl: &Kubectl<'_>) {
     assert!(run("describe deploy/web -n shop").contains("NewReplicaSetAvailable"));
     pods_are_entered(lab, kubectl);
     a_deployment_is_edited(lab, kubectl);
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("compose.yml");
+    std::fs::write(&file, "services: {web: {image: skep/whoami, configs: [c]}}\nconfigs: {c: {content: hi}}\n")
+        .expect("the file is written");
+    let apply = || lab.skep("m1", &["apply", "-d", "--stack", "shop", "-f", file.to_str().expect("a path of text")]);
+    let refusal = apply().expect_err("the service is of kubectl").to_string();
+    assert!(refusal.contains("`kubectl -n shop delete --cascade=orphan deployment web`"), "{refusal}");
+    run("-n shop delete --cascade=orphan deployment web");
+    apply().expect("the service is released");
     run("delete namespace shop --timeout 60s");
+    let left =
+        |kind| lab.docker("m1", &format!("{kind} ls -q -f label=com.docker.stack.namespace=shop")).expect("a list");
+    assert_eq!(["service", "config", "network"].map(left).concat(), "");
 }
