@@ -90,6 +90,9 @@ enum Action {
         /// Only show what would be changed
         #[arg(long)]
         dry_run: bool,
+        /// Accepted as in earlier releases; a rollback builds nothing
+        #[arg(long, hide = true)]
+        no_build: bool,
         #[command(flatten)]
         how: Box<super::apply::ApplyOptions>,
     },
@@ -175,10 +178,10 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack, json).await?,
-        Action::Rollback { stack, revision, dry_run: true, how } => {
+        Action::Rollback { stack, revision, dry_run: true, how, no_build: _ } => {
             super::apply::show_rollback(client, rollback(client, &stack, revision).await?, &how).await?;
         }
-        Action::Rollback { stack, revision, dry_run: false, how } => {
+        Action::Rollback { stack, revision, dry_run: false, how, no_build: _ } => {
             how.until_idle(client, &stack).await?;
             super::apply::apply(client, rollback(client, &stack, revision).await?, None, &how).await?;
         }

@@ -60,7 +60,9 @@ pub fn of_service(
                 Condition::Starting if is_stuck(&place[*i]) => Condition::Failing,
                 condition => condition,
             };
+            // Each replacement waits for a moment, until the scheduler has placed it or says why it cannot.
             let is_new = condition == Condition::Starting
+                || (condition == Condition::Waiting && place[*i].status.error.is_empty())
                 || (condition == Condition::Running && now.since(place[*i].status.at) < STABLE);
             let keeps_failing = is_new && failures(place[*i].spec_version) > 1;
             slots.push(slot(*i, if keeps_failing { Condition::Failing } else { condition }));
@@ -95,6 +97,15 @@ mod tests {
         assert_eq!(conditions(&world), [Condition::Failing]);
         world.now.0 += 60_000;
         assert_eq!(conditions(&world), [Condition::Running]);
+    }
+
+    #[test]
+    fn a_slot_keeps_failing_while_its_next_task_is_placed() {
+        for (error, condition) in [("", Condition::Failing), ("no suitable node", Condition::Waiting)] {
+            let mut world = World::new(&["m1"]);
+            world.add_service("mailer", 1).failed(1, "m1", 1, 90).failed(1, "m1", 1, 70).waiting(1, error);
+            assert_eq!(conditions(&world), [condition]);
+        }
     }
 
     #[test]
