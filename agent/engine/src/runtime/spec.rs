@@ -117,9 +117,11 @@ pub fn resolve_process(config: &ContainerConfig, image: &ImageConfig) -> Result<
         env: merge_env(&spec.env, &image.env),
         dir: first(&[&spec.dir, &image.dir, "/"]),
         user: match spec.user.strip_prefix(':') {
-            // A group alone keeps the image's user.
-            Some(group) => format!("{}:{group}", image.user.split(':').next().unwrap_or_default()),
-            None => first(&[&spec.user, &image.user]),
+            // Kubernetes' `runAsGroup` keeps the image's user. In a plain container the user is root, as with Docker.
+            Some(group) if config.task.is_some() => {
+                format!("{}:{group}", image.user.split(':').next().unwrap_or_default())
+            }
+            Some(_) | None => first(&[&spec.user, &image.user]),
         },
         hostname: first(&[&spec.hostname, &short_id(config)]),
         entrypoint,

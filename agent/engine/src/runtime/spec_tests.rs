@@ -135,12 +135,16 @@ fn a_given_network_namespace_is_joined_and_the_nodes_is_not_configured() {
 }
 
 #[test]
-fn an_empty_entry_point_removes_the_images_and_a_group_alone_keeps_its_user() {
+fn an_empty_entry_point_removes_the_images_and_a_group_alone_keeps_its_user_only_in_a_task() {
     let image = ImageConfig { user: "app:app".into(), ..image() };
     let mut c = config();
     c.spec.command = vec![String::new()];
     c.spec.args = vec!["/bin/own".into(), "-v".into()];
     c.spec.user = ":7".into();
+    assert_eq!(resolve_process(&c, &image).unwrap().user, ":7");
+    let id = "1".repeat(25);
+    let (task, service, node) = (id.parse().unwrap(), id.parse().unwrap(), id.parse().unwrap());
+    c.task = Some(skep_proto::model::engine::TaskOwner { task, service, node });
     let process = resolve_process(&c, &image).unwrap();
     assert_eq!(
         (process.path.as_str(), &process.args[..], process.user.as_str()),
