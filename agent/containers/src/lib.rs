@@ -19,6 +19,7 @@ mod links;
 pub mod networks;
 mod recovery;
 mod resources;
+mod root_binds;
 mod storage;
 mod streams;
 mod top;

@@ -10,7 +10,7 @@ use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{Container, ContainerConfig, ContainerStatus, NetworkMode};
 
 use super::networks::plan;
-use super::{NodeEngine, errors, links};
+use super::{NodeEngine, errors, links, root_binds};
 use skep_runner::network::SandboxRequest;
 use skep_runner::{Connection, Owner, RunError, Start, is_live};
 
@@ -54,6 +54,7 @@ impl NodeEngine {
         if config.privileged && !self.inner.facts.allow_privileged {
             return Err(EngineError::Invalid("privileged containers are not allowed on this node".to_owned()));
         }
+        root_binds::follow_unmounts(&mut config.spec.mounts, &self.inner.facts.root)?;
         // `docker run` asks for the start a few milliseconds later.
         self.runner.containers.warm_up();
         let mut warnings = Vec::from_iter(apparmor::warning(&config));
@@ -128,7 +129,11 @@ impl NodeEngine {
             );
             return Err(EngineError::Conflict(text));
         }
-        let start = match self.connect_container(&container).await {
+        let connected = match container.config.isolation.pid_of {
+            Some(of) if self.inspect(of).is_ok_and(|other| other.state.pid == 0) => Err(no_pid_namespace(of)),
+            Some(_) | None => self.connect_container(&container).await,
+        };
+        let start = match connected {
             Ok(start) => start,
             Err(error) => {
                 if !is_live(container.state.status) {
@@ -283,6 +288,12 @@ impl NodeEngine {
     }
 }
 
+/// The container whose PID namespace is to be joined does not run. Docker reports this as a failure of the daemon.
+fn no_pid_namespace(of: ContainerId) -> EngineError {
+    let cause = format!("container {of} is not running");
+    errors::internal(format!("failed to join PID namespace: {cause}"), cause)
+}
+
 /// Whether a client may use what the container had as soon as it has ended: a port, an address, a volume or a network.
 fn is_reusable(container: &Container) -> bool {
     let config = &container.config;
@@ -316,6 +327,14 @@ mod tests {
         for bad in ["", "a", "-web", "we b", "web/", "wéb", "_a"] {
             assert!(check_name(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_missing_pid_namespace_is_an_internal_error_that_names_the_container() {
+        let error = no_pid_namespace(ContainerId([0x11; 32]));
+        assert!(matches!(error, EngineError::Internal { .. }));
+        let expected = format!("failed to join PID namespace: container {} is not running", "1".repeat(64));
+        assert_eq!(error.to_string(), expected);
     }
 
     #[test]
