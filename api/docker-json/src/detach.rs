@@ -1,10 +1,9 @@
 //! The key sequence that detaches a client from a process without ending it (moby `pkg/pools`, `term.EscapeProxy`).
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("Invalid detach keys ({keys}) provided: Unknown character: '{key}'")]
+#[error("Invalid detach keys ({keys}) provided")]
 pub struct InvalidKeys {
     keys: String,
-    key: String,
 }
 
 /// Searches a client's input for the detach keys.
@@ -27,7 +26,7 @@ impl Detach {
         if text.is_empty() {
             return Ok(Self { keys: Self::DEFAULT.to_vec(), matched: 0 });
         }
-        let invalid = |key: &str| InvalidKeys { keys: text.to_owned(), key: key.to_owned() };
+        let invalid = || InvalidKeys { keys: text.to_owned() };
         let keys = text
             .split(',')
             .map(|key| match (key.strip_prefix("ctrl-"), key.as_bytes()) {
@@ -40,9 +39,9 @@ impl Detach {
                     b"]" => Ok(29),
                     b"^" => Ok(30),
                     b"_" => Ok(31),
-                    _ => Err(invalid(key)),
+                    _ => Err(invalid()),
                 },
-                (None, _) => Err(invalid(key)),
+                (None, _) => Err(invalid()),
             })
             .collect::<Result<_, _>>()?;
         Ok(Self { keys, matched: 0 })

@@ -44,6 +44,7 @@ pub(crate) fn layer(inner: Router, product: &str) -> Router {
             if let Some(response) = podman::answer(request.uri().path()) {
                 return response;
             }
+            let reads_json = split_version(request.uri().path()).is_none_or(|(version, _)| version >= MIN_VERSION);
             let mut response = match strip_version(request) {
                 // dockerd answers OPTIONS on every path.
                 Ok(request) if request.method() == Method::OPTIONS => Response::default(),
@@ -52,7 +53,8 @@ pub(crate) fn layer(inner: Router, product: &str) -> Router {
                     let Ok(response) = inner.oneshot(request).await;
                     changes.apply(response).await
                 }
-                Err(error) => error.into_response(),
+                Err(error) if reads_json => error.into_response(),
+                Err(error) => error.into_plain_text(),
             };
             let headers = response.headers_mut();
             headers.insert("Api-Version", HeaderValue::from_static("1.52"));

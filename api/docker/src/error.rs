@@ -1,10 +1,12 @@
 //! Error answers. This is the only file that maps errors to HTTP statuses.
 //!
 //! The body is `{"message": …}` with the content type of JSON; without that type, clients print the raw body.
+//! The exceptions are errors of attach and the refusal of an old API version, which are plain text.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
+use http::header::{CONNECTION, CONTENT_TYPE};
 use serde::Serialize;
 use skep_backend::build::{BuildError, BuildErrorKind};
 use skep_backend::{ControlError, EngineError, RemoteError};
@@ -86,6 +88,27 @@ impl ApiError {
     pub(crate) fn message(&self) -> &str {
         &self.message
     }
+
+    /// The answer for clients before API 1.24, which do not read errors as JSON.
+    pub(crate) fn into_plain_text(self) -> Response {
+        (self.status, format!("{}\n", self.message)).into_response()
+    }
+}
+
+/// Rewrites an error answer to `POST /containers/{id}/attach` as dockerd sends it: as text on a connection that closes.
+/// Docker's CLI shows the reason only then. Other answers are returned unchanged.
+pub(crate) async fn as_raw_stream(response: Response) -> Response {
+    /// Bytes; far more than any message.
+    const MAX_BODY: usize = 1 << 20;
+    let status = response.status();
+    if !status.is_client_error() && !status.is_server_error() {
+        return response;
+    }
+    let body = axum::body::to_bytes(response.into_body(), MAX_BODY).await.unwrap_or_default();
+    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let message = json["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body), Into::into);
+    let headers = [(CONTENT_TYPE, "application/vnd.docker.raw-stream"), (CONNECTION, "close")];
+    (status, headers, format!("{}\r\n", message.trim_end())).into_response()
 }
 
 impl From<BuildError> for ApiError {

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use skep_backend::ControlPlane;
 use skep_operations::locate::Location;
@@ -20,7 +20,7 @@ use skep_proto::model::NodeId;
 use skep_proto::percent;
 
 use crate::api_version::PEER_VERSION;
-use crate::error::ApiError;
+use crate::error::{self, ApiError};
 use crate::extract::ApiVersion;
 use crate::remote;
 use crate::state::App;
@@ -30,6 +30,7 @@ pub(crate) async fn route(State(app): State<App>, request: Request, next: Next) 
     let path = request.uri().path().to_owned();
     let mut parts = path.splitn(4, '/').skip(1);
     let (kind, id) = (parts.next(), parts.next().map(decode));
+    let is_attach = request.method() == Method::POST && kind == Some("containers") && parts.next() == Some("attach");
     let location = match (kind, &id) {
         (Some("containers"), Some(id)) => app.backend.locate_container(id).await,
         (Some("exec"), Some(id)) => app.backend.locate_exec(id).await,
@@ -43,13 +44,15 @@ pub(crate) async fn route(State(app): State<App>, request: Request, next: Next) 
         },
         _ => Ok(Location::Here),
     };
-    match location {
+    let response = match location {
         Ok(Location::Here) => next.run(request).await,
         Ok(Location::Node(control, node)) => {
             forward(&app, &*control, node, request).await.unwrap_or_else(ApiError::into_response)
         }
         Err(error) => ApiError::from(error).into_response(),
-    }
+    };
+    // Not in the route itself: managers, also those of earlier releases, read the errors of other nodes as JSON.
+    if is_attach { error::as_raw_stream(response).await } else { response }
 }
 
 /// A parameter of the query: the container of `POST /commit`, or the node of `skep build --on`.

@@ -11,6 +11,7 @@ use crate::RequestError;
 use crate::types::Empty;
 use crate::types::container as json;
 use crate::types::host_config::HostConfig;
+use crate::types::service;
 
 /// Returns the mounts, and the targets of those that the client named. The others are anonymous volumes at the targets
 /// `anonymous` where nothing else is mounted.
@@ -20,7 +21,7 @@ pub(super) fn read(
 ) -> Result<(Vec<Mount>, BTreeSet<String>), RequestError> {
     let binds = keys.binds.iter().flatten().map(|bind| mount::read_bind(bind));
     let tmpfs = keys.tmpfs.iter().map(|(target, options)| mount::read_tmpfs(target, options));
-    let all = binds.chain(keys.mounts.into_iter().map(mount::read)).chain(tmpfs);
+    let all = binds.chain(keys.mounts.into_iter().map(read_structured)).chain(tmpfs);
     let mut mounts = all.collect::<Result<Vec<_>, _>>()?;
     mounts.iter_mut().for_each(|mount| mount.target = mount::clean(&mount.target));
     let named: BTreeSet<String> = mounts.iter().map(|mount| mount.target.clone()).collect();
@@ -37,6 +38,23 @@ pub(super) fn read(
     }));
     validate::mounts(&mounts).map_err(RequestError::bad_request)?;
     Ok((mounts, named))
+}
+
+/// Reads an entry of `HostConfig.Mounts`. Docker checks these more strictly than those of services, in other words.
+fn read_structured(given: service::Mount) -> Result<Mount, RequestError> {
+    let kind = given.kind.as_str();
+    let missing = |field| format!("field {field} must not be empty");
+    let extra = |field| format!("field {field} must not be specified");
+    let problem = match kind {
+        _ if given.target.is_empty() => missing("Target"),
+        "bind" if given.source.is_empty() => missing("Source"),
+        "bind" if given.volume_options.is_some() => extra("VolumeOptions"),
+        "volume" | "tmpfs" if given.bind_options.is_some() => extra("BindOptions"),
+        "tmpfs" if !given.source.is_empty() => extra("Source"),
+        "bind" | "volume" | "tmpfs" | "npipe" | "cluster" | "image" => return mount::read(given),
+        _ => "mount type unknown".to_owned(),
+    };
+    Err(RequestError::bad_request(format!("invalid mount config for type \"{kind}\": {problem}")))
 }
 
 /// The mounts of a container's configuration, by target.

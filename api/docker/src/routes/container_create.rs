@@ -12,6 +12,7 @@ use skep_docker_json::types::container as json;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::engine::{Container, ContainerLink, NetworkEndpoint, NetworkMode};
 use skep_proto::platform::go_architecture;
+use skep_proto::reference::Reference;
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Json, Query};
@@ -34,6 +35,11 @@ pub(crate) async fn create(
     Json(mut body): Json<json::ContainerCreate>,
 ) -> Result<(StatusCode, axum::Json<json::ContainerCreated>), ApiError> {
     let mut warnings = for_version(&mut body, version)?;
+    let cgroupns_mode = &mut body.host_config.cgroupns_mode;
+    if version < ApiVersion(1, 41) && cgroupns_mode.is_empty() && app.engine().info().await?.cgroup_version == "1" {
+        // These clients cannot name a mode, and expect the node's namespace whatever the daemon's default is.
+        "host".clone_into(cgroupns_mode);
+    }
     if !query.platform.is_empty() {
         check_platform(&app, &query.platform, &body.image).await?;
     }
@@ -82,11 +88,19 @@ pub(crate) async fn create(
         EngineError::NoSuchNetwork(_) | EngineError::NoSuchContainer(_) | EngineError::NoSuchVolume(_) => {
             ApiError::bad_request(error.to_string())
         }
+        EngineError::NoSuchImage(ref image) => malformed_reference(image).unwrap_or_else(|| error.into()),
         other => other.into(),
     })?;
     warnings.extend(created.warnings);
     let answer = json::ContainerCreated { id: created.id.to_string(), warnings };
     Ok((StatusCode::CREATED, axum::Json(answer)))
+}
+
+/// The error for a name that no image can have. An id is no reference, but may name an image.
+fn malformed_reference(image: &str) -> Option<ApiError> {
+    let is_id = image.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let error = image.parse::<Reference>().err().filter(|_| !is_id)?;
+    Some(ApiError::bad_request(error.to_string()))
 }
 
 /// Applies what differs between the versions of the API to a request. Returns warnings.

@@ -358,6 +358,8 @@ async fn attach_websocket(
     request: Request,
 ) -> Result<Response, ApiError> {
     let detach = Detach::parse(&query.detach_keys)?;
+    // A missing container is reported before a missing handshake.
+    local.engine.container(&id).await?;
     let answer = websocket::handshake(request.headers())?;
     let mut streams = query.streams();
     if version < ApiVersion(1, 42) {

@@ -3,6 +3,7 @@
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::get;
+use futures_util::future::try_join_all;
 use serde::Deserialize;
 use skep_backend::control::TaskFilter;
 use skep_docker_json::spec::task;
@@ -30,6 +31,8 @@ struct ListQuery {
 async fn list(State(app): State<App>, Query(query): Query<ListQuery>) -> Result<axum::Json<Vec<json::Task>>, ApiError> {
     let control = app.control()?;
     let filter = read_filter(&query.filters)?;
+    // A service that does not exist is an error, even while its last tasks stop.
+    try_join_all(filter.services.iter().map(|service| control.service(service))).await?;
     if !query.filters.any("runtime", |runtime| runtime == "container") {
         return Ok(axum::Json(Vec::new()));
     }

@@ -10,4 +10,5 @@ mod image_transfer;
 mod recorded;
 mod recreate;
 mod reference;
+mod refusals;
 mod streams;

@@ -425,13 +425,6 @@ async fn without_a_cluster_requests_fail_with_dockers_messages() {
         ("GET", "/v1.41/services?status=true", 503, join),
         ("POST", "/v1.41/swarm/leave", 503, "This node is not part of a swarm"),
         ("GET", "/v1.99/info", 400, "client version 1.99 is too new. Maximum supported API version is 1.52"),
-        (
-            "GET",
-            "/v1.12/info",
-            400,
-            "client version 1.12 is too old. Minimum supported API version is 1.24, please upgrade your client to a newer \
-             version",
-        ),
         ("GET", "/v1.41/nowhere", 404, "page not found"),
         ("DELETE", "/v1.41/info", 404, "page not found"),
         (

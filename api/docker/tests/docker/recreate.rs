@@ -2,6 +2,7 @@
 //! they remove the old container and create the new one from its inspection.
 
 use serde_json::{Value, json};
+use skep_backend::Engine;
 
 use crate::face::Face;
 
@@ -219,5 +220,16 @@ async fn services_networks_and_volumes_can_be_created_again_from_their_inspectio
         }
         assert_eq!(again, shown, "{path}");
         face.send("DELETE", &format!("/{path}/x"), &Value::Null).await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_before_1_41_gets_the_nodes_cgroup_namespace_on_cgroup_version_1() {
+    let face = Face::open().await;
+    for (version, expected) in [("1.40", Some(true)), ("1.41", None)] {
+        let body = json!({"Image": "bb:1", "Cmd": ["true"]});
+        let created = face.send("POST", &format!("/v{version}/containers/create"), &body).await;
+        let container = face.world.engine("nodeA").container(created["Id"].as_str().unwrap()).await.unwrap();
+        assert_eq!(container.config.isolation.host_cgroups, expected, "{version}");
     }
 }

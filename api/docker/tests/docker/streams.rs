@@ -202,3 +202,21 @@ async fn a_client_that_still_sends_when_it_is_refused_gets_the_answer() {
     let answer = read_until(&mut stream, |_| false).await;
     assert!(answer.starts_with("HTTP/1.1 501 ") && answer.contains("building images"), "{answer}");
 }
+
+#[tokio::test]
+async fn an_error_of_attach_is_text_on_a_connection_that_closes() {
+    let face = Face::open().await;
+    face.container(r#"["cat"]"#).await;
+    for (path, status, text) in [
+        ("/containers/nosuch/attach", 404, "No such container: nosuch"),
+        ("/containers/c1/attach?detachKeys=ctrl-A,a", 400, "Invalid detach keys (ctrl-A,a) provided"),
+    ] {
+        let mut stream = face.post(path, "", "Connection: Upgrade\r\nUpgrade: tcp\r\n").await;
+        let answer = read_until(&mut stream, |_| false).await;
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let head = head.to_lowercase();
+        assert!(head.starts_with(&format!("http/1.1 {status}")), "{head}");
+        assert!(head.contains("application/vnd.docker.raw-stream") && head.contains("connection: close"), "{head}");
+        assert_eq!(body, format!("{text}\r\n"));
+    }
+}
