@@ -332,6 +332,7 @@ impl<'a> Build<'a> {
             .request
             .args
             .keys()
+            .chain(&self.request.unset_args)
             .filter(|name| !declared.contains(name) && !is_known(name))
             .map(|n| &n[..])
             .collect();

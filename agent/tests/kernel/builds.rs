@@ -145,6 +145,7 @@ pub fn request(client: &Arc<Client>) -> BuildRequest {
         target: String::new(),
         platform: None,
         args: BTreeMap::new(),
+        unset_args: Vec::new(),
         labels: BTreeMap::new(),
         no_cache: NoCache::No,
         pull: false,

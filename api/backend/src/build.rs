@@ -87,6 +87,8 @@ pub struct BuildRequest {
     /// `linux/amd64`; `None` for the node's own.
     pub platform: Option<String>,
     pub args: BTreeMap<String, String>,
+    /// Names of build arguments that the client gave without a value. They set nothing, but are reported when unused.
+    pub unset_args: Vec<String>,
     pub labels: Labels,
     pub no_cache: NoCache,
     /// Look for newer base images in their registries.

@@ -148,6 +148,7 @@ impl Options {
             target,
             platform: platforms.into_iter().next(),
             args,
+            unset_args: Vec::new(),
             labels,
             no_cache,
             pull,

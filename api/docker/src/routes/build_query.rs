@@ -28,6 +28,7 @@ pub(super) struct BuildQuery {
     pub no_cache: NoCache,
     pub pull: bool,
     pub args: BTreeMap<String, String>,
+    pub unset_args: Vec<String>,
     pub labels: BTreeMap<String, String>,
     pub cache_from: Vec<String>,
     pub steps: StepOptions,
@@ -89,6 +90,8 @@ impl BuildQuery {
                 "buildargs" => {
                     // Without a value, a name only says that the client has no such variable.
                     let given: BTreeMap<String, Option<String>> = json(&key, &value)?;
+                    let unset = given.iter().filter(|(_, value)| value.is_none());
+                    query.unset_args = unset.map(|(name, _)| name.clone()).collect();
                     query.args = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
                 }
                 "labels" => query.labels = json(&key, &value)?,
@@ -237,6 +240,7 @@ mod tests {
         let query = query.unwrap();
         assert_eq!(query.names, ["bt:1", "r:latest"]);
         assert_eq!(query.args, BTreeMap::from([("X".to_owned(), "2".to_owned())]));
+        assert_eq!(query.unset_args, ["Y"]);
         assert_eq!((query.no_cache, query.dockerfile.as_str()), (NoCache::All, "D"));
         let steps = query.steps;
         assert_eq!((steps.memory, steps.memory_swap, &steps.ulimits[0][..]), (64 << 20, -1, "nofile=10:20"));
