@@ -1,6 +1,7 @@
 //! What the next plan knows of an apply: after its end, and while it is incomplete.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use super::{Observed, Plan, Step, Wanted, canonical, diff};
 use crate::stack::origin_key;
@@ -53,10 +54,10 @@ pub fn attempted(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
     let Wanted { services, networks, origins, .. } = wanted.resolved(&plan.names);
     for (kind, from, into) in [("service", services, &mut whole.services), ("network", networks, &mut whole.networks)] {
         for (name, value) in from {
-            if !into.contains_key(&name) {
-                let key = origin_key(kind, &name);
+            if let Entry::Vacant(place) = into.entry(name) {
+                let key = origin_key(kind, place.key());
                 whole.origins.extend(origins.get(&key).map(|files| (key, files.clone())));
-                into.insert(name, value);
+                place.insert(value);
             }
         }
     }
