@@ -1,6 +1,6 @@
 //! The node's membership in a cluster: creating, joining, resuming after a restart, leaving.
 //!
-//! APIs call [`NodeSwarm`]. While the node is in a cluster, a [`Member`] runs; there is at most one.
+//! APIs call [`NodeSwarm`]. While the node is in a cluster, a `Member` runs; there is at most one.
 
 mod address_change;
 mod address_watch;
