@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use skep_manager::store::State;
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::{Availability, NodeState, Service, ServiceId, ServiceMode, Task, TaskState};
+use skep_proto::model::{Availability, NodeState, Service, ServiceId, ServiceMode, Task, TaskState, Timestamp};
 
 use super::Invariant;
 use crate::world::World;
@@ -13,7 +13,7 @@ use crate::world::World;
 #[derive(Default)]
 pub struct UpdateParallelism {
     /// For each update, the slots that it has stopped and whose new task neither runs nor has failed.
-    down: BTreeMap<(ServiceId, u64), BTreeSet<u32>>,
+    down: BTreeMap<(ServiceId, u64, Option<Timestamp>), BTreeSet<u32>>,
 }
 
 impl Invariant for UpdateParallelism {
@@ -32,7 +32,9 @@ impl Invariant for UpdateParallelism {
                     && before.task(task.id).is_some_and(|old| old.desired == TaskState::Running)
                     && node.is_some_and(|n| n.state == NodeState::Ready && n.spec.availability != Availability::Drain)
             };
-            let down = self.down.entry((service.id, version)).or_default();
+            // A rollback returns to the version of an earlier update.
+            let began = service.update_status.as_ref().map(|status| status.started_at);
+            let down = self.down.entry((service.id, version, began)).or_default();
             // A plan for the previous spec may be committed with the change of the spec, or just after it.
             if before.services().get(service.id).is_some_and(|old| old.update_status == service.update_status) {
                 down.extend(tasks.iter().filter(is_stopped).map(|task| task.slot));
