@@ -20,7 +20,7 @@ fn clients_of_kubernetes_drive_the_cluster() {
         helm_releases_a_chart(&lab, &kubectl, &helm);
     }
     if let Some(earlier) = optional("KUBECTL_EARLIER") {
-        the_main_verbs_work(&lab, &kubectl.with_program(earlier));
+        the_main_verbs_work(&lab, &kubectl.earlier(earlier));
     }
     let python =
         std::env::var("DOCKER_PY").expect("DOCKER_PY names a Python with kubernetes (tests/scripts/clients.sh)");

@@ -18,6 +18,8 @@ pub struct Kubectl<'a> {
     node: String,
     program: PathBuf,
     pub config: PathBuf,
+    /// Otherwise `exec` uses SPDY.
+    has_websockets: bool,
 }
 
 impl<'a> Kubectl<'a> {
@@ -25,19 +27,21 @@ impl<'a> Kubectl<'a> {
         let config = lab.root(node).join(format!("{role}.kubeconfig"));
         let text = lab.skep(node, &["kubeconfig", "--role", role, "--user", role]).expect("the API turns on");
         std::fs::write(&config, text).expect("the lab's own directory");
-        Self { lab, node: node.to_owned(), program: kubectl_program(), config }
+        Self { lab, node: node.to_owned(), program: kubectl_program(), config, has_websockets: true }
     }
 
-    pub fn with_program(&self, program: PathBuf) -> Self {
-        Self { lab: self.lab, node: self.node.clone(), program, config: self.config.clone() }
+    /// An earlier kubectl. Over a WebSocket it drops output that arrives before it is ready (kubernetes issue 131189).
+    pub fn earlier(&self, program: PathBuf) -> Self {
+        Self { lab: self.lab, node: self.node.clone(), program, config: self.config.clone(), has_websockets: false }
     }
 
     /// The program with its options.
-    fn program(&self) -> [String; 5] {
+    fn program(&self) -> [String; 7] {
         let cache = self.lab.root(&self.node).join("kubectl-cache");
         let [program, config, cache] =
             [self.program.clone(), self.config.clone(), cache].map(|path| path.display().to_string());
-        [program, "--kubeconfig".into(), config, "--cache-dir".into(), cache]
+        let transport = format!("KUBECTL_REMOTE_COMMAND_WEBSOCKETS={}", self.has_websockets);
+        ["env".into(), transport, program, "--kubeconfig".into(), config, "--cache-dir".into(), cache]
     }
 
     pub fn run(&self, arguments: impl Arguments) -> anyhow::Result<String> {
