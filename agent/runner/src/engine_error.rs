@@ -75,7 +75,7 @@ pub fn volume(error: VolumeError) -> EngineError {
         VolumeError::InvalidName(_) | VolumeError::InvalidOption(_) => EngineError::Invalid(error.to_string()),
         VolumeError::NoSuchDriver(_) => EngineError::NoSuchPlugin(error.to_string()),
         VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } => EngineError::Conflict(error.to_string()),
-        // Only the kernel's reason tells the client what to correct.
+        // The client needs the kernel's reason to correct its request.
         VolumeError::Mount { .. } => {
             let text = chain(&error);
             internal(text, error)
@@ -91,7 +91,7 @@ pub fn sandbox(error: SandboxError) -> EngineError {
         SandboxError::Invalid(text) => EngineError::Invalid(text),
         SandboxError::NoSuchBridge(name) => EngineError::NoSuchNetwork(name),
         SandboxError::Unavailable(source) | SandboxError::Failed(source) => {
-            // Only the kernel's reason tells the client what to correct.
+            // The client needs the kernel's reason to correct its request.
             internal(format!("configuring the node's network: {}", chain(&*source)), source)
         }
     }

@@ -4,7 +4,7 @@
 //! that `docker stack rm` removes them. Clients of earlier releases read and write them too.
 //!
 //! Before its first change, an apply stores an *attempt* in the same format, and it removes that at its end. An attempt
-//! that is left tells the next plan what an incomplete apply may have written. Its label is no number, so earlier
+//! that is left records what an incomplete apply may have written. Its label is not a number, so earlier
 //! releases ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
