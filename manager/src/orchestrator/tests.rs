@@ -349,6 +349,24 @@ fn a_rejected_task_is_replaced_after_the_delay_and_not_before() {
 }
 
 #[test]
+fn a_start_first_update_that_waited_for_a_node_keeps_the_old_task_until_the_new_one_runs() {
+    let mut world = World::new();
+    let node = world.add_node("only", |_| {});
+    let update = UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() };
+    let id = replicated(&mut world, 1, |s| s.update = Some(update));
+    world.settle();
+    world.update_node(node, |node| node.spec.availability = Availability::Pause);
+    change_args(&mut world, id, "new");
+    world.settle();
+    world.agents_run = false;
+    world.update_node(node, |node| node.spec.availability = Availability::Active);
+    world.settle();
+    let states: Vec<_> = world.tasks(id).iter().map(|task| (task.status.state, task.desired)).collect();
+    assert!(states.contains(&(TaskState::Running, TaskState::Running)), "{states:?}");
+    assert!(states.contains(&(TaskState::Assigned, TaskState::Running)), "{states:?}");
+}
+
+#[test]
 fn an_update_uses_the_room_that_the_old_task_leaves() {
     let host_port = PortConfig {
         name: String::new(),

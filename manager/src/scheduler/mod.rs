@@ -129,9 +129,15 @@ pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), st
     let mut cache = Cache::default();
     cache.refresh(state);
     let mut columns = Columns::of(state, &cache);
-    columns.without(node.handle(), earlier.0, state.spec_of(earlier.1).filter(|_| starts_after));
     let only = Bits::one(node.handle());
-    !columns.fitting(state, &mut cache, spec, &mut Refused::default(), Some(&only)).is_empty()
+    let mut fits =
+        |columns: &Columns| !columns.fitting(state, &mut cache, spec, &mut Refused::default(), Some(&only)).is_empty();
+    // The refusal may be out of date, as when the node has just become active again.
+    if spec.task.placement.max_replicas == 0 && fits(&columns) {
+        return false;
+    }
+    columns.without(node.handle(), earlier.0, state.spec_of(earlier.1).filter(|_| starts_after));
+    fits(&columns)
 }
 
 /// Deletes explanations of specs without waiting tasks.
