@@ -75,6 +75,11 @@ impl Reports {
         self.enqueue(report);
     }
 
+    /// Keeps a status that the managers have, in case they lose it.
+    pub fn remember(&self, report: StatusReport) {
+        self.inner().entries.entry(report.task).or_insert(Entry { report, sent: true, due: None });
+    }
+
     /// Writes a status to disk, then sends it.
     ///
     /// # Errors
@@ -114,10 +119,18 @@ impl Reports {
     }
 
     /// The managers know the state `observed` of the task. Returns the write that deletes the confirmed status.
+    ///
+    /// Managers that were restored from a backup know less than they had confirmed. They get the status again.
     pub fn acknowledge(&self, task: TaskId, observed: TaskState) -> Option<Write> {
         let mut inner = self.inner();
         inner.known.insert(task, observed);
-        let entry = inner.entries.get_mut(&task).filter(|entry| entry.report.status.state <= observed)?;
+        let entry = inner.entries.get_mut(&task)?;
+        if entry.report.status.state > observed {
+            let is_lost = entry.due.is_none();
+            entry.due.get_or_insert_with(Instant::now);
+            self.wake.notify_one();
+            return is_lost.then(|| Write::status(&entry.report));
+        }
         if entry.sent {
             entry.due = None;
         }
@@ -254,6 +267,20 @@ mod tests {
         assert_eq!(began.elapsed(), RESEND);
         assert!(reports.acknowledge(TaskId(1), TaskState::Failed).is_some());
         assert!(tokio::time::timeout(Duration::from_secs(60), reports.next()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn managers_that_were_restored_get_the_statuses_that_they_have_lost() {
+        let reports = Reports::new(scratch_state(), []);
+        reports.publish(report(1, TaskState::Shutdown));
+        reports.next().await;
+        reports.acknowledge(TaskId(1), TaskState::Shutdown);
+        reports.remember(report(2, TaskState::Failed));
+        assert!(tokio::time::timeout(Duration::from_secs(60), reports.next()).await.is_err());
+        for task in [1, 2] {
+            assert!(reports.acknowledge(TaskId(task), TaskState::Running).is_some(), "it is stored again");
+        }
+        assert_eq!(reports.next().await, [report(1, TaskState::Shutdown), report(2, TaskState::Failed)]);
     }
 
     #[tokio::test(start_paused = true)]

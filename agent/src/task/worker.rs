@@ -88,7 +88,9 @@ impl Worker {
     /// Safe: the next worker of the task continues from the state on the node and on disk.
     pub(super) async fn run(mut self) {
         self.observe().await;
-        if !self.situation.reached.is_terminal() {
+        if self.situation.reached.is_terminal() {
+            self.deps.reports.remember(self.report_now());
+        } else {
             // The managers do not have the volatile data of an adopted task.
             self.publish();
         }
