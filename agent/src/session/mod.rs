@@ -124,20 +124,9 @@ impl Session {
     /// Keeps a session until `cancel`.
     pub async fn run(mut self, cancel: CancellationToken) {
         loop {
-            let (manager, pause) = self.rotation.take_next();
-            let attempt = async {
-                tokio::time::sleep(pause).await;
-                match manager {
-                    Some(manager) => Some(self.attempt(manager).await),
-                    None => None,
-                }
-            };
-            let ended = tokio::select! {
-                () = cancel.cancelled() => break,
-                ended = attempt => ended,
-            };
-            let (Some(manager), Some(ended)) = (manager, ended) else { continue };
-            self.after(manager, &ended);
+            if cancel.run_until_cancelled(self.try_next()).await.is_none() {
+                break;
+            }
             if self.deps.status.borrow().left {
                 // Another session would report that the node is back.
                 cancel.cancelled().await;
@@ -146,6 +135,25 @@ impl Session {
         }
         self.deps.status.send_modify(|status| status.manager = None);
         self.streams.shutdown().await;
+    }
+
+    /// Tries the next manager, and serves its session until it ends.
+    async fn try_next(&mut self) {
+        let view = self.deps.desired.view();
+        let nodes = view.peers.values().filter_map(|peer| peer.data_path.first().copied());
+        if let Some(candidate) = self.rotation.take_candidate(nodes) {
+            match self.attempt(candidate).await {
+                // A worker: that says nothing about the managers.
+                Ended::Transport(_) | Ended::Silent if self.deps.status.borrow().manager.is_none() => {}
+                ended => return self.after(candidate, &ended),
+            }
+        }
+        let (manager, pause) = self.rotation.take_next();
+        tokio::time::sleep(pause).await;
+        if let Some(manager) = manager {
+            let ended = self.attempt(manager).await;
+            self.after(manager, &ended);
+        }
     }
 
     fn after(&mut self, manager: SocketAddr, ended: &Ended) {

@@ -1,6 +1,6 @@
 //! Which manager is tried next, and after which pause. Without a clock; pauses are drawn from the given generator.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use rand::Rng;
@@ -10,15 +10,19 @@ use rand::rngs::StdRng;
 const FIRST: Duration = Duration::from_millis(200);
 /// Longest pause of all. When managers return, all nodes reconnect within this time.
 const LAST: Duration = Duration::from_secs(5);
+/// Rounds of failures after which other nodes are tried too.
+const ROUNDS_UNTIL_SEARCH: u32 = 6;
 
 #[derive(Debug)]
 pub struct Rotation {
     managers: Vec<SocketAddr>,
-    /// Addresses from the operator, and this node's own if it is a manager. They are tried after `managers`.
+    /// Addresses from the operator and from redirects, and this node's own if it is a manager. They follow `managers`.
     seeds: Vec<SocketAddr>,
     next: usize,
-    /// The target of the latest redirect. It is tried once, before all others.
+    /// The target of the latest redirect, if it was not tried yet. It comes before all others.
     redirect: Option<SocketAddr>,
+    /// Position among the other nodes: see [`Self::take_candidate`].
+    candidate: usize,
     failures: u32,
     rng: StdRng,
 }
@@ -28,7 +32,7 @@ impl Rotation {
     /// because the known managers may be out of date.
     pub fn new(managers: Vec<SocketAddr>, seeds: Vec<SocketAddr>, mut rng: StdRng) -> Self {
         let next = rng.random_range(0..managers.len().max(1));
-        Self { managers, seeds, next, redirect: None, failures: 0, rng }
+        Self { managers, seeds, next, redirect: None, candidate: rng.random::<u16>().into(), failures: 0, rng }
     }
 
     /// The next manager, and the pause before it is tried.
@@ -42,6 +46,19 @@ impl Rotation {
             Some(manager) => (Some(*manager), pause),
             None => (None, LAST),
         }
+    }
+
+    /// After many rounds of failures, one of `nodes` for each further round: while this node was away, all managers that
+    /// it knows may have been demoted, and others promoted.
+    pub fn take_candidate(&mut self, nodes: impl Iterator<Item = IpAddr>) -> Option<SocketAddr> {
+        let known = self.addresses();
+        let (port, round) = (known.first()?.port(), u32::try_from(known.len()).ok()?);
+        if self.failures < ROUNDS_UNTIL_SEARCH.saturating_mul(round) || !self.failures.is_multiple_of(round) {
+            return None;
+        }
+        let others: Vec<_> = nodes.map(|ip| SocketAddr::new(ip, port)).filter(|other| !known.contains(other)).collect();
+        self.candidate = self.candidate.wrapping_add(1);
+        others.get(self.candidate.checked_rem(others.len())?).copied()
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
@@ -58,6 +75,8 @@ impl Rotation {
     /// The manager redirected this node to another one; `None` for any other.
     pub fn redirected(&mut self, to: Option<SocketAddr>) {
         self.redirect = to;
+        // It may be the only manager that is left, also if it does not answer now.
+        self.seeds.extend(to.filter(|to| !self.addresses().contains(to)));
         // This counts as a failure, so that two managers that redirect to each other cause growing pauses.
         self.failed();
     }
@@ -128,13 +147,33 @@ mod tests {
         assert_eq!(rotation.take_next().1, Duration::ZERO);
     }
 
+    fn fail(rotation: &mut Rotation) -> Option<SocketAddr> {
+        let manager = rotation.take_next().0;
+        rotation.failed();
+        manager
+    }
+
     #[test]
-    fn a_redirect_is_followed_once() {
+    fn a_redirect_is_followed_first_and_its_target_is_kept() {
         let mut rotation = rotation();
         rotation.redirected(Some(address(7)));
-        assert_eq!(rotation.take_next().0, Some(address(7)));
-        rotation.failed();
-        assert_ne!(rotation.take_next().0, Some(address(7)));
+        assert_eq!(fail(&mut rotation), Some(address(7)));
+        let mut round: Vec<_> = (0..5).filter_map(|_| fail(&mut rotation)).collect();
+        round.sort();
+        assert_eq!(round, [1, 2, 3, 7, 9].map(address));
+    }
+
+    #[test]
+    fn a_node_that_finds_no_manager_for_long_tries_one_other_node_in_each_round() {
+        let (mut rotation, mut tried) = (rotation(), Vec::new());
+        for failures in 1..=32 {
+            fail(&mut rotation);
+            let candidate = rotation.take_candidate((1..=6).map(|last| address(last).ip()));
+            assert_eq!(candidate.is_some(), [24, 28, 32].contains(&failures));
+            tried.extend(candidate);
+        }
+        tried.sort();
+        assert_eq!(tried, [4, 5, 6].map(address));
     }
 
     #[test]
