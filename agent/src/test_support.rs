@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use redb::Database;
 use redb::backends::InMemoryBackend;
+use skep_io::thread::Workers;
 use skep_proto::model::session::{AssignedSpec, AssignedTask, SpecKey, StatusReport, TaskVitals};
 use skep_proto::model::{ContainerSpec, NodeId, ServiceId, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp};
 
 use crate::executor::TaskUnit;
-use crate::state::{self, LocalState, Placement};
+use crate::state::{self, LocalState};
 
 pub const NODE: NodeId = NodeId(77);
 
@@ -28,7 +29,7 @@ pub fn database() -> Arc<Database> {
 
 /// A local state in memory that is written at once.
 pub fn scratch_state() -> LocalState {
-    let (state, _, writer) = state::with_database(database(), "memory", Placement::Inline).unwrap();
+    let (state, _, writer) = state::with_database(database(), "memory", Workers::INLINE).unwrap();
     tokio::spawn(writer.run());
     state
 }

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
+use skep_io::thread::Workers;
 use skep_manager::raft::disk::Folder;
-use skep_manager::raft::log::{LogStore, Seal, SegmentSizes, Workers};
+use skep_manager::raft::log::{LogStore, Seal, SegmentSizes};
 use skep_manager::raft::seal::{Sealer, SecretKey};
 use skep_manager::raft::types::{Payload, TypeConfig};
 use support::{Group, Node, leader_of, propose};

@@ -11,10 +11,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use skep_backend::control::ClusterCounts;
 use skep_backend::events::EventLog;
 use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_identity::Connector;
+use skep_io::thread::Workers;
 use skep_proto::model::Clock;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
 use tokio::runtime::{Handle, Runtime};
@@ -32,7 +34,6 @@ use crate::membership::{self, Membership, MembershipService};
 use crate::raft::config::Config as RaftConfig;
 use crate::raft::disk::Disk;
 use crate::raft::keys::{DataKeys, KeyError, UnlockKey};
-use crate::raft::log::Workers;
 use crate::raft::proposer::Limits;
 use crate::raft::types::Peer;
 use crate::raft::{Proposer, Raft, RaftError, StartError};
@@ -154,7 +155,17 @@ impl Manager {
     ///
     /// # Errors
     /// [`ManagerError`], with what the operator can do.
-    pub async fn start(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
+    pub fn start(
+        config: Config,
+        deps: ManagerDeps,
+        new: Option<NewCluster>,
+    ) -> BoxFuture<'static, Result<Self, ManagerError>> {
+        // A future is compiled in the crate that polls it, with all generic code that it starts. The box keeps openraft
+        // here, at this crate's level of optimisation.
+        Box::pin(Self::assemble(config, deps, new))
+    }
+
+    async fn assemble(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
         let ManagerDeps { listener, connector, clock, remote, stacks, disk, raft: settings } = deps;
         let workers = settings.workers;
         let runtime = raft_runtime(workers)?;
@@ -199,6 +210,7 @@ impl Manager {
             remote: remote(Arc::new(streams.clone())),
             vitals: Arc::clone(&relay) as Arc<_>,
             events,
+            workers,
         }));
         parts.spawn(control.record_events(stop.clone()));
         let services = Services::default()

@@ -6,6 +6,7 @@ use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode};
 use rand::SeedableRng;
 use redb::Database;
+use skep_io::thread::Workers;
 use skep_proto::model::{TaskId, TaskState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -16,7 +17,7 @@ use crate::executor::fake::FakeNode;
 use crate::executor::files::Files;
 use crate::network::{Network, NetworkError};
 use crate::session::streams::Http;
-use crate::state::{self, Placement};
+use crate::state;
 use crate::test_support::{NODE, address, database, noon, task};
 
 /// A network that always matches the view.
@@ -61,7 +62,7 @@ impl World {
     }
 
     pub(crate) fn start(&mut self) {
-        let state = state::with_database(Arc::clone(&self.database), "memory", Placement::Inline).unwrap();
+        let state = state::with_database(Arc::clone(&self.database), "memory", Workers::INLINE).unwrap();
         let deps = AgentDeps {
             executor: Arc::clone(&self.node) as _,
             network: Arc::new(NoNetwork),

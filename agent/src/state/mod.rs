@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redb::{Database, TableDefinition};
+use skep_io::thread::Workers;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
@@ -69,18 +70,8 @@ pub struct Writer {
     /// `None` for a database in memory.
     path: Option<PathBuf>,
     jobs: mpsc::Receiver<Job>,
-    placement: Placement,
-}
-
-/// Where commits run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placement {
-    /// On a thread that can wait for the disk.
-    Thread,
-    /// In the calling task: for databases and files in memory, so that simulations stay deterministic.
-    Inline,
-    /// Nowhere: for simulated agents, which are never restarted.
-    Nowhere,
+    /// Where commits run; `None` for agents that store nothing.
+    workers: Option<Workers>,
 }
 
 /// A state, what it contained, and its writer.
@@ -90,7 +81,7 @@ pub type Opened = (LocalState, Loaded, Writer);
 #[cfg(any(test, feature = "testing"))]
 pub fn forgotten() -> Opened {
     let (sender, jobs) = mpsc::channel(QUEUE);
-    let writer = Writer { database: None, path: None, jobs, placement: Placement::Nowhere };
+    let writer = Writer { database: None, path: None, jobs, workers: None };
     (LocalState { jobs: sender }, Loaded::default(), writer)
 }
 
@@ -98,10 +89,10 @@ pub fn forgotten() -> Opened {
 ///
 /// # Errors
 /// [`StateError::Read`], [`StateError::Format`].
-pub fn open(path: &Path, placement: Placement) -> Result<Opened, StateError> {
+pub fn open(path: &Path, workers: Workers) -> Result<Opened, StateError> {
     let read = |source: redb::Error| StateError::Read { path: path.display().to_string(), source: Arc::new(source) };
     let database = open_file(path).map_err(|error| read(error.into()))?;
-    let (state, loaded, writer) = with_database(database, &path.display().to_string(), placement)?;
+    let (state, loaded, writer) = with_database(database, &path.display().to_string(), workers)?;
     Ok((state, loaded, Writer { path: Some(path.to_owned()), ..writer }))
 }
 
@@ -113,7 +104,7 @@ fn open_file(path: &Path) -> Result<Arc<Database>, redb::DatabaseError> {
 ///
 /// # Errors
 /// As [`open`].
-pub fn with_database(database: Arc<Database>, name: &str, placement: Placement) -> Result<Opened, StateError> {
+pub fn with_database(database: Arc<Database>, name: &str, workers: Workers) -> Result<Opened, StateError> {
     let read = |source: redb::Error| StateError::Read { path: name.to_owned(), source: Arc::new(source) };
     let format = load::format(&database).map_err(read)?;
     if let Some(found) = format.filter(|format| *format > FORMAT) {
@@ -124,7 +115,11 @@ pub fn with_database(database: Arc<Database>, name: &str, placement: Placement) 
     }
     let loaded = load::load(&database).map_err(read)?;
     let (sender, jobs) = mpsc::channel(QUEUE);
-    Ok((LocalState { jobs: sender }, loaded, Writer { database: Some(database), path: None, jobs, placement }))
+    Ok((
+        LocalState { jobs: sender },
+        loaded,
+        Writer { database: Some(database), path: None, jobs, workers: Some(workers) },
+    ))
 }
 
 impl LocalState {
@@ -181,28 +176,15 @@ impl Writer {
 
     /// A failed batch may be on disk nevertheless, so that all writes can be repeated.
     async fn commit(&mut self, writes: Vec<Write>) -> Result<(), redb::Error> {
+        let Some(workers) = self.workers else { return Ok(()) };
         let database = match (self.database.take(), &self.path) {
             (Some(database), _) => database,
             (None, Some(path)) => open_file(path)?,
-            (None, None) if self.placement == Placement::Nowhere => return Ok(()),
             (None, None) => return Err(redb::Error::PreviousIo),
         };
-        let result = self.commit_to(&database, writes).await;
-        self.database = result.is_ok().then_some(database);
-        result
-    }
-
-    async fn commit_to(&self, database: &Arc<Database>, writes: Vec<Write>) -> Result<(), redb::Error> {
-        match self.placement {
-            Placement::Inline | Placement::Nowhere => write::commit(database, &writes),
-            Placement::Thread => {
-                let database = Arc::clone(database);
-                match tokio::task::spawn_blocking(move || write::commit(&database, &writes)).await {
-                    Ok(result) => result,
-                    Err(_) => Err(redb::Error::Io(std::io::Error::other("the writing thread has panicked"))),
-                }
-            }
-        }
+        let commit = move || write::commit(&database, &writes).map(|()| database);
+        self.database = Some(workers.run(commit).await??);
+        Ok(())
     }
 }
 

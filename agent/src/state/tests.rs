@@ -36,7 +36,7 @@ fn peer(id: u128) -> AssignmentChange {
 /// The assignments after `sets`, in memory and as another process reads them.
 async fn after(sets: Vec<Assignments>) -> (AssignmentSet, AssignmentSet) {
     let database = database();
-    let (state, loaded, writer) = with_database(Arc::clone(&database), "memory", Placement::Inline).unwrap();
+    let (state, loaded, writer) = with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
     tokio::spawn(writer.run());
     let mut assigned = AssignmentSet::from(&loaded);
     for set in sets {
@@ -93,7 +93,7 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let database = database();
-            let (state, loaded, writer) = with_database(Arc::clone(&database), "memory", Placement::Inline).unwrap();
+            let (state, loaded, writer) = with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
             tokio::spawn(writer.run());
             let mut assigned = AssignmentSet::from(&loaded);
             for (index, (complete, changes)) in (1..).zip(sets) {
@@ -165,7 +165,7 @@ async fn pruning_drops_unused_specs_and_keeps_those_of_tasks_that_are_being_remo
 #[tokio::test]
 async fn a_confirmed_status_is_deleted_and_a_newer_one_is_kept() {
     let database = database();
-    let (state, _, writer) = with_database(Arc::clone(&database), "memory", Placement::Inline).unwrap();
+    let (state, _, writer) = with_database(Arc::clone(&database), "memory", Workers::INLINE).unwrap();
     tokio::spawn(writer.run());
     let forget = Write::ForgetStatus { task: TaskId(1), up_to: TaskState::Running };
     state.write(vec![Write::status(&report(1, TaskState::Failed)), forget.clone()]).await.unwrap();
@@ -179,19 +179,19 @@ async fn a_file_is_read_back_and_a_later_format_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("agent.redb");
     let manager = ManagerPeer { node: NodeId(1), address: address(1) };
-    let (state, _, writer) = open(&path, Placement::Thread).unwrap();
+    let (state, _, writer) = open(&path, Workers::Threads).unwrap();
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::manager(&manager), Write::number("index", 9)]).await.unwrap();
     drop(state);
     running.await.unwrap();
 
-    let (state, loaded, writer) = open(&path, Placement::Thread).unwrap();
+    let (state, loaded, writer) = open(&path, Workers::Threads).unwrap();
     assert_eq!((loaded.index, loaded.managers), (9, vec![manager]));
     let running = tokio::spawn(writer.run());
     state.write(vec![Write::number("format", FORMAT + 1)]).await.unwrap();
     drop(state);
     running.await.unwrap();
-    assert!(matches!(open(&path, Placement::Thread).map(|_| ()), Err(StateError::Format { found: 2, .. })));
+    assert!(matches!(open(&path, Workers::Threads).map(|_| ()), Err(StateError::Format { found: 2, .. })));
 }
 
 #[tokio::test]

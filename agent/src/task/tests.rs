@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use skep_io::thread::Workers;
 use skep_proto::model::{HealthStatus, TaskId, TaskState};
 use tokio::sync::watch;
 
@@ -13,7 +14,6 @@ use crate::executor::fake::{FakeNode, Op};
 use crate::executor::{Containers, Executor, ExecutorError, Exit};
 use crate::reports::Reports;
 use crate::session::tests::World;
-use crate::state::Placement;
 use crate::test_support::{NODE, address, database, noon, task, unit};
 
 const SLOW: Duration = Duration::from_secs(30);
@@ -269,7 +269,7 @@ proptest! {
 /// The writer of the local state never runs, as with a disk that does not answer.
 #[tokio::test(start_paused = true)]
 async fn containers_are_not_started_before_that_is_on_disk() {
-    let (state, _, _writer) = crate::state::with_database(database(), "memory", Placement::Inline).unwrap();
+    let (state, _, _writer) = crate::state::with_database(database(), "memory", Workers::INLINE).unwrap();
     let node = FakeNode::new(Duration::from_millis(10));
     let deps = Deps {
         node: NODE,

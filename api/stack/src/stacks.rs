@@ -8,12 +8,13 @@ use skep_backend::control::Resolve;
 use skep_backend::stacks::APPLIES_VERSION;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
+use skep_io::thread::Workers;
 use skep_manifest::export::{Export, Exported};
 use skep_manifest::plan::Wanted;
 use skep_manifest::{compose, kube};
 use skep_operations::Backend;
 use skep_proto::labels::FAILED_LABEL;
-use skep_proto::model::NodeId;
+use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision};
 use crate::pins::OpenImages;
@@ -28,15 +29,31 @@ const PARALLEL_WRITES: usize = 64;
 
 /// The stacks of the cluster, as one manager serves them.
 pub struct Stacks {
-    backend: Backend,
     control: Arc<dyn ControlPlane>,
+    node: Option<NodeId>,
+    clock: Clock,
+    workers: Workers,
+    /// Looks up images, and names the author.
+    backend: Option<Backend>,
 }
 
 impl Stacks {
     /// # Errors
     /// When this node is not a manager.
     pub fn new(backend: Backend) -> Result<Self, StackError> {
-        Ok(Self { control: backend.control()?, backend })
+        let stacks =
+            Self::without_images(backend.control()?, backend.node(), Arc::clone(&backend.clock), Workers::Threads);
+        Ok(Self { backend: Some(backend), ..stacks })
+    }
+
+    /// For the manager of `node` where there is no engine, as in the simulation. It pins no images.
+    pub fn without_images(
+        control: Arc<dyn ControlPlane>,
+        node: Option<NodeId>,
+        clock: Clock,
+        workers: Workers,
+    ) -> Self {
+        Self { control, node, clock, workers, backend: None }
     }
 
     /// Returns the plan, and unless the request or a refusal says otherwise, stores it for the leader.
@@ -54,10 +71,10 @@ impl Stacks {
             .await?;
         let resolve = request.resolve;
         // A revision has the digests that it had.
-        if !request.wanted.is_return {
-            open.pin(&self.backend, &mut request.wanted, resolve).await;
+        if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
+            open.pin(backend, &mut request.wanted, resolve).await;
         }
-        let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.backend.clock)());
+        let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let (Decision { mut answer, mut targets }, index) = self
             .compute(move |state| {
                 if !request.dry_run {
@@ -69,11 +86,11 @@ impl Stacks {
         if targets.is_empty() {
             return Ok(answer);
         }
-        check_managers(&*self.control.state(), self.backend.node())?;
+        check_managers(&*self.control.state(), self.node)?;
         if resolve != ResolveImage::Never {
             answer.warnings = self.pin(&mut targets).await;
         }
-        let author = self.backend.author.as_deref().map(str::to_owned);
+        let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
         let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
         let storing = tokio::spawn(store(Arc::clone(&self.control), stack, index, record, targets));
         let number = storing.await.map_err(internal)??;
@@ -84,11 +101,12 @@ impl Stacks {
     /// Pins the images of new and changed services, here and not on the leader: what a name stands for depends on the
     /// node that the user works on. Returns warnings.
     async fn pin(&self, targets: &mut [Target]) -> Vec<String> {
+        let Some(backend) = &self.backend else { return Vec::new() };
         let mut searches = Vec::new();
         for Target { name, wanted, .. } in targets {
             if let Object::Service { spec, replaces } = wanted {
                 let changed = replaces.is_some().then_some(name.as_str());
-                searches.push(self.backend.pin_images(&mut spec.0, changed, Resolve::Changed));
+                searches.push(backend.pin_images(&mut spec.0, changed, Resolve::Changed));
             }
         }
         let mut warnings = stream::iter(searches).buffered(PARALLEL_PINS).concat().await;
@@ -189,7 +207,7 @@ impl Stacks {
         work: impl FnOnce(&dyn ClusterState) -> Result<T, StackError> + Send + 'static,
     ) -> Result<T, StackError> {
         let state = self.control.current_state().await?;
-        tokio::task::spawn_blocking(move || work(&*state)).await.map_err(internal)?
+        self.workers.run(move || work(&*state)).await.map_err(internal)?
     }
 }
 
@@ -241,6 +259,6 @@ fn check_managers(state: &dyn ClusterState, own: Option<NodeId>) -> Result<(), S
     if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }
 }
 
-fn internal(error: tokio::task::JoinError) -> ControlError {
+fn internal(error: impl std::error::Error + Send + Sync + 'static) -> ControlError {
     ControlError::Internal { context: "the stack cannot be planned: see the daemon's log".into(), source: error.into() }
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use rustix::net::sockopt;
 use skep_agent::executor::files::Files;
-use skep_agent::state::Placement;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, TcpDialer};
+use skep_io::thread::Workers;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::{Disk, Folder};
 use skep_manager::rpc::{Listener, TcpAcceptor};
@@ -72,7 +72,7 @@ impl Host for NodeServices {
             network: self.network.clone(),
             streams: self.streams(),
             instance: self.instance,
-            commits: Placement::Thread,
+            commits: Workers::Threads,
         }
     }
 

@@ -14,9 +14,9 @@ use skep_agent::executor::files::Files;
 use skep_agent::network::Network;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::streams::StreamService;
-use skep_agent::state::Placement;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, LiveIdentity};
+use skep_io::thread::Workers;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
 use skep_manager::rpc::Listener;
@@ -83,7 +83,7 @@ pub struct AgentParts {
     pub streams: Arc<dyn StreamService>,
     pub instance: u64,
     /// Where the agent's state is committed.
-    pub commits: Placement,
+    pub commits: Workers,
 }
 
 /// A running membership, for [`Host::accompany`].

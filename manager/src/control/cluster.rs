@@ -32,7 +32,7 @@ impl Control {
             let mut bytes = Vec::new();
             state.write_to(&mut bytes).map(|()| bytes)
         };
-        let written = tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other).flatten();
+        let written = self.parts.workers.run(write).await.flatten();
         written
             .map_err(|source| ControlError::Internal { context: "writing the backup".into(), source: Box::new(source) })
     }

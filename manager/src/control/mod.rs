@@ -51,6 +51,7 @@ use skep_backend::events::{EventFeed, EventLog};
 use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::usage::NetworkUsage;
+use skep_io::thread::Workers;
 use skep_proto::convert::encode;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
@@ -94,6 +95,7 @@ pub struct Parts {
     pub remote: Arc<dyn RemoteImages>,
     pub vitals: Arc<dyn Vitals>,
     pub events: Arc<EventLog>,
+    pub workers: Workers,
 }
 
 /// The control plane of one manager.

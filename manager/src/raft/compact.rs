@@ -39,7 +39,7 @@ impl Default for Retention {
     }
 }
 
-/// Growth of the log since the last snapshot.
+/// An amount of log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Growth {
     pub bytes: u64,
@@ -58,8 +58,8 @@ fn kept(snapshot: u64, limit: u64) -> u64 {
     snapshot.max(SMALL).min(limit)
 }
 
-/// Triggers snapshots and purges until `stop`.
-pub(super) async fn keep(shared: Arc<Shared>, after_bytes: u64, keep_bytes: u64, stop: CancellationToken) {
+/// Triggers snapshots and purges until `stop`. At most `behind` stays of the log that a snapshot contains.
+pub(super) async fn keep(shared: Arc<Shared>, after_bytes: u64, behind: Growth, stop: CancellationToken) {
     let mut at_last = 0;
     let mut last_seen = None;
     // Index at which the last snapshot was requested.
@@ -75,7 +75,8 @@ pub(super) async fn keep(shared: Arc<Shared>, after_bytes: u64, keep_bytes: u64,
         let size = shared.snapshots.current().map_or(0, |(_, file)| file.length);
         if let Some(index) = snapshot.filter(|index| last_seen < Some(*index)) {
             last_seen = Some(index);
-            if let Some(point) = shared.log.purge_point(kept(size, keep_bytes), index) {
+            let by_bytes = shared.log.purge_point(kept(size, behind.bytes), index);
+            if let Some(point) = by_bytes.max(index.checked_sub(behind.entries)) {
                 // An error means that the member has stopped, which is reported elsewhere.
                 let _ = shared.raft.trigger().purge_log(point).await;
             }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::log::{SegmentSizes, Workers};
+use skep_io::thread::Workers;
+
+use super::log::SegmentSizes;
 use super::types::RaftId;
 
 /// Timing of heartbeats and elections. Short times replace a lost leader quickly, long ones tolerate delays.
@@ -83,8 +85,8 @@ impl Config {
             quorum_loss_probe_interval: Some(2 * ms(self.timing.election_max)),
             // The built-in policy counts entries, whose size differs by a factor of a thousand.
             snapshot_policy: openraft::SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: self.keep_log_entries,
-            purge_batch_size: 1_000.min(self.keep_log_entries.max(1)),
+            // `compact` purges. Beside it, the built-in policy would take back a purge that waits for a follower.
+            max_in_snapshot_log_to_keep: u64::MAX,
             // Messages are limited by bytes, see `LogStore::limited_get_log_entries`.
             max_payload_entries: 1_024,
             // For the whole transfer and installation. Keepalive detects a broken connection long before.

@@ -161,7 +161,7 @@ impl Raft {
         tasks.spawn(compact::keep(
             Arc::clone(&shared),
             config.snapshot_after_bytes,
-            config.keep_log_bytes,
+            compact::Growth { bytes: config.keep_log_bytes, entries: config.keep_log_entries },
             stop.clone(),
         ));
         tasks.close();

@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use skep_io::thread::Workers;
+
 use super::disk::Disk;
 use super::facade::StartError;
-use super::log::{Seal, Workers, read_entries};
+use super::log::{Seal, read_entries};
 use super::machine::{Machine, SnapshotSource};
 use super::seal::Sealer;
 use super::snapshot::SnapshotStore;
@@ -28,7 +30,7 @@ pub fn read_last(
 ) -> Result<u64, StartError> {
     let seal = Seal { cluster, sealer: Arc::clone(sealer) };
     let snapshots =
-        SnapshotStore::open(Arc::clone(disk), seal.clone(), Workers::Threads).map_err(StartError::Snapshot)?;
+        SnapshotStore::open(Arc::clone(disk), seal.clone(), Workers::INLINE).map_err(StartError::Snapshot)?;
     let mut last = 0;
     if let Some((meta, file)) = snapshots.current() {
         let mut reader = file.open().map_err(StartError::Snapshot)?;
@@ -60,7 +62,7 @@ pub async fn write_first(
     (id, peer): (RaftId, Peer),
 ) -> io::Result<()> {
     let seal = Seal { cluster, sealer };
-    let snapshots = SnapshotStore::open(disk, seal, Workers::Threads)?;
+    let snapshots = SnapshotStore::open(disk, seal, Workers::INLINE)?;
     // Term 0 is lower than that of any election.
     let at = Some(log_id(0, index));
     let alone = Membership::new(vec![[id].into()], BTreeMap::from([(id, peer)])).map_err(io::Error::other)?;

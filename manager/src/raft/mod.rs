@@ -27,7 +27,6 @@ pub mod network;
 mod node;
 pub mod proposer;
 pub mod quorum;
-pub mod runtime;
 pub mod seal;
 mod snapshot;
 pub mod types;

@@ -14,10 +14,11 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
+use skep_io::thread::Workers;
 
 use super::compact::Retention;
 use super::disk::{Disk, DiskFile};
-use super::log::{Seal, Workers};
+use super::log::Seal;
 use super::seal::OVERHEAD;
 use super::types::SnapshotMeta;
 
@@ -133,6 +134,7 @@ impl SnapshotStore {
         let mut current = self.lock();
         let index = |meta: &SnapshotMeta| meta.last_log_id.map(|id| id.index);
         if let Some(newer) = current.as_ref().filter(|(known, _)| index(known) > index(&meta)) {
+            tracing::info!("dropped a snapshot that was finished after a newer one");
             file.delete_unless_current();
             return Ok(newer.clone());
         }

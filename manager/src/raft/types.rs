@@ -5,8 +5,6 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::runtime::Runtime;
-
 /// Id of a member of the Raft group. Never reused in a cluster; the member's [`Peer`] names the node.
 pub type RaftId = u64;
 
@@ -64,7 +62,7 @@ openraft::declare_raft_types!(
         Node = Peer,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, RaftId>,
-        AsyncRuntime = Runtime,
+        AsyncRuntime = openraft::TokioRuntime,
 );
 
 pub(crate) type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;

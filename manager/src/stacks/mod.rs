@@ -14,12 +14,12 @@ use skep_backend::ControlError;
 use skep_backend::control::Resolve;
 use skep_backend::stacks::{Action, Failure, PinImages, StackPlan, StackPlanner, Step};
 use skep_backend::state::ClusterState;
+use skep_io::thread::Workers;
 use skep_proto::model::{Clock, Timestamp};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::{Control, View};
-use crate::raft::log::Workers;
 use crate::reconcile::{Reconciler, Round, drive, isolate};
 use crate::store::{Kind, State, Store, Touched};
 

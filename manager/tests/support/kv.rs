@@ -1,6 +1,6 @@
 //! A small replicated map, the state machine of these tests.
 
-#![allow(dead_code, clippy::unwrap_used)] // test code, shared by files that each use a part of it
+#![expect(clippy::unwrap_used, reason = "test code")]
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -1,8 +1,37 @@
 //! Blocking work for asynchronous callers.
 
 use std::any::Any;
+use std::io;
+use std::time::Duration;
 
 use tokio::task::JoinError;
+
+/// Where blocking work runs, for the parts that the simulation includes.
+#[derive(Debug, Clone, Copy)]
+pub enum Workers {
+    Threads,
+    /// In the calling task, so that a simulation or a test controls time and order.
+    Local {
+        /// How long the next piece of work takes.
+        delay: fn() -> Duration,
+    },
+}
+
+impl Workers {
+    /// In the calling task, at once.
+    pub const INLINE: Self = Self::Local { delay: || Duration::ZERO };
+
+    /// # Errors
+    /// When the work panics on its thread, or the runtime stops.
+    pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+        let Self::Local { delay } = self else { return blocking(|| Ok(work())).await };
+        let delay = delay();
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        Ok(work())
+    }
+}
 
 /// Runs work on the blocking pool. It continues when the caller is cancelled.
 ///

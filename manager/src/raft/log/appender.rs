@@ -137,7 +137,7 @@ impl Appender {
     }
 
     /// [`Appender::run`] for simulations: a task, with `pause` between write and flush, in which a crash may happen.
-    pub(super) async fn run_local(mut self, mut queue: mpsc::Receiver<Op>, pause: Duration) {
+    pub(super) async fn run_local(mut self, mut queue: mpsc::Receiver<Op>, pause: fn() -> Duration) {
         while let Some(first) = queue.recv().await {
             let mut next = Some(first);
             while let Some(op) = next {
@@ -146,7 +146,7 @@ impl Appender {
             }
             let mut result = self.write();
             if result.is_ok() && self.flush_due {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(pause()).await;
                 result = self.flush();
             }
             if !self.report(result) {

@@ -21,12 +21,12 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use appender::{Appender, Op};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use recover::State;
+use skep_io::thread::Workers;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::disk::Disk;
@@ -40,30 +40,6 @@ pub use segment::SegmentSizes;
 const QUEUE: usize = 1024;
 /// Payload bytes in one message to a follower. The last entry may exceed this.
 const READ_BYTES: u64 = 1 << 20;
-
-/// Where blocking work runs.
-#[derive(Debug, Clone, Copy)]
-pub enum Workers {
-    Threads,
-    /// Inside the calling runtime: for simulations, which must control time and order.
-    Local {
-        /// How long a flush takes.
-        flush: Duration,
-    },
-}
-
-impl Workers {
-    /// Runs a blocking function.
-    pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-        match self {
-            Self::Threads => tokio::task::spawn_blocking(work).await.map_err(io::Error::other),
-            Self::Local { flush } => {
-                tokio::time::sleep(flush).await;
-                Ok(work())
-            }
-        }
-    }
-}
 
 /// Reads the entries of a log that no member uses, oldest first.
 ///
@@ -101,8 +77,8 @@ impl LogStore {
             Workers::Threads => {
                 std::thread::Builder::new().name("raft-log".into()).spawn(move || appender.run(rx)).map_err(io)?;
             }
-            Workers::Local { flush } => {
-                tokio::spawn(appender.run_local(rx, flush));
+            Workers::Local { delay } => {
+                tokio::spawn(appender.run_local(rx, delay));
             }
         }
         let appended = Arc::new(recovered.state.bytes.into());

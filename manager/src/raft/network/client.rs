@@ -14,13 +14,14 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
+use skep_io::thread::Workers;
 use skep_proto::wire::raft as pb;
 use skep_proto::wire::raft::raft_client::RaftClient;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::super::log::{LogStore, Workers};
+use super::super::log::LogStore;
 use super::super::snapshot::{SnapshotFile, SnapshotReader};
 use super::super::types::{Peer, RaftId, TypeConfig, Vote};
 use super::{ConnectError, Links, wire};
