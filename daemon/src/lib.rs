@@ -133,6 +133,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     });
     let addresses = (swarm.clone(), stop.clone());
     servers.spawn(async move {
+        addresses.0.keep_resuming(addresses.1.clone()).await;
         addresses.0.watch_addresses(addresses.1).await;
         Ok(())
     });

@@ -66,13 +66,30 @@ impl Member {
         start: Start,
     ) -> anyhow::Result<Self> {
         let Start { saved, credentials, new_cluster, joins, unlock } = start;
-        let identity = credentials.identity;
         let live = LiveIdentity::new(credentials, Revoked::default(), host.clock());
         let dialer = ManagerDialer::new(saved.advertise, host.dialer());
         let connector = Connector::new(live, Arc::new(dialer.clone()));
         let connections = (connector.clone(), dialer);
         let role = Arc::new(ManagerRole::new(root, connections, disk.clone(), Arc::clone(host), saved));
         role.resume(new_cluster, unlock).await?;
+        let member = Self::around(Arc::clone(&role), root, host, managers, (connector, disk), joins).await;
+        if member.is_err() {
+            // The next attempt needs the manager's port and files.
+            role.stop().await;
+        }
+        member
+    }
+
+    /// Starts the parts beside the manager.
+    async fn around(
+        role: Arc<ManagerRole>,
+        root: &Path,
+        host: &Arc<dyn Host>,
+        managers: &Managers,
+        (connector, disk): (Connector, Disk),
+        joins: bool,
+    ) -> anyhow::Result<Self> {
+        let identity = connector.live().identity();
         if joins && identity.role == NodeRole::Manager {
             role.promote(&role.saved().managers).await?;
             let manager = role.manager().context("the manager has started")?;
@@ -80,7 +97,10 @@ impl Member {
         }
         let saved = role.saved();
         let described = host.enter_cluster(identity.node, saved.data_path).await?;
-        saved.save(root)?;
+        // A node whose disk is full can return if nothing has changed.
+        if SavedMembership::load(root)?.as_ref() != Some(&saved) {
+            saved.save(root)?;
+        }
         let stop = CancellationToken::new();
         let initial = NodeDescription { trust: Some(connector.live().current().trust()), ..described };
         let (describe, description) = watch::channel(initial);

@@ -38,7 +38,8 @@ use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{
     Annotations, Cluster, ClusterId, ClusterSpec, Meta, Node, NodeId, NodeRole, NodeSpec, NodeState,
 };
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio_util::sync::CancellationToken;
 
 use super::managers::{ManagerAccess, Managers};
 
@@ -46,6 +47,8 @@ use super::managers::{ManagerAccess, Managers};
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// For tasks to stop when the node leaves.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// First and longest pause before the node tries again to return to its cluster.
+const RESUME_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 /// Format number of the cluster's records in this release.
 const FORMAT: u8 = 1;
 
@@ -63,7 +66,8 @@ pub struct NodeSwarm {
     /// Whether the node is a manager that needs the unlock key.
     locked: AtomicBool,
     disk: Disk,
-    transition: Mutex<()>,
+    /// Held during each change of the membership. True once the daemon stops.
+    transition: Mutex<bool>,
 }
 
 impl NodeSwarm {
@@ -80,18 +84,34 @@ impl NodeSwarm {
             error: ArcSwapOption::empty(),
             locked: AtomicBool::new(false),
             disk,
-            transition: Mutex::new(()),
+            transition: Mutex::new(false),
         }
     }
 
     /// Returns the node to the cluster that it belongs to. An error is logged, and shown by `docker info`.
     pub async fn resume(&self) {
         let _held = self.transition.lock().await;
-        if let Err(error) = self.try_resume(None).await {
-            let text = skep_proto::chain(error.as_ref());
-            tracing::error!(error = text, "the node cannot go on in its cluster");
-            self.error.store(Some(Arc::new(text)));
+        self.resume_or_record().await;
+    }
+
+    /// Repeats a failed [`Self::resume`] until it succeeds, the node leaves, or `stop`: a disk may have been full.
+    pub async fn keep_resuming(&self, stop: CancellationToken) {
+        let mut pause = RESUME_PAUSES.0;
+        while self.error.load().is_some() && stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+            let _held = self.transition.lock().await;
+            if self.error.load().is_some() && self.member.load().is_none() && !stop.is_cancelled() {
+                self.resume_or_record().await;
+            }
+            pause = RESUME_PAUSES.1.min(pause * 2);
         }
+    }
+
+    async fn resume_or_record(&self) {
+        let text = self.try_resume(None).await.err().map(|error| Arc::new(skep_proto::chain(error.as_ref())));
+        if let Some(error) = text.as_ref().filter(|_| text != self.error.load_full()) {
+            tracing::error!(%error, "the node cannot go on in its cluster, and tries again");
+        }
+        self.error.store(text);
     }
 
     async fn try_resume(&self, unlock: Option<UnlockKey>) -> anyhow::Result<()> {
@@ -139,7 +159,8 @@ impl NodeSwarm {
 
     /// Stops all parts; the node stays in its cluster.
     pub async fn stop(&self) {
-        let _held = self.transition.lock().await;
+        let mut has_stopped = self.transition.lock().await;
+        *has_stopped = true;
         if let Some(member) = self.member.swap(None) {
             member.stop().await;
         }
@@ -152,6 +173,17 @@ impl NodeSwarm {
         if let Some(member) = self.member.load_full() {
             member.hand_over(longest_grace).await;
         }
+    }
+
+    /// After [`Self::stop`] the node seems to be in no cluster, and a late request to join one would delete its files.
+    async fn begin_transition(&self) -> Result<MutexGuard<'_, bool>, ControlError> {
+        let has_stopped = self.transition.lock().await;
+        if *has_stopped {
+            return Err(ControlError::FailedPrecondition(
+                "the daemon is stopping; try again when it has started".into(),
+            ));
+        }
+        Ok(has_stopped)
     }
 
     async fn enter(&self, start: Start) -> anyhow::Result<()> {
@@ -436,7 +468,7 @@ impl Swarm for NodeSwarm {
     }
 
     async fn init(&self, request: InitRequest) -> Result<NodeId, ControlError> {
-        let _held = self.transition.lock().await;
+        let _held = self.begin_transition().await?;
         match (self.is_in_cluster(), request.force_new_cluster) {
             (false, _) => self.init_cluster(request).await,
             (true, true) => self.force_new_cluster(request).await,
@@ -445,7 +477,7 @@ impl Swarm for NodeSwarm {
     }
 
     async fn join(&self, request: JoinRequest) -> Result<(), ControlError> {
-        let _held = self.transition.lock().await;
+        let _held = self.begin_transition().await?;
         if self.is_in_cluster() {
             return Err(ControlError::AlreadyInSwarm);
         }
@@ -453,7 +485,7 @@ impl Swarm for NodeSwarm {
     }
 
     async fn unlock(&self, key: &str) -> Result<(), ControlError> {
-        let _held = self.transition.lock().await;
+        let _held = self.begin_transition().await?;
         if !self.is_locked() {
             return Err(ControlError::NotLocked);
         }
@@ -465,7 +497,7 @@ impl Swarm for NodeSwarm {
     }
 
     async fn leave(&self, force: bool) -> Result<(), ControlError> {
-        let _held = self.transition.lock().await;
+        let _held = self.begin_transition().await?;
         if !self.is_in_cluster() {
             return Err(ControlError::NotInSwarm);
         }
