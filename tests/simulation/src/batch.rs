@@ -13,7 +13,7 @@ use clap::ValueEnum;
 use sha2::{Digest, Sha256};
 
 use crate::machine::lock;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, Size};
 use crate::situation::Situation;
 use crate::trace::{Failure, Report};
 
@@ -22,6 +22,7 @@ const LONG_RUN: usize = 200;
 
 pub struct Batch {
     pub seeds: Range<u64>,
+    pub size: Option<Size>,
     /// The numbers of the events to keep; `None` for all.
     pub only: Option<Vec<usize>>,
     /// Runs that may be spent on shortening the first failure.
@@ -60,7 +61,7 @@ impl Batch {
         let next = || lock(&seeds).next();
         let work = || -> anyhow::Result<()> {
             while let Some(seed) = next() {
-                let report = run_child(seed, self.only.as_deref(), self.log.as_deref())?;
+                let report = run_child(seed, self.size, self.only.as_deref(), self.log.as_deref())?;
                 if let Some(Failure { invariant, text }) = &report.failure {
                     println!("seed {seed} violates \"{invariant}\": {text}");
                 }
@@ -78,7 +79,7 @@ impl Batch {
     /// Leaves out ever smaller groups of events, as long as the same invariant fails.
     fn explain(&self, seed: u64, report: &Report) -> anyhow::Result<()> {
         let invariant = |report: &Report| report.failure.as_ref().map(|failure| failure.invariant.clone());
-        let mut kept = self.only.clone().unwrap_or_else(|| (0..Scenario::draw(seed).events.len()).collect());
+        let mut kept = self.only.clone().unwrap_or_else(|| (0..Scenario::draw(seed, self.size).events.len()).collect());
         let (mut timeline, mut is_shorter) = (report.timeline.clone(), self.only.is_some());
         let (mut group, mut at) = (kept.len().div_ceil(2), 0);
         for _ in 0..self.shrink {
@@ -89,17 +90,22 @@ impl Batch {
                 break;
             }
             let fewer = [&kept[..at], &kept[kept.len().min(at + group)..]].concat();
-            let again = run_child(seed, Some(&fewer), None)?;
+            let again = run_child(seed, self.size, Some(&fewer), None)?;
             if invariant(&again) == invariant(report) {
                 (kept, timeline, is_shorter) = (fewer, again.timeline, true);
             } else {
                 at += group;
             }
         }
-        let only = if is_shorter { format!(" {}", only_flag(&kept)) } else { String::new() };
-        println!("\n{}\n\nrepeat it: tests/scripts/simulate {seed}{only} --log\n", timeline.join("\n"));
+        let flags = self.size.map(size_flag).into_iter().chain(is_shorter.then(|| only_flag(&kept)));
+        let flags = flags.fold(String::new(), |all, flag| all + " " + &flag);
+        println!("\n{}\n\nrepeat it: tests/scripts/simulate {seed}{flags} --log\n", timeline.join("\n"));
         Ok(())
     }
+}
+
+fn size_flag(size: Size) -> String {
+    format!("--size={}+{}", size.managers, size.workers)
 }
 
 fn only_flag(events: &[usize]) -> String {
@@ -107,10 +113,11 @@ fn only_flag(events: &[usize]) -> String {
     if numbers.is_empty() { "--only".into() } else { format!("--only={}", numbers.join(",")) }
 }
 
-fn run_child(seed: u64, only: Option<&[usize]>, log: Option<&str>) -> anyhow::Result<Report> {
+fn run_child(seed: u64, size: Option<Size>, only: Option<&[usize]>, log: Option<&str>) -> anyhow::Result<Report> {
     // The name stays valid when a build replaces the program.
     let mut command = Command::new("/proc/self/exe");
     command.args([&seed.to_string(), "--child"]).args(only.map(only_flag)).args(log.map(|log| format!("--log={log}")));
+    command.args(size.map(size_flag));
     let output = command.stderr(Stdio::inherit()).output().context("starting a simulation")?;
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let failure = Failure { invariant: "no crash".into(), text: output.status.to_string() };

@@ -4,6 +4,7 @@ mod batch;
 mod faults;
 mod invariants;
 mod machine;
+mod observed;
 mod run;
 mod scenario;
 mod situation;
@@ -20,7 +21,7 @@ use anyhow::Context;
 use clap::Parser;
 
 use batch::Batch;
-use scenario::Scenario;
+use scenario::{Scenario, Size};
 
 /// Unoptimised futures are large.
 const STACK: usize = 64 << 20;
@@ -33,6 +34,9 @@ struct Flags {
     /// The number of seeds
     #[arg(default_value_t = 1)]
     count: u64,
+    /// The numbers of managers and workers [default: the seed draws them]
+    #[arg(long, value_name = "M+W")]
+    size: Option<Size>,
     /// Keep only the events with these numbers
     #[arg(long, require_equals = true, num_args = 0.., value_delimiter = ',', value_name = "N,…")]
     only: Option<Vec<usize>>,
@@ -51,19 +55,19 @@ struct Flags {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Flags { seed, count, only, log, shrink, jobs, child } = Flags::parse();
+    let Flags { seed, count, size, only, log, shrink, jobs, child } = Flags::parse();
     let filter = log.as_deref().map(str::parse).transpose().context("--log takes a filter such as skep=debug")?;
     if !child {
         let jobs = jobs.map_or_else(std::thread::available_parallelism, Ok)?.get();
         let shrink = shrink.unwrap_or(if log.is_some() { 0 } else { 100 });
-        let batch = Batch { seeds: seed..seed.saturating_add(count), only, shrink, jobs, log };
+        let batch = Batch { seeds: seed..seed.saturating_add(count), size, only, shrink, jobs, log };
         return Ok(if batch.run()? { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    let mut scenario = Scenario::draw(seed);
+    let mut scenario = Scenario::draw(seed, size);
     if let Some(only) = only {
         scenario.events = only.iter().filter_map(|number| scenario.events.get(*number).copied()).collect();
     }
-    // In memory, where a flush costs nothing. Paths are relative, so that no trace contains the folder's name.
+    // In memory, if possible. Paths are relative, so that no trace contains the folder's name.
     let memory = Path::new("/dev/shm");
     let folder = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }?;
     std::env::set_current_dir(folder.path())?;

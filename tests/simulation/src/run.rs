@@ -1,9 +1,11 @@
 //! One seed, from the first node to the last check.
 //!
 //! ```text
-//! form the cluster ─► deploy ─► storm ─► repair all ─► converge ─► stay quiet ─► remove all ─► nothing is left
+//! form the cluster ─► deploy ─► storm ─► converge ─┬──────────────────────────┬─► stay quiet ─► remove all ─► nothing left
+//!                                                  └─► accident ─► converge ─┘
 //! ```
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,16 +17,18 @@ use tokio::sync::oneshot::error::TryRecvError;
 use turmoil::Sim;
 
 use crate::faults::Faults;
+use crate::faults::accidents::{Accident, Saved};
 use crate::invariants::{self, Invariant, convergence, no_leftovers};
 use crate::machine::Machine;
-use crate::scenario::{Kind, STORM, Scenario};
+use crate::observed::Observed;
+use crate::scenario::{AROUND_ACCIDENT, Event, Kind, STORM, Scenario};
 use crate::situation::Situation;
 use crate::work::{Phase, nodes};
 use crate::world::World;
 use crate::{sys, trace};
 
 /// Machines exchange messages at this interval.
-const TICK: Duration = Duration::from_millis(5);
+const TICK: Duration = Duration::from_millis(10);
 /// Programs in containers act, and invariants look at the machines, at this one.
 const LOOK: Duration = Duration::from_millis(50);
 /// The time for each step after the storm.
@@ -56,26 +60,40 @@ pub fn run(seed: u64, scenario: &Scenario) -> anyhow::Result<()> {
         .tcp_capacity(4096)
         .enable_random_order()
         .build();
-    let (mut world, mut rng) = (World::default(), StdRng::seed_from_u64(seed));
-    for number in 1..=scenario.managers + scenario.workers + SPARES {
-        let name = format!("n{number}");
-        let machine = Arc::new(Machine::new(name.clone(), sim.lookup(&*name), &mut rng)?);
-        world.machines.push(Arc::clone(&machine));
-        sim.host(name, move || Arc::clone(&machine).run_daemon());
-    }
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut machine = |name| Machine::new(name, scenario, &mut sim, &mut rng);
+    let machines = (1..=scenario.managers + scenario.workers + SPARES).map(|number| machine(format!("n{number}")));
+    let world = World::new(machines.collect::<Result<_, _>>()?, machine("clone".into())?);
+    world.machines.iter().try_for_each(|machine| machine.start(&mut sim))?;
     let mut run = Run { sim, world, faults: Faults::default(), invariants: invariants::all(), rng };
-    let _ = run.form(scenario).and_then(|()| run.storm(scenario)).and_then(|()| run.calm());
+    let _ = run.all(scenario);
     // Daemons do not expect their runtimes to end under them, and the process ends anyway.
     std::mem::forget(run);
     Ok(())
 }
 
 impl Run<'_> {
+    fn all(&mut self, scenario: &Scenario) -> Result<(), Failed> {
+        self.form(scenario)?;
+        self.play(&scenario.events, Duration::ZERO..STORM)?;
+        self.converge()?;
+        if let Some(accident) = scenario.accident {
+            self.suffer(accident, &scenario.events)?;
+            self.converge()?;
+        }
+        self.stay_quiet()?;
+        if scenario.has_long_history {
+            self.complete(Phase::Churn)?;
+        }
+        self.complete(Phase::Clear)?;
+        self.until(no_leftovers::NAME, no_leftovers::check)
+    }
+
     fn form(&mut self, scenario: &Scenario) -> Result<(), Failed> {
         const NAME: &str = "the cluster forms";
         let machines = self.world.machines[..scenario.managers + scenario.workers].to_vec();
         self.pass(LOOK)?;
-        nodes::init(&machines[0]);
+        nodes::init(&machines[0], false);
         self.until(NAME, |_| machines[0].node().map(drop).context("there is no cluster"))?;
         for (number, machine) in machines.iter().enumerate().skip(1) {
             let role = if number < scenario.managers { NodeRole::Manager } else { NodeRole::Worker };
@@ -90,27 +108,41 @@ impl Run<'_> {
         self.complete(Phase::Deploy)
     }
 
-    fn storm(&mut self, scenario: &Scenario) -> Result<(), Failed> {
+    /// Causes the events of this part of the scenario's time.
+    fn play(&mut self, events: &[Event], part: Range<Duration>) -> Result<(), Failed> {
         let start = sys::elapsed();
-        check("the disks work", self.faults.back_up(&self.world).map_err(Into::into))?;
-        for event in &scenario.events {
-            self.pass((start + event.at).saturating_sub(sys::elapsed()))?;
+        let until = |at: Duration| (start + (at - part.start)).saturating_sub(sys::elapsed());
+        for event in events.iter().filter(|event| part.contains(&event.at)) {
+            self.pass(until(event.at))?;
             let mut rng = StdRng::seed_from_u64(event.seed);
             match event.kind {
                 Kind::Operation(operation) => operation.begin(&self.world, rng),
-                Kind::Fault(fault) => {
-                    let caused = self.faults.cause(fault, &mut self.sim, &mut self.world, &mut rng);
-                    check("the disks work", caused.map_err(Into::into))?;
-                }
+                Kind::Fault(fault) => works(self.faults.cause(fault, &mut self.sim, &mut self.world, &mut rng))?,
             }
         }
-        self.pass((start + STORM).saturating_sub(sys::elapsed()))?;
-        trace::note("all faults end");
-        self.faults.repair_until(Duration::MAX, &mut self.sim);
+        self.pass(until(part.end))
+    }
+
+    fn suffer(&mut self, accident: Accident, events: &[Event]) -> Result<(), Failed> {
+        let (saved, middle) = (works(Saved::of(&self.world))?, STORM + AROUND_ACCIDENT);
+        self.until("a backup can be made", |_| saved.is_complete().then_some(()).context("there is none"))?;
+        self.play(events, STORM..middle)?;
+        let aftermath = works(accident.happen(saved, &mut self.faults, &mut self.sim, &mut self.world, &mut self.rng))?;
+        self.play(events, middle..middle + AROUND_ACCIDENT)?;
+        let Some(aftermath) = aftermath else { return Ok(()) };
+        // The answers of the old history come first.
+        let answered = |world: &World| world.machines.iter().all(|machine| !machine.has_process() || machine.is_idle());
+        self.until(convergence::NAME, |world| answered(world).then_some(()).context("a request has no answer"))?;
+        if works(aftermath.repair(&mut self.sim, &mut self.world))? {
+            let forgotten = self.world.state.take().map_or(0, |state| state.index());
+            self.world.forgotten = forgotten;
+            self.invariants.iter_mut().for_each(|one| one.on_new_history());
+        }
         Ok(())
     }
 
-    fn calm(&mut self) -> Result<(), Failed> {
+    fn converge(&mut self) -> Result<(), Failed> {
+        works(self.faults.end_all(&mut self.sim, &mut self.world, &mut self.rng))?;
         // Otherwise the operator would take a node that is joining for one that is gone.
         self.until(convergence::NAME, |world| {
             ensure!(world.machines.iter().all(|machine| machine.is_idle()), "a request has no answer");
@@ -119,15 +151,17 @@ impl Run<'_> {
         self.complete(Phase::Recover)?;
         self.until(convergence::NAME, convergence::check)?;
         trace::note("converged");
+        Ok(())
+    }
+
+    fn stay_quiet(&mut self) -> Result<(), Failed> {
         self.pass(QUIET)?;
         let index = |world: &World| world.state.as_ref().map(|state| state.index());
         let settled = index(&self.world);
         self.pass(QUIET)?;
         let is_quiet = Some(()).filter(|()| index(&self.world) == settled);
         check("a converged cluster writes nothing", is_quiet.context("the log has grown"))?;
-        check(convergence::NAME, convergence::check(&self.world))?;
-        self.complete(Phase::Clear)?;
-        self.until(no_leftovers::NAME, no_leftovers::check)
+        check(convergence::NAME, convergence::check(&self.world))
     }
 
     fn complete(&mut self, phase: Phase) -> Result<(), Failed> {
@@ -158,8 +192,9 @@ impl Run<'_> {
     fn pass(&mut self, time: Duration) -> Result<(), Failed> {
         let end = sys::elapsed() + time;
         while sys::elapsed() < end {
-            self.faults.repair_until(sys::elapsed(), &mut self.sim);
-            check("no daemon ends", self.sim.step().map(drop).map_err(|error| anyhow::anyhow!("{error}")))?;
+            works(self.faults.proceed(sys::elapsed(), &mut self.sim, &mut self.world, &mut self.rng))?;
+            works(self.sim.step().map_err(|error| anyhow::anyhow!("{error}")))?;
+            self.world.machines.iter().chain([&self.world.copy]).for_each(|machine| machine.run(TICK));
             sys::set_elapsed(self.sim.elapsed());
             self.observe()?;
         }
@@ -169,7 +204,8 @@ impl Run<'_> {
     fn observe(&mut self) -> Result<(), Failed> {
         let Self { world, invariants, .. } = self;
         let latest = world.managers().map(|(_, manager)| manager.state()).max_by_key(|state| state.index());
-        if let Some(after) = latest.filter(|new| world.state.as_ref().is_none_or(|old| old.index() < new.index())) {
+        let known = world.state.as_ref().map_or(world.forgotten, |state| state.index());
+        if let Some(after) = latest.filter(|new| known < new.index()).map(|new| Arc::new(Observed::new(new))) {
             trace::detail(format_args!("  index {} digest {:016x}", after.index(), after.digest()));
             if let Some(before) = world.state.replace(Arc::clone(&after)) {
                 trace::changes(&before, &after);
@@ -197,4 +233,12 @@ fn check(name: &str, outcome: anyhow::Result<()>) -> Result<(), Failed> {
         trace::fail(name, format_args!("{error:#}"));
     }
     if trace::has_failed() { Err(Failed) } else { Ok(()) }
+}
+
+/// For the steps of the simulation itself.
+fn works<T>(outcome: Result<T, impl Into<anyhow::Error>>) -> Result<T, Failed> {
+    outcome.map_err(|error| {
+        trace::fail("the simulation works", format_args!("{:#}", error.into()));
+        Failed
+    })
 }

@@ -1,24 +1,43 @@
 //! What a seed decides before the run: the size of the cluster, and when which fault or operation happens.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use skep_manager::store::CLUSTER_VERSION;
 
 use crate::faults::Fault;
+use crate::faults::accidents::Accident;
 use crate::work::Operation;
 
 /// How long faults and operations happen.
 pub const STORM: Duration = Duration::from_secs(60);
+/// How long clients work before an accident, and after it.
+pub const AROUND_ACCIDENT: Duration = Duration::from_secs(12);
+
+/// Of a cluster as it is formed.
+#[derive(Debug, Clone, Copy)]
+pub struct Size {
+    pub managers: usize,
+    pub workers: usize,
+}
 
 pub struct Scenario {
     pub managers: usize,
     pub workers: usize,
     /// Of a message.
     pub longest_delay: Duration,
-    /// By time.
+    /// The cluster version that the machines support at first.
+    pub version: u32,
+    /// Whether managers keep their whole log, as real ones do for long. Snapshots would hide faults of replication.
+    pub keeps_log: bool,
+    pub accident: Option<Accident>,
+    /// Whether a service is updated many times at the end.
+    pub has_long_history: bool,
+    /// By time. Those after the storm surround the accident.
     pub events: Vec<Event>,
 }
 
@@ -37,25 +56,60 @@ pub enum Kind {
     Operation(Operation),
 }
 
+impl FromStr for Size {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = |(managers, workers): (&str, &str)| {
+            Some(Self { managers: managers.parse().ok()?, workers: workers.parse().ok()? })
+        };
+        let size = text.split_once('+').and_then(parse);
+        size.filter(|size| (1..=7).contains(&size.managers) && size.workers <= 40)
+            .ok_or("write MANAGERS+WORKERS, from 1+0 to 7+40")
+    }
+}
+
 impl Scenario {
     /// Each seed uses only some kinds of events: one kind often hides the effects of another (Groce et al., "Swarm
     /// Testing", 2012).
-    pub fn draw(seed: u64) -> Self {
+    pub fn draw(seed: u64, size: Option<Size>) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let managers = *[1, 3, 3, 3, 3, 5].choose(rng).expect("there are some");
-        let (workers, longest_delay) = (rng.random_range(1..=5), Duration::from_millis(rng.random_range(2..40)));
+        let (workers, longest_delay) = (rng.random_range(1..=5), Duration::from_millis(rng.random_range(1..30)));
+        let Size { managers, workers } = size.unwrap_or(Size { managers, workers });
         let faults = Fault::value_variants().iter().filter(|_| rng.random_ratio(2, 5));
         let faults: Vec<Kind> = faults.copied().map(Kind::Fault).collect();
         let work = Operation::value_variants().iter().filter(|kind| kind.is_essential() || rng.random_ratio(1, 2));
         let work: Vec<Kind> = work.copied().map(Kind::Operation).collect();
+        let version = if rng.random_ratio(1, 4) { rng.random_range(1..CLUSTER_VERSION) } else { CLUSTER_VERSION };
+        let upgrades = if version < CLUSTER_VERSION { managers + workers } else { 0 };
+        let accident = Accident::value_variants().choose(rng).copied().filter(|_| rng.random_ratio(2, 5));
+        let usual = Operation::value_variants().iter().filter(|kind| kind.is_essential());
+        let usual: Vec<Kind> = usual.copied().map(Kind::Operation).collect();
+        let (storm, later) = (Duration::ZERO..STORM, STORM..STORM + 2 * AROUND_ACCIDENT);
         let mut events = Vec::new();
-        for (kinds, count) in [(faults, rng.random_range(3..25)), (work, rng.random_range(30..120))] {
+        for (kinds, count, time) in [
+            (faults, rng.random_range(3..25), &storm),
+            (vec![Kind::Fault(Fault::Upgrade)], upgrades, &storm),
+            (work, rng.random_range(30..120), &storm),
+            (usual, if accident.is_some() { 25 } else { 0 }, &later),
+        ] {
             for _ in 0..count {
-                let at = STORM.mul_f64(rng.random());
+                let at = rng.random_range(time.clone());
                 events.extend(kinds.choose(rng).map(|kind| Event { at, kind: *kind, seed: rng.random() }));
             }
         }
+        // A reset doubles a request only if it hits one.
+        for reset in events.clone().into_iter().filter(|event| matches!(event.kind, Kind::Fault(Fault::Resets))) {
+            events.extend([(); 3].map(|()| Event {
+                kind: Kind::Operation(Operation::Burst),
+                seed: rng.random(),
+                ..reset
+            }));
+        }
         events.sort_by_key(|event| event.at);
-        Self { managers, workers, longest_delay, events }
+        let (has_long_history, keeps_log) =
+            (rng.random_ratio(1, 8), rng.random_ratio(if accident.is_some() { 4 } else { 1 }, 8));
+        Self { managers, workers, longest_delay, version, keeps_log, accident, has_long_history, events }
     }
 }

@@ -20,6 +20,13 @@ pub enum Situation {
     UpdateRolledBack,
     TaskWaitsForVolume,
     UnknownOutcome,
+    LateSnapshot,
+    PowerLostInWrite,
+    AgentStateFailed,
+    CloneRefused,
+    Restored,
+    NewClusterVersion,
+    StackApplied,
 }
 
 impl Situation {
@@ -27,6 +34,8 @@ impl Situation {
     pub fn logged_as(message: &str) -> Option<Self> {
         let known = [
             ("received a snapshot", Self::SnapshotReceived),
+            ("dropped a snapshot that was finished", Self::LateSnapshot),
+            ("the local state was not written", Self::AgentStateFailed),
             ("removed an incomplete write", Self::TornWrite),
             ("the raft log cannot be written", Self::LogFailed),
             ("this node becomes a manager", Self::Promotion),
@@ -56,7 +65,16 @@ impl Situation {
         }
         let rotates = |state: &State| state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
         found.extend((rotates(before) && !rotates(after)).then_some(Self::RootRotated));
-        let waits = |state: &State| state.tasks().any(|task| task.status.error.starts_with("the volume"));
+        found.extend(
+            (before.cluster_version() > 0 && before.cluster_version() < after.cluster_version())
+                .then_some(Self::NewClusterVersion),
+        );
+        let waits = |state: &State| {
+            state
+                .unplaced()
+                .filter_map(|(handle, _)| state.task_at(handle))
+                .any(|task| task.status.error.starts_with("the volume"))
+        };
         found.extend((!waits(before) && waits(after)).then_some(Self::TaskWaitsForVolume));
         found
     }

@@ -1,4 +1,4 @@
-//! The process's entropy and clocks, taken over from the C library.
+//! The process's entropy, clocks and writes to files, taken over from the C library.
 //!
 //! Keys, TLS handshakes, hash tables and tokio's `select!` ask the operating system for random bytes, and h2 asks it for
 //! the time. None of these libraries takes a generator or a clock. So this program defines the C functions that they
@@ -19,6 +19,23 @@ pub const EPOCH: Duration = Duration::from_secs(1_893_456_000);
 thread_local! {
     static ENTROPY: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
+    static WRITE_FAILURE: Cell<Option<WriteFailure>> = const { Cell::new(None) };
+}
+
+/// When writes to files begin to fail, whichever library makes them.
+#[derive(Debug, Clone, Copy)]
+pub struct WriteFailure {
+    /// The writes and flushes that still succeed.
+    pub after: u64,
+    pub errno: c_int,
+    pub has_happened: bool,
+}
+
+/// Runs `work` with this failure, and returns what has become of it.
+pub fn with_write_failure(failure: Option<WriteFailure>, work: impl FnOnce()) -> Option<WriteFailure> {
+    WRITE_FAILURE.set(failure);
+    work();
+    WRITE_FAILURE.take()
 }
 
 /// From now on, `seed` decides this thread's random bytes, and [`set_elapsed`] its time.
@@ -78,4 +95,45 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
     // SAFETY: the caller passes a place for the result.
     unsafe { time.write(libc::timespec { tv_sec: now.as_secs() as _, tv_nsec: now.subsec_nanos().into() }) };
     0
+}
+
+/// Counts a write or flush. If it is to fail, sets `errno`.
+fn fails(file: c_int) -> bool {
+    let Some(failure) = WRITE_FAILURE.get().filter(|_| file > libc::STDERR_FILENO) else { return false };
+    let has_happened = failure.after == 0;
+    WRITE_FAILURE.set(Some(WriteFailure { after: failure.after.saturating_sub(1), has_happened, ..failure }));
+    if has_happened {
+        // SAFETY: this is the place of the thread's `errno`.
+        unsafe { libc::__errno_location().write(failure.errno) };
+    }
+    has_happened
+}
+
+/// write(2).
+#[unsafe(no_mangle)]
+unsafe extern "C" fn write(file: c_int, bytes: *const c_void, length: usize) -> isize {
+    // SAFETY: the arguments are the caller's.
+    if fails(file) { -1 } else { unsafe { syscall(libc::SYS_write, file as _, bytes as _, length, 0, 0, 0) as _ } }
+}
+
+/// pwrite(2).
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pwrite64(file: c_int, bytes: *const c_void, length: usize, at: libc::off64_t) -> isize {
+    if fails(file) {
+        return -1;
+    }
+    // SAFETY: the arguments are the caller's.
+    unsafe { syscall(libc::SYS_pwrite64, file as _, bytes as _, length, at as _, 0, 0) as _ }
+}
+
+/// fsync(2). The files need not outlive this process, so nothing is flushed.
+#[unsafe(no_mangle)]
+extern "C" fn fsync(file: c_int) -> c_int {
+    -c_int::from(fails(file))
+}
+
+/// fdatasync(2).
+#[unsafe(no_mangle)]
+extern "C" fn fdatasync(file: c_int) -> c_int {
+    fsync(file)
 }

@@ -11,7 +11,6 @@ use sha2::{Digest, Sha256};
 use skep_manager::store::State;
 use skep_proto::model::Task;
 use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
@@ -56,9 +55,14 @@ thread_local! {
 pub fn begin(printed: Option<Targets>) {
     TRACE.with_borrow_mut(|trace| trace.is_printed = printed.is_some());
     let filter = printed.unwrap_or_else(|| Targets::new().with_target("skep", tracing::Level::INFO));
-    tracing_subscriber::registry().with(filter.with_target("turmoil::sim", tracing::Level::INFO)).with(Logs).init();
+    tracing_subscriber::registry().with(filter).with(Logs).init();
     // Runtimes catch the panics of tasks.
     std::panic::set_hook(Box::new(|panic| fail("no panic", panic)));
+}
+
+/// The following logs are those of this machine.
+pub fn set_host(name: &str) {
+    HOST.with_borrow_mut(|host| name.clone_into(host));
 }
 
 pub fn finish() -> Report {
@@ -117,7 +121,7 @@ fn summary(state: &State) -> BTreeMap<String, String> {
     let tasks = state.tasks().map(|task| {
         let node = task.node.and_then(|id| state.nodes().get(id)).map_or("-", |node| &node.description.hostname);
         let Task { id, service_name, slot, spec_version, desired, status, .. } = task;
-        let states = format!("{:?}/{desired:?} {}", status.state, status.error);
+        let states = format!("{:?}/{desired:?} {:.200}", status.state, status.error);
         (id.to_string(), format!("task {service_name}.{slot} v{spec_version} on {node} {states}"))
     });
     nodes.chain(services).chain(tasks).collect()
@@ -143,30 +147,13 @@ pub fn has_failed() -> bool {
 struct Logs;
 
 impl<S: Subscriber> Layer<S> for Logs {
-    /// turmoil opens a span with the host's name each time it lets one run.
-    fn on_new_span(&self, span: &Attributes<'_>, _: &Id, _: Context<'_, S>) {
-        if span.metadata().name() == "node" {
-            span.record(&mut HostName);
-        }
-    }
-
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut line = Line::default();
         event.record(&mut line);
         Situation::logged_as(&line.message).into_iter().for_each(reach);
         let host = HOST.with_borrow(Clone::clone);
-        detail(format_args!("  {host}: {}{}", line.message, line.fields));
+        detail(format_args!("  {host}: {}{:.1000}", line.message, line.fields));
     }
-}
-
-struct HostName;
-
-impl Visit for HostName {
-    fn record_str(&mut self, _: &Field, name: &str) {
-        HOST.with_borrow_mut(|host| name.clone_into(host));
-    }
-
-    fn record_debug(&mut self, _: &Field, _: &dyn Debug) {}
 }
 
 #[derive(Default)]

@@ -5,18 +5,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use skep_manager::Manager;
-use skep_manager::store::State;
 use skep_proto::model::NodeId;
 
 use crate::machine::{Machine, lock};
+use crate::observed::Observed;
 use crate::sys;
 use crate::work::Ledger;
 
-#[derive(Default)]
 pub struct World {
     pub machines: Vec<Arc<Machine>>,
+    /// A further one, which runs only as the clone of a worker.
+    pub copy: Arc<Machine>,
     /// The latest version that any manager has applied.
-    pub state: Option<Arc<State>>,
+    pub state: Option<Arc<Observed>>,
+    /// The last index of a history that was lost with its managers.
+    pub forgotten: u64,
     pub ledger: Arc<Mutex<Ledger>>,
     /// The machines that have started from an old disk.
     pub restored: BTreeSet<String>,
@@ -25,6 +28,18 @@ pub struct World {
 }
 
 impl World {
+    pub fn new(machines: Vec<Arc<Machine>>, copy: Arc<Machine>) -> Self {
+        Self {
+            machines,
+            copy,
+            state: None,
+            forgotten: 0,
+            ledger: Arc::default(),
+            restored: BTreeSet::new(),
+            troubled: BTreeMap::new(),
+        }
+    }
+
     /// The managers that run.
     pub fn managers(&self) -> impl Iterator<Item = (&Arc<Machine>, Arc<Manager>)> {
         self.machines.iter().filter_map(|machine| Some((machine, machine.manager()?)))
@@ -43,6 +58,14 @@ impl World {
     pub fn trouble(&mut self, machine: &Machine, until: Duration) {
         let known = self.troubled.entry(machine.name.clone()).or_default();
         *known = until.max(*known);
+    }
+
+    pub fn trouble_all(&mut self, until: Duration) {
+        self.machines.clone().iter().for_each(|machine| self.trouble(machine, until));
+    }
+
+    pub fn end_trouble(&mut self) {
+        self.troubled.values_mut().for_each(|until| *until = sys::elapsed().min(*until));
     }
 
     /// Whether a fault, or its leaving the cluster, has affected the machine of this name within `time`.

@@ -1,4 +1,5 @@
-//! Nothing acknowledged is lost: a read at any manager sees every write that was acknowledged before it began.
+//! Nothing acknowledged is lost: a read at any manager sees every write that was acknowledged before it began, and
+//! is no older than any read that has ended. No write takes effect twice.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -18,6 +19,8 @@ const NAME: &str = "nothing acknowledged is lost";
 pub struct Writes {
     present: BTreeSet<String>,
     absent: BTreeSet<String>,
+    /// The highest index that a read has seen.
+    read: u64,
 }
 
 impl Writes {
@@ -27,21 +30,39 @@ impl Writes {
 
     /// Sometimes chooses a config to remove.
     pub fn begin_removal(&mut self, rng: &mut impl Rng) -> Option<String> {
-        let name = self.present.iter().choose(rng).filter(|_| rng.random_ratio(1, 3))?.clone();
+        let name = self.present.iter().choose(rng).filter(|_| rng.random_range(0..30) < self.present.len())?.clone();
         self.present.take(&name)
     }
 
     pub fn removed(&mut self, name: String) {
         self.absent.insert(name);
     }
+
+    /// Forgets what may have been lost since `earlier`.
+    pub fn rewind(&mut self, earlier: &Self) {
+        self.present.retain(|name| earlier.present.contains(name));
+        self.absent.clone_from(&earlier.absent);
+    }
+}
+
+/// Only one client writes a config, so a conflict means that its request was applied before.
+pub fn check_once(name: &str, outcome: &Result<(), ControlError>) {
+    if let Err(error @ (ControlError::NameConflict(_) | ControlError::NotFound { .. })) = outcome {
+        trace::fail("a write takes effect once", format_args!("{name}: {error}"));
+    }
 }
 
 pub async fn read(control: &dyn ControlPlane, ledger: &Mutex<Ledger>) -> Result<(), ControlError> {
     let before = lock(ledger).writes.clone();
-    let configs = control.current_state().await?.configs();
+    let state = control.current_state().await?;
+    if state.index() < before.read {
+        trace::fail(NAME, format_args!("a read at index {} follows one at {}", state.index(), before.read));
+    }
+    let configs = state.configs();
     let seen: BTreeSet<String> = configs.iter().map(|config| config.spec.annotations.name.clone()).collect();
     // A removal may have begun during the read.
-    let now = lock(ledger).writes.clone();
+    let now = &mut lock(ledger).writes;
+    now.read = now.read.max(state.index());
     if let Some(lost) = before.present.intersection(&now.present).find(|name| !seen.contains(*name)) {
         trace::fail(NAME, format_args!("the config {lost} is missing"));
     }

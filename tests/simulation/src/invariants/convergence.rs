@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use skep_backend::Swarm;
 use skep_backend::control::LocalState;
-use skep_manager::store::State;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
 
 use super::own_secrets;
+use crate::machine::Machine;
 use crate::machine::containers::{secrets_of, volumes_of};
-use crate::machine::{Machine, lock};
+use crate::observed::Observed;
 use crate::world::World;
 
 pub const NAME: &str = "the cluster converges";
@@ -21,14 +21,14 @@ pub const NAME: &str = "the cluster converges";
 pub fn check(world: &World) -> anyhow::Result<()> {
     let state = world.state.as_deref().context("there is no cluster")?;
     managers(world, state)?;
-    let tasks: Vec<Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
+    let tasks: Vec<&Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
     world.members().try_for_each(|(machine, node)| member(machine, node, state, &tasks))?;
     state.services().values().try_for_each(|one| service(world, state, one))?;
     manifests(state)
 }
 
 /// Every daemon runs, and the managers that the state lists are voters that have applied it.
-pub fn managers(world: &World, state: &State) -> anyhow::Result<()> {
+pub fn managers(world: &World, state: &Observed) -> anyhow::Result<()> {
     for machine in &world.machines {
         let status = machine.swarm().with_context(|| format!("{} has no daemon", machine.name))?.status();
         ensure!(status.state != LocalState::Error, "{}: {}", machine.name, status.error);
@@ -44,19 +44,20 @@ pub fn managers(world: &World, state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn member(machine: &Machine, id: NodeId, state: &State, running: &[Task]) -> anyhow::Result<()> {
+fn member(machine: &Machine, id: NodeId, state: &Observed, running: &[&Task]) -> anyhow::Result<()> {
     let name = &machine.name;
     let node = state.nodes().get(id).with_context(|| format!("{name} has no record"))?;
     ensure!(node.state == NodeState::Ready, "{name} is {:?}: {}", node.state, node.message);
+    ensure!(node.description.problems().is_empty(), "{name} has {:?}", node.description.problems());
     ensure!((node.spec.role == NodeRole::Manager) == machine.manager().is_some(), "{name} is no {:?}", node.spec.role);
-    let own: Vec<&Task> = running.iter().filter(|task| task.node == Some(id)).collect();
+    let own: Vec<&Task> = running.iter().copied().filter(|task| task.node == Some(id)).collect();
     let recorded: BTreeSet<TaskId> = own.iter().map(|task| task.id).collect();
     let real: BTreeSet<TaskId> = machine.containers.running().iter().map(|unit| unit.task.id).collect();
     ensure!(recorded == real, "{name} runs {real:?}, and the managers think {recorded:?}");
     for secret in own_secrets::held(machine, state) {
         ensure!(own.iter().any(|task| secrets_of(&task.spec).any(|used| used == secret)), "{name} keeps {secret:?}");
     }
-    let view = lock(&machine.view).clone();
+    let view = machine.routes.view();
     ensure!(view.peers.len() == state.nodes().len(), "{name} knows {} nodes", view.peers.len());
     let routed: BTreeSet<TaskId> = view.endpoints.values().filter(|e| e.serving).map(|e| e.task).collect();
     let shares_network = |task: &Task| {
@@ -71,7 +72,7 @@ fn member(machine: &Machine, id: NodeId, state: &State, running: &[Task]) -> any
     Ok(())
 }
 
-fn service(world: &World, state: &State, service: &Service) -> anyhow::Result<()> {
+fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result<()> {
     let name = &service.spec.annotations.name;
     ensure!(!service.pending_delete, "{name} is still being removed");
     // Its data has left the cluster, and it waits for an operator.
@@ -104,7 +105,7 @@ fn service(world: &World, state: &State, service: &Service) -> anyhow::Result<()
 }
 
 /// Each Deployment has a service with its image, and no other service is of a manifest.
-fn manifests(state: &State) -> anyhow::Result<()> {
+fn manifests(state: &Observed) -> anyhow::Result<()> {
     let mut wanted = BTreeSet::new();
     for document in state.documents().values().filter(|document| document.resource() == "deployments.apps") {
         let object: serde_json::Value = serde_json::from_slice(&document.content.0)?;

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
-use skep_manager::store::State;
 use skep_proto::model::{Availability, NodeState, ServiceMode, Task, TaskId, TaskState};
 
 use super::Invariant;
 use crate::machine::Machine;
 use crate::machine::containers::Deed;
+use crate::observed::Observed;
 use crate::sys;
 use crate::world::World;
 
 /// A decision may be committed this long after its reason has gone.
-const DELAY: Duration = Duration::from_secs(20);
+pub const DELAY: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub struct JustifiedStops(Reasons);
@@ -25,9 +25,9 @@ pub struct JustifiedStops(Reasons);
 pub struct Reasons(BTreeMap<TaskId, Duration>);
 
 impl Reasons {
-    pub fn update(&mut self, world: &World, before: &State, after: &State) {
+    pub fn update(&mut self, world: &World, before: &Observed, after: &Observed) {
         for task in before.tasks().filter(|task| task.desired <= TaskState::Running) {
-            if [before, after].iter().any(|state| has_reason(&task, state, before))
+            if [before, after].iter().any(|state| has_reason(task, state, before))
                 || world.is_disturbed(&task.service_name)
             {
                 self.0.insert(task.id, sys::elapsed());
@@ -45,7 +45,7 @@ impl Invariant for JustifiedStops {
         "a healthy task is stopped only for a reason"
     }
 
-    fn on_state(&mut self, world: &World, before: &State, after: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, world: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
         self.0.update(world, before, after);
         for task in before.tasks().filter(|task| task.desired <= TaskState::Running) {
             let is_stopped = after
@@ -67,7 +67,7 @@ impl Invariant for JustifiedStops {
 }
 
 /// Slots are counted in `before`: a service may be scaled and lose its surplus between two observations.
-fn has_reason(task: &Task, state: &State, before: &State) -> bool {
+fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
     let service = task.service.and_then(|id| state.services().get(id)).filter(|service| !service.pending_delete);
     let Some(service) = service else { return true };
     let must_leave = match task.node.and_then(|id| state.nodes().get(id)) {

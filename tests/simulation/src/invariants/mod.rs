@@ -1,31 +1,36 @@
 //! What must hold whatever happens, one invariant a file.
 
 pub mod acknowledged;
+pub mod applies;
 pub mod convergence;
 mod justified_stops;
+mod known_networks;
+mod log_matching;
+mod newest_snapshot;
 pub mod no_leftovers;
+mod one_host;
 mod one_leader;
 mod one_owner;
 mod one_start;
 mod one_task_per_slot;
 mod own_secrets;
+mod plans;
 mod routes;
 mod same_state;
 mod sound_nodes;
 mod update_parallelism;
 mod volumes;
 
-use skep_manager::store::State;
-
 use crate::machine::Machine;
 use crate::machine::containers::Deed;
+use crate::observed::Observed;
 use crate::world::World;
 
 pub trait Invariant {
     fn name(&self) -> &'static str;
 
     /// Some manager has applied a later version than all before.
-    fn on_state(&mut self, _world: &World, _before: &State, _after: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, _world: &World, _before: &Observed, _after: &Observed) -> anyhow::Result<()> {
         Ok(())
     }
 
@@ -38,6 +43,9 @@ pub trait Invariant {
     fn on_tick(&mut self, _world: &World) -> anyhow::Result<()> {
         Ok(())
     }
+
+    /// The managers were lost, and the cluster continues from an earlier state.
+    fn on_new_history(&mut self) {}
 }
 
 pub fn all() -> Vec<Box<dyn Invariant>> {
@@ -53,5 +61,10 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(sound_nodes::SoundNodes),
         Box::<volumes::Volumes>::default(),
         Box::new(routes::Routes),
+        Box::<plans::Plans>::default(),
+        Box::new(known_networks::KnownNetworks),
+        Box::new(log_matching::LogMatching),
+        Box::<newest_snapshot::NewestSnapshot>::default(),
+        Box::new(one_host::OneHost),
     ]
 }

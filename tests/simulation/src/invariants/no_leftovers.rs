@@ -1,12 +1,18 @@
 //! No table grows with history: once all services are removed, nothing of them is left on managers or nodes.
 
+use std::path::Path;
+
 use anyhow::{Context, ensure};
+use skep_io::thread::Workers;
 
 use super::own_secrets;
-use crate::machine::lock;
+use crate::machine::Machine;
+use crate::work::specs::STACK;
 use crate::world::World;
 
 pub const NAME: &str = "nothing is left over";
+/// The dispatcher lets a node keep some specs without a task, which it may need again.
+const SPARE_SPECS: usize = 24;
 
 /// Says what is still there.
 pub fn check(world: &World) -> anyhow::Result<()> {
@@ -15,13 +21,13 @@ pub fn check(world: &World) -> anyhow::Result<()> {
         ("services", state.services().len()),
         ("tasks", state.task_count()),
         ("explanations", state.explanations().count()),
-        ("documents", state.documents().len()),
+        ("documents", state.documents().values().filter(|document| !document.path.contains(STACK)).count()),
     ];
     for (table, rows) in tables {
         ensure!(rows == 0, "the managers have {rows} {table}");
     }
     for (machine, _) in world.members() {
-        let view = lock(&machine.view).clone();
+        let view = machine.routes.view();
         let tables = [
             ("containers", machine.containers.present().len()),
             ("secrets", own_secrets::held(machine, state).len()),
@@ -33,5 +39,18 @@ pub fn check(world: &World) -> anyhow::Result<()> {
             ensure!(rows == 0, "{} has {rows} {table}", machine.name);
         }
     }
+    world.members().try_for_each(|(machine, _)| check_file(machine))
+}
+
+/// Reads a copy of the agent's state.
+fn check_file(machine: &Machine) -> anyhow::Result<()> {
+    let (name, copy) = (&machine.name, Path::new("agent.redb"));
+    std::fs::copy(Path::new(name).join("state/agent.redb"), copy)?;
+    let (_, stored, _) = skep_agent::state::open(copy, Workers::INLINE)?;
+    let (tasks, statuses, specs) = (stored.tasks.len(), stored.statuses.len(), stored.specs.len());
+    ensure!(
+        tasks + statuses == 0 && specs <= SPARE_SPECS,
+        "{name} stores {tasks} tasks, {statuses} statuses, {specs} specs"
+    );
     Ok(())
 }

@@ -30,4 +30,8 @@ impl Invariant for OneLeader {
         }
         Ok(())
     }
+
+    fn on_new_history(&mut self) {
+        self.by_term.clear();
+    }
 }

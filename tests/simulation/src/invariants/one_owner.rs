@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 
 use anyhow::bail;
-use skep_manager::store::State;
 use skep_proto::model::{Task, TaskState};
 
 use super::Invariant;
+use crate::observed::Observed;
 use crate::world::World;
 
 pub struct OneOwner;
@@ -17,8 +17,8 @@ impl Invariant for OneOwner {
         "an address and a port have one owner"
     }
 
-    fn on_state(&mut self, _: &World, _: &State, state: &State) -> anyhow::Result<()> {
-        let tasks: Vec<Task> = state.tasks().filter(|task| !task.status.state.is_terminal()).collect();
+    fn on_state(&mut self, _: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
+        let tasks: Vec<&Task> = state.tasks().filter(|task| !task.status.state.is_terminal()).collect();
         let live = || tasks.iter().filter(|task| task.desired <= TaskState::Running);
         let of_services = state.services().values().flat_map(|service| {
             service.endpoint.virtual_ips.iter().map(|vip| ((vip.network, vip.address), service.id.to_string()))

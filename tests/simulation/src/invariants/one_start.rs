@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use skep_manager::store::State;
 use skep_proto::model::TaskId;
 
 use super::Invariant;
 use crate::machine::Machine;
 use crate::machine::containers::Deed;
+use crate::observed::Observed;
 use crate::world::World;
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl Invariant for OneStart {
         "a task is one attempt"
     }
 
-    fn on_state(&mut self, _: &World, before: &State, after: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, _: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
         for (new, old) in before.tasks().filter_map(|old| Some((after.task(old.id)?, old))) {
             let (id, states) = (old.id, [(old.status.state, new.status.state), (old.desired, new.desired)]);
             ensure!(states.iter().all(|(old, new)| old <= new), "task {id} moved back: {states:?}");
@@ -31,9 +31,10 @@ impl Invariant for OneStart {
     }
 
     fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
-        // An old disk does not know what was started since.
+        // An old disk does not know what was started since, and a node forgets it when it begins to leave.
         if let Deed::Started(unit) = deed
             && !world.restored.contains(&machine.name)
+            && !world.has_left(&machine.name)
         {
             ensure!(self.started.insert(unit.task.id), "{} started task {} again", machine.name, unit.task.id);
         }

@@ -1,11 +1,11 @@
 //! A slot gets a second task only to replace the first: for a new spec, or because its node is lost or drained.
 
 use anyhow::ensure;
-use skep_manager::store::State;
 use skep_proto::model::{Task, TaskState};
 
 use super::Invariant;
 use super::justified_stops::Reasons;
+use crate::observed::Observed;
 use crate::world::World;
 
 #[derive(Default)]
@@ -16,10 +16,10 @@ impl Invariant for OneTaskPerSlot {
         "a slot has one task"
     }
 
-    fn on_state(&mut self, world: &World, before: &State, after: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, world: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
         self.0.update(world, before, after);
-        let is_live = |task: &Task| task.desired <= TaskState::Running && !task.status.state.is_terminal();
-        let live: Vec<Task> = after.tasks().filter(is_live).collect();
+        let is_live = |task: &&Task| task.desired <= TaskState::Running && !task.status.state.is_terminal();
+        let live: Vec<&Task> = after.tasks().filter(is_live).collect();
         let place = |task: &Task| (task.service, task.slot, task.node.filter(|_| task.slot == 0));
         for new in live.iter().filter(|task| before.task(task.id).is_none()) {
             let others = live.iter().filter(|other| other.id != new.id && place(other) == place(new));

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use futures_util::FutureExt;
-use skep_manager::store::State;
 use skep_proto::model::NodeId;
 use skep_proto::model::session::FileId;
 
 use super::Invariant;
 use crate::machine::Machine;
 use crate::machine::containers::secrets_of;
+use crate::observed::Observed;
 use crate::world::World;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ impl Invariant for OwnSecrets {
         "a node has only its own tasks' secrets"
     }
 
-    fn on_state(&mut self, world: &World, _: &State, state: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, world: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
         for task in state.tasks() {
             self.needed.extend(task.node.into_iter().flat_map(|node| secrets_of(&task.spec).map(move |id| (node, id))));
         }
@@ -37,7 +37,7 @@ impl Invariant for OwnSecrets {
 }
 
 /// The secrets of the cluster whose content a machine has.
-pub fn held(machine: &Machine, state: &State) -> Vec<FileId> {
+pub fn held(machine: &Machine, state: &Observed) -> Vec<FileId> {
     let (files, all) = (machine.containers.files(), state.secrets().values().map(|secret| FileId::Secret(secret.id)));
     all.filter(|id| files.get(&[*id]).now_or_never().is_some_and(|found| found.is_ok())).collect()
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use skep_proto::model::task::NetworkAttachment;
 
 use super::Invariant;
 use crate::machine::containers::Deed;
@@ -31,7 +32,12 @@ impl Invariant for Routes {
             return Ok(());
         }
         for (other, _) in world.members().filter(|(other, _)| !world.has_left(&other.name)) {
-            let is_routed = lock(&other.view).endpoints.get(&unit.task.id).is_some_and(|endpoint| endpoint.serving);
+            let plans = other.routes.plans();
+            let is_balanced = |on: &NetworkAttachment| {
+                on.addresses.iter().any(|address| plans.balances_to(on.network, address.addr()))
+            };
+            let is_routed = plans.view.endpoints.get(&unit.task.id).is_some_and(|endpoint| endpoint.serving)
+                || unit.task.attachments.iter().any(is_balanced);
             ensure!(!is_routed, "{} stopped task {}, to which {} routes", machine.name, unit.task.id, other.name);
         }
         Ok(())

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use skep_manager::store::State;
 use skep_proto::model::NodeState;
 
 use super::Invariant;
+use crate::observed::Observed;
 use crate::world::World;
 
 /// A node may need this long to notice a dead connection and open another.
@@ -19,10 +19,10 @@ impl Invariant for SoundNodes {
         "a sound node is not marked down"
     }
 
-    fn on_state(&mut self, world: &World, before: &State, after: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, world: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
         for old in before.nodes().values().filter(|node| node.state == NodeState::Ready) {
             let Some(new) = after.nodes().get(old.id).filter(|new| new.state == NodeState::Down) else { continue };
-            let name = &new.description.hostname;
+            let name = &old.description.hostname;
             ensure!(world.was_troubled(name, RECOVERY), "{name} is down: {}", new.message);
         }
         Ok(())

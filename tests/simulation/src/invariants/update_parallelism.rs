@@ -1,19 +1,24 @@
 //! An update takes no more tasks down at a time than its parallelism allows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::ensure;
-use skep_manager::store::State;
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::{Availability, NodeState, Service, ServiceId, ServiceMode, Task, TaskState, Timestamp};
+use skep_proto::model::{Availability, NodeId, NodeState, Service, ServiceId, ServiceMode, Task, TaskState, Timestamp};
 
 use super::Invariant;
+use super::justified_stops::DELAY;
+use crate::observed::Observed;
+use crate::sys;
 use crate::world::World;
 
 #[derive(Default)]
 pub struct UpdateParallelism {
     /// For each update, the slots that it has stopped and whose new task neither runs nor has failed.
     down: BTreeMap<(ServiceId, u64, Option<Timestamp>), BTreeSet<u32>>,
+    /// When each node was last drained or down. Its tasks are replaced all at once.
+    unfit: BTreeMap<NodeId, Duration>,
 }
 
 impl Invariant for UpdateParallelism {
@@ -21,7 +26,12 @@ impl Invariant for UpdateParallelism {
         "an update keeps to its parallelism"
     }
 
-    fn on_state(&mut self, world: &World, before: &State, after: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, world: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
+        for node in before.nodes().values().chain(after.nodes().values()) {
+            if node.state != NodeState::Ready || node.spec.availability == Availability::Drain {
+                self.unfit.insert(node.id, sys::elapsed());
+            }
+        }
         for service in after.services().values().filter(|service| !world.is_disturbed(&service.spec.annotations.name)) {
             let Some(parallelism) = parallelism(service) else { continue };
             let (tasks, version) = (after.tasks_of_service(service.id), service.spec_version);
@@ -30,14 +40,14 @@ impl Invariant for UpdateParallelism {
                 task.desired == TaskState::Shutdown
                     && task.status.state == TaskState::Running
                     && before.task(task.id).is_some_and(|old| old.desired == TaskState::Running)
-                    && node.is_some_and(|n| n.state == NodeState::Ready && n.spec.availability != Availability::Drain)
+                    && node.is_some_and(|node| self.unfit.get(&node.id).is_none_or(|at| *at + DELAY < sys::elapsed()))
             };
             // A rollback returns to the version of an earlier update.
             let began = service.update_status.as_ref().map(|status| status.started_at);
             let down = self.down.entry((service.id, version, began)).or_default();
             // A plan for the previous spec may be committed with the change of the spec, or just after it.
             if before.services().get(service.id).is_some_and(|old| old.update_status == service.update_status) {
-                down.extend(tasks.iter().filter(is_stopped).map(|task| task.slot));
+                down.extend(tasks.iter().copied().filter(is_stopped).map(|task| task.slot));
             }
             down.retain(|slot| {
                 let mut new = tasks.iter().filter(|task| task.slot == *slot && task.spec_version == version).peekable();

@@ -3,21 +3,24 @@
 //! Data counts once the managers know of it: a node that is lost in the second before it reports a new volume
 //! takes that volume with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use skep_manager::store::State;
-use skep_proto::model::TaskState;
+use skep_manager::store::VOLUMES_VERSION;
+use skep_proto::model::{TaskId, TaskState};
 
 use super::Invariant;
 use crate::machine::Machine;
 use crate::machine::containers::{Deed, volumes_of};
+use crate::observed::Observed;
 use crate::world::World;
 
 #[derive(Default)]
 pub struct Volumes {
     /// The machine with the data of each volume.
     homes: BTreeMap<String, String>,
+    /// Tasks of a time when some manager was of a release that knows nothing of volumes.
+    unprotected: BTreeSet<TaskId>,
 }
 
 impl Invariant for Volumes {
@@ -25,7 +28,12 @@ impl Invariant for Volumes {
         "a volume has one writer and keeps its data"
     }
 
-    fn on_state(&mut self, _: &World, _: &State, state: &State) -> anyhow::Result<()> {
+    fn on_state(&mut self, _: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
+        if state.cluster_version() < VOLUMES_VERSION {
+            self.homes.clear();
+            self.unprotected.extend(state.tasks().map(|task| task.id));
+            return Ok(());
+        }
         for task in
             state.tasks().filter(|task| task.status.state == TaskState::Running && task.desired == TaskState::Running)
         {
@@ -39,7 +47,7 @@ impl Invariant for Volumes {
 
     fn on_deed(&mut self, _: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         let Deed::Started(unit) = deed else { return Ok(()) };
-        for volume in volumes_of(&unit.spec.task) {
+        for volume in volumes_of(&unit.spec.task).filter(|_| !self.unprotected.contains(&unit.task.id)) {
             let (here, task) = (&machine.name, unit.task.id);
             let home = self.homes.get(volume).unwrap_or(here);
             ensure!(home == here, "task {task} started on {here}, but the data of {volume} is on {home}");

@@ -15,6 +15,7 @@ use skep_proto::model::session::FileId;
 use skep_proto::model::{HealthStatus, TaskId, TaskSpec};
 
 use super::lock;
+use super::routes::Routes;
 use crate::sys;
 
 /// How long a program runs until it ends or is healthy.
@@ -34,11 +35,13 @@ pub enum Program {
     NeverHealthy,
     /// No registry has it.
     Missing,
+    /// It cannot start, with an error that is longer than any message may be.
+    Verbose,
 }
 
 impl Program {
     pub const GOOD: [Self; 3] = [Self::Serves, Self::WarmsUp, Self::IgnoresSignals];
-    pub const BAD: [Self; 3] = [Self::Crashes, Self::NeverHealthy, Self::Missing];
+    pub const BAD: [Self; 4] = [Self::Crashes, Self::NeverHealthy, Self::Missing, Self::Verbose];
 
     pub fn image(self) -> &'static str {
         match self {
@@ -49,6 +52,7 @@ impl Program {
             Self::Crashes => "crashes",
             Self::NeverHealthy => "never-healthy",
             Self::Missing => "missing",
+            Self::Verbose => "verbose",
         }
     }
 
@@ -67,6 +71,8 @@ pub enum Deed {
     Started(TaskUnit),
     /// It ran, and was not unhealthy.
     Stopped(TaskUnit),
+    /// It was not started, because one of its networks did not appear in the view.
+    LackedNetwork(TaskUnit),
 }
 
 impl fmt::Display for Deed {
@@ -74,6 +80,7 @@ impl fmt::Display for Deed {
         let (verb, unit) = match self {
             Self::Started(unit) => ("started", unit),
             Self::Stopped(unit) => ("stops", unit),
+            Self::LackedNetwork(unit) => ("lacks a network for", unit),
         };
         write!(f, "{verb} {}.{} {}", unit.spec.service_name, unit.task.slot, unit.task.id)
     }
@@ -81,6 +88,7 @@ impl fmt::Display for Deed {
 
 pub struct Runtime {
     node: Arc<FakeNode>,
+    routes: Arc<Routes>,
     inner: Mutex<Inner>,
 }
 
@@ -95,8 +103,8 @@ struct Inner {
 }
 
 impl Runtime {
-    pub fn new(slowness: Duration, mesh: IpAddr) -> Self {
-        Self { node: FakeNode::with_mesh(slowness, Some(mesh)), inner: Mutex::default() }
+    pub fn new(slowness: Duration, mesh: IpAddr, routes: Arc<Routes>) -> Self {
+        Self { node: FakeNode::with_mesh(slowness, Some(mesh)), routes, inner: Mutex::default() }
     }
 
     pub fn node(&self) -> &FakeNode {
@@ -135,6 +143,11 @@ impl Runtime {
 
     pub fn power_off(&self) {
         self.present().into_iter().for_each(|task| self.kill(task));
+    }
+
+    /// They were on a disk that is replaced.
+    pub fn lose_all(&self) {
+        self.present().into_iter().for_each(|task| self.node.lose(task));
     }
 
     /// The tasks of which anything is left.
@@ -208,8 +221,16 @@ impl Executor for Runtime {
     }
 
     async fn prepare(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
-        if Program::of(&unit.spec.task) == Program::Missing {
-            return Err(ExecutorError::Permanent("no such image".into()));
+        match Program::of(&unit.spec.task) {
+            Program::Missing => return Err(ExecutorError::Permanent("no such image".into())),
+            Program::Verbose => return Err(ExecutorError::Permanent("no. ".repeat(5 << 18))),
+            _ => {}
+        }
+        for attachment in &unit.task.attachments {
+            if !self.routes.knows(attachment.network).await {
+                lock(&self.inner).deeds.push(Deed::LackedNetwork(unit.clone()));
+                return Err(ExecutorError::Permanent("no such network".into()));
+            }
         }
         let secrets: Vec<FileId> = secrets_of(&unit.spec.task).collect();
         self.files().get(&secrets).await.map_err(|_| ExecutorError::Permanent("no such secret".into()))?;

@@ -1,66 +1,141 @@
 //! A machine's disk: a folder of real files.
 //!
-//! Raft's files are also kept in the manager's [`Memory`] disk, which decides what fails and what survives a loss of
-//! power. The others are replaced atomically or are redb's, and are assumed to survive whole.
+//! Any write may be slow or fail. Raft's files are also kept in the manager's [`Memory`] disk, which decides what
+//! survives a loss of power. The others are replaced atomically or are redb's, and keep what was written.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, mem};
+use std::time::Duration;
+use std::{fs, io, mem};
 
+use skep_io::thread::Workers;
 use skep_manager::raft::disk::memory::Memory;
 use skep_manager::raft::disk::{Disk, DiskFile, Folder};
 
-/// The contents of all files of a machine.
+use crate::sys::{self, WriteFailure};
+
+/// Blocking work takes as long as a flush of the machine that runs at present.
+pub const WORKERS: Workers = Workers::Local { delay: draw_delay };
+
+thread_local! {
+    static SLOWEST_FLUSH: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static STALL: Cell<Option<Stall>> = const { Cell::new(None) };
+}
+
+/// The contents of all files of a machine, by their paths below its root.
 pub type Image = BTreeMap<PathBuf, Vec<u8>>;
+
+/// How well a disk works.
+pub struct Condition {
+    slowest_flush: Duration,
+    /// Is added to it.
+    pub congestion: Duration,
+    failure: Option<WriteFailure>,
+    pub stall: Option<Stall>,
+}
+
+/// The step that follows the writing of a snapshot takes this long.
+#[derive(Debug, Clone, Copy)]
+pub enum Stall {
+    Armed(Duration),
+    Next(Duration),
+    Began(Duration),
+}
 
 pub struct MachineDisk {
     root: PathBuf,
     /// Raft's files since the manager last started.
     raft: Memory,
-    is_full: bool,
+}
+
+impl Condition {
+    pub fn sound(slowest_flush: Duration) -> Self {
+        Self { slowest_flush, congestion: Duration::ZERO, failure: None, stall: None }
+    }
+
+    /// The disk is full after so many more writes.
+    pub fn fill(&mut self, after: u64) {
+        self.failure = Some(WriteFailure { after, errno: libc::ENOSPC, has_happened: false });
+    }
+
+    /// The power fails after so many more writes: see [`Self::has_lost_power`].
+    pub fn fail_power(&mut self, after: u64) {
+        self.failure = Some(WriteFailure { after, errno: libc::EIO, has_happened: false });
+    }
+
+    pub fn has_lost_power(&self) -> bool {
+        self.failure.is_some_and(|failure| failure.errno == libc::EIO && failure.has_happened)
+    }
+
+    pub fn forget_power_failure(&mut self) {
+        self.failure.take_if(|failure| failure.errno == libc::EIO);
+    }
+
+    pub fn repair(&mut self) {
+        *self = Self::sound(self.slowest_flush);
+    }
+
+    /// Runs the work of the machine.
+    pub fn apply(&mut self, work: impl FnOnce()) {
+        SLOWEST_FLUSH.set(self.slowest_flush + self.congestion);
+        STALL.set(self.stall);
+        self.failure = sys::with_write_failure(self.failure, work);
+        self.stall = STALL.take();
+    }
+}
+
+fn draw_delay() -> Duration {
+    let Some(Stall::Next(time)) = STALL.get() else {
+        return SLOWEST_FLUSH.get().mul_f64(rand::random::<f64>().powi(2));
+    };
+    STALL.set(Some(Stall::Began(time)));
+    time
+}
+
+pub fn without_writes(work: impl FnOnce()) {
+    sys::with_write_failure(Some(WriteFailure { after: 0, errno: libc::EIO, has_happened: false }), work);
 }
 
 impl MachineDisk {
     pub fn create(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root.join("state"))?;
-        Ok(Self { root: root.to_owned(), raft: Memory::default(), is_full: false })
+        Ok(Self { root: root.to_owned(), raft: Memory::default() })
     }
 
     pub fn open_raft(&mut self, dir: &Path) -> io::Result<Arc<dyn Disk>> {
         let folder = Folder::open(dir)?;
-        self.raft = Memory::default();
-        for name in raft_files(&folder)? {
-            self.raft.write(&name, &fs::read(dir.join(&name))?);
-        }
-        if self.is_full {
-            self.raft.fail(0, ErrorKind::StorageFull);
+        let files = raft_files(dir)?;
+        // A manager that restarts finds what it wrote before, flushed or not.
+        if files != contents(&self.raft)? {
+            self.raft = Memory::default();
+            files.iter().for_each(|(name, bytes)| self.raft.write(name, bytes));
         }
         Ok(Arc::new(Mirror { memory: self.raft.clone(), folder }))
     }
 
-    /// Raft's writes fail after so many more.
-    pub fn fill(&mut self, writes: u64) {
-        self.is_full = true;
-        self.raft.fail(writes, ErrorKind::StorageFull);
-    }
-
-    pub fn free(&mut self) {
-        self.is_full = false;
-        self.raft.repair();
+    /// The index of the manager's newest snapshot.
+    pub fn newest_snapshot(&self) -> Option<u64> {
+        let names = self.raft.list().ok()?;
+        names
+            .iter()
+            .filter(|name| name.ends_with(".snapshot"))
+            .filter_map(|name| name.split_once('-')?.0.parse().ok())
+            .max()
     }
 
     /// Loses or tears what Raft has not flushed.
     pub fn lose_power(&mut self, seed: u64) -> io::Result<()> {
         let (memory, dir) = (mem::take(&mut self.raft), self.root.join("raft"));
-        // A demoted manager has no folder, and one that has not started since the last loss has written nothing.
-        if !dir.exists() || memory.list()?.is_empty() {
+        // The folder may have been removed or replaced since the manager ran.
+        let files = raft_files(&dir)?;
+        if files != contents(&memory)? {
             return Ok(());
         }
         memory.crash(seed);
-        raft_files(&Folder::open(&dir)?)?.iter().try_for_each(|name| fs::remove_file(dir.join(name)))?;
-        memory.list()?.iter().try_for_each(|name| fs::write(dir.join(name), memory.read(name)?))
+        files.keys().try_for_each(|name| fs::remove_file(dir.join(name)))?;
+        contents(&memory)?.iter().try_for_each(|(name, bytes)| fs::write(dir.join(name), bytes))
     }
 
     pub fn image(&self) -> io::Result<Image> {
@@ -68,7 +143,7 @@ impl MachineDisk {
         for folder in fs::read_dir(&self.root)? {
             for file in fs::read_dir(folder?.path())? {
                 let path = file?.path();
-                image.insert(path.clone(), fs::read(path)?);
+                image.insert(path.iter().skip(1).collect(), fs::read(path)?);
             }
         }
         Ok(image)
@@ -78,6 +153,7 @@ impl MachineDisk {
         fs::remove_dir_all(&self.root)?;
         fs::create_dir_all(self.root.join("state"))?;
         for (path, content) in image {
+            let path = self.root.join(path);
             fs::create_dir_all(path.parent().expect("files are in folders"))?;
             fs::write(path, content)?;
         }
@@ -86,14 +162,17 @@ impl MachineDisk {
 }
 
 /// The file of events lies beside them, and is written directly.
-fn raft_files(folder: &Folder) -> io::Result<Vec<String>> {
-    let mut names = folder.list()?;
-    names.retain(|name| !name.starts_with("events"));
-    names.sort();
-    Ok(names)
+fn raft_files(dir: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    let names = if dir.exists() { Folder::open(dir)?.list()? } else { Vec::new() };
+    let names = names.into_iter().filter(|name| !name.starts_with("events"));
+    names.map(|name| fs::read(dir.join(&name)).map(|bytes| (name, bytes))).collect()
 }
 
-/// Changes the folder after each change that succeeds in memory.
+fn contents(memory: &Memory) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    memory.list()?.into_iter().map(|name| memory.read(&name).map(|bytes| (name, bytes))).collect()
+}
+
+/// Repeats in memory each change that succeeds in the folder.
 struct Mirror {
     memory: Memory,
     folder: Folder,
@@ -109,19 +188,22 @@ impl Disk for Mirror {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        if let Some(Stall::Armed(time)) = STALL.get().filter(|_| name.ends_with(".partial")) {
+            STALL.set(Some(Stall::Next(time)));
+        }
         Ok(Box::new(MirroredFile { memory: self.memory.create(name)?, file: self.folder.create(name)? }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.memory.rename(from, to).and_then(|()| self.folder.rename(from, to))
+        self.folder.rename(from, to).and_then(|()| self.memory.rename(from, to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.memory.remove(name).and_then(|()| self.folder.remove(name))
+        self.folder.remove(name).and_then(|()| self.memory.remove(name))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.memory.sync()
+        self.folder.sync().and_then(|()| self.memory.sync())
     }
 }
 
@@ -140,10 +222,10 @@ impl DiskFile for MirroredFile {
     }
 
     fn write_all_at(&mut self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.memory.write_all_at(buf, offset).and_then(|()| self.file.write_all_at(buf, offset))
+        self.file.write_all_at(buf, offset).and_then(|()| self.memory.write_all_at(buf, offset))
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.memory.sync()
+        self.file.sync().and_then(|()| self.memory.sync())
     }
 }

@@ -3,16 +3,14 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use skep_agent::executor::files::Files;
-use skep_agent::network::{Network, NetworkError};
 use skep_agent::session::streams::StreamService;
-use skep_agent::state::Placement;
 use skep_backend::BoxDuplex;
 use skep_backend::control::Resolve;
 use skep_backend::stacks::PinImages;
@@ -21,47 +19,59 @@ use skep_daemon::swarm::host::{AgentParts, Host, Membership, Ranges};
 use skep_identity::Dialer;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
-use skep_manager::raft::log::{SegmentSizes, Workers};
+use skep_manager::raft::log::SegmentSizes;
 use skep_manager::rpc::Listener;
-use skep_manager::store::CLUSTER_VERSION;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
-use skep_proto::model::view::NetworkView;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
 use tokio::task::JoinSet;
 
-use super::{Machine, lock, net};
+use super::{Machine, disk, lock};
 
 /// As in the daemon.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A machine as one run of its daemon sees it.
+struct Boot {
+    machine: Arc<Machine>,
+    version: u32,
+    instance: u64,
+}
+
+pub fn of(machine: &Arc<Machine>) -> Arc<dyn Host> {
+    let version = machine.version.load(Ordering::Relaxed);
+    Arc::new(Boot { machine: Arc::clone(machine), version, instance: rand::random() })
+}
+
 #[async_trait]
-impl Host for Machine {
+impl Host for Boot {
     fn clock(&self) -> Clock {
-        let clock = Arc::clone(&self.clock);
+        let clock = Arc::clone(&self.machine.clock);
         Arc::new(move || lock(&clock).now())
     }
 
     fn addresses(&self) -> (Vec<Local>, Option<IpAddr>) {
-        (vec![("eth0".into(), self.address)], Some(self.address))
+        (vec![("eth0".into(), self.machine.address)], Some(self.machine.address))
     }
 
     fn dialer(&self) -> Arc<dyn Dialer> {
-        Arc::new(net::Tcp)
+        Arc::new(lock(&self.machine.tcp).clone())
     }
 
     async fn listen(&self, address: SocketAddr, _: bool) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(net::Port::open(address.port()).await?))
+        Ok(Box::new(lock(&self.machine.tcp).listen(address.port())))
     }
 
     /// With small sizes, so that a minute has many segments, snapshots and purges.
     fn open_raft(&self, dir: &Path, settings: &mut RaftConfig) -> io::Result<Arc<dyn Disk>> {
-        settings.workers = Workers::Local { flush: self.flush };
+        settings.workers = disk::WORKERS;
         settings.segments = SegmentSizes { first: 16 << 10, largest: 16 << 10 };
-        settings.snapshot_after_bytes = 8 << 10;
-        settings.keep_log_bytes = 4 << 10;
-        settings.keep_log_entries = 10;
-        lock(&self.disk).open_raft(dir)
+        if !self.machine.keeps_log {
+            settings.snapshot_after_bytes = 8 << 10;
+            settings.keep_log_bytes = 4 << 10;
+            settings.keep_log_entries = 10;
+        }
+        lock(&self.machine.disk).open_raft(dir)
     }
 
     fn image_pins(&self) -> Arc<dyn PinImages> {
@@ -77,7 +87,7 @@ impl Host for Machine {
         let mut key = [0; 32];
         key[..16].copy_from_slice(&node.0.to_be_bytes());
         Ok(NodeDescription {
-            hostname: self.name.clone(),
+            hostname: self.machine.name.clone(),
             platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
             nano_cpus: 4_000_000_000,
             memory: 8 << 30,
@@ -85,25 +95,25 @@ impl Host for Machine {
             data_path: vec![data_path],
             wireguard: Some(WireGuard { port: 51820, key, next: None }),
             ipv4_only: true,
-            local_volumes: self.containers.volumes(),
-            cluster_version: CLUSTER_VERSION,
+            local_volumes: self.machine.containers.volumes(),
+            cluster_version: self.version,
             ..NodeDescription::default()
         })
     }
 
     async fn leave_cluster(&self) -> anyhow::Result<()> {
-        *lock(&self.view) = Arc::default();
+        self.machine.routes.clear();
         Ok(())
     }
 
     fn agent_parts(&self, _: NodeId, _: NodeDescription, files: Files) -> AgentParts {
-        self.containers.set_files(files);
+        self.machine.containers.set_files(files);
         AgentParts {
-            executor: self.containers.clone(),
-            network: Arc::new(Kernel(Arc::clone(&self.view))),
+            executor: self.machine.containers.clone(),
+            network: self.machine.routes.clone(),
             streams: Arc::new(Absent),
-            instance: self.instance.load(Ordering::Relaxed),
-            commits: Placement::Inline,
+            instance: self.instance,
+            commits: disk::WORKERS,
         }
     }
 
@@ -112,22 +122,12 @@ impl Host for Machine {
         let announce = async move {
             loop {
                 tokio::time::sleep(VOLUMES_INTERVAL).await;
-                let volumes = self.containers.volumes();
+                let volumes = self.machine.containers.volumes();
                 describe
                     .send_if_modified(|known| std::mem::replace(&mut known.local_volumes, volumes.clone()) != volumes);
             }
         };
         parts.spawn(async move { stop.run_until_cancelled(announce).await.unwrap_or_default() });
-    }
-}
-
-struct Kernel(Arc<Mutex<Arc<NetworkView>>>);
-
-#[async_trait]
-impl Network for Kernel {
-    async fn apply(&self, view: Arc<NetworkView>) -> Result<(), NetworkError> {
-        *lock(&self.0) = view;
-        Ok(())
     }
 }
 

@@ -5,10 +5,13 @@ pub mod containers;
 pub mod disk;
 mod host;
 mod net;
+pub mod process;
+pub mod routes;
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,26 +24,35 @@ use skep_daemon::swarm::NodeSwarm;
 use skep_daemon::swarm::host::Settings;
 use skep_manager::Manager;
 use skep_proto::model::NodeId;
-use skep_proto::model::view::NetworkView;
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use turmoil::Sim;
 
+use crate::scenario::Scenario;
+use crate::trace;
 use clock::WallClock;
 use containers::Runtime;
-use disk::MachineDisk;
+use disk::{Condition, MachineDisk};
+use net::Tcp;
+use process::{Pace, Process};
+use routes::Routes;
 
 pub struct Machine {
     pub name: String,
     pub address: IpAddr,
     pub clock: Arc<Mutex<WallClock>>,
     pub disk: Mutex<MachineDisk>,
+    pub condition: Mutex<Condition>,
     pub containers: Arc<Runtime>,
-    /// The view that its kernel was last configured with.
-    pub view: Arc<Mutex<Arc<NetworkView>>>,
-    /// How long its disk takes to flush.
-    flush: Duration,
+    pub routes: Arc<Routes>,
+    /// The cluster version that its next daemon supports.
+    pub version: AtomicU32,
+    keeps_log: bool,
+    tcp: Mutex<Tcp>,
+    process: Mutex<Option<Process>>,
     daemon: Mutex<Option<Daemon>>,
-    /// Random for each run of the daemon.
-    instance: AtomicU64,
+    /// Its daemon has stopped by itself, and is to be started again.
+    has_stopped: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -49,6 +61,7 @@ struct Daemon {
     runtime: Handle,
     /// Each open request has a clone.
     requests: Arc<()>,
+    stop: CancellationToken,
 }
 
 /// No lock is ever contended, and a panic ends the run.
@@ -57,24 +70,59 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Machine {
-    /// Its files are in a folder of its name, below the current one.
-    pub fn new(name: String, address: IpAddr, rng: &mut StdRng) -> std::io::Result<Self> {
-        let slowest_flush = if rng.random_ratio(1, 10) { 150 } else { 8 };
-        Ok(Self {
+    /// Connects a machine without power. Its files are in a folder of its name, below the current one.
+    pub fn new(name: String, scenario: &Scenario, sim: &mut Sim<'_>, rng: &mut StdRng) -> io::Result<Arc<Self>> {
+        let (address, slowest_flush) = (sim.lookup(&*name), if rng.random_ratio(1, 10) { 150 } else { 8 });
+        let mut up_to = |ms| Duration::from_millis(rng.random_range(2..ms));
+        let routes = Arc::new(Routes::new(up_to(100)));
+        let machine = Arc::new(Self {
             clock: Arc::new(Mutex::new(WallClock::TRUE)),
             disk: Mutex::new(MachineDisk::create(Path::new(&name))?),
-            containers: Arc::new(Runtime::new(Duration::from_millis(rng.random_range(2..200)), address)),
-            view: Arc::default(),
-            flush: Duration::from_millis(rng.random_range(1..slowest_flush)),
+            condition: Mutex::new(Condition::sound(up_to(slowest_flush))),
+            containers: Arc::new(Runtime::new(up_to(200), address, Arc::clone(&routes))),
+            routes,
+            version: scenario.version.into(),
+            keeps_log: scenario.keeps_log,
+            tcp: Mutex::new(Tcp::new().0),
+            process: Mutex::default(),
             daemon: Mutex::default(),
-            instance: AtomicU64::default(),
+            has_stopped: AtomicBool::default(),
             name,
             address,
-        })
+        });
+        let booted = Arc::clone(&machine);
+        sim.host(address, move || {
+            let (tcp, calls) = Tcp::new();
+            *lock(&booted.tcp) = tcp;
+            net::serve(calls)
+        });
+        sim.crash(address);
+        Ok(machine)
     }
 
-    /// The daemon, from its start until it is killed.
-    pub async fn run_daemon(self: Arc<Self>) -> turmoil::Result {
+    /// Starts the machine and its daemon, as far as they do not run.
+    pub fn start(self: &Arc<Self>, sim: &mut Sim<'_>) -> io::Result<()> {
+        self.start_after(sim, async {})
+    }
+
+    /// The same, with a command that runs before the daemon.
+    pub fn start_after(
+        self: &Arc<Self>,
+        sim: &mut Sim<'_>,
+        command: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<()> {
+        if !sim.is_host_running(self.address) {
+            sim.bounce(self.address);
+        }
+        if !self.has_process() {
+            trace::detail(format_args!("{} starts", self.name));
+            let daemon = Arc::clone(self).run_daemon();
+            *lock(&self.process) = Some(Process::start(command.then(|()| daemon))?);
+        }
+        Ok(())
+    }
+
+    async fn run_daemon(self: Arc<Self>) {
         let settings = Settings {
             root: self.name.clone().into(),
             listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), CLUSTER_PORT),
@@ -82,17 +130,71 @@ impl Machine {
             data_path: None,
             wireguard_port: 51820,
         };
-        self.instance.store(rand::random(), Ordering::Relaxed);
-        let swarm = Arc::new(NodeSwarm::new(settings, self.clone(), Arc::default()));
+        let swarm = Arc::new(NodeSwarm::new(settings, host::of(&self), Arc::default()));
         swarm.resume().await;
-        *lock(&self.daemon) =
-            Some(Daemon { swarm: Arc::clone(&swarm), runtime: Handle::current(), requests: Arc::default() });
-        std::future::pending().await
+        let stop = CancellationToken::new();
+        let daemon = Daemon {
+            swarm: Arc::clone(&swarm),
+            runtime: Handle::current(),
+            requests: Arc::default(),
+            stop: stop.clone(),
+        };
+        *lock(&self.daemon) = Some(daemon);
+        swarm.keep_resuming(stop).await;
     }
 
-    /// Call it before the daemon is killed.
-    pub fn forget_daemon(&self) {
-        *lock(&self.daemon) = None;
+    /// Lets its daemon and its disk work for `time`.
+    pub fn run(&self, time: Duration) {
+        if let Some(process) = &mut *lock(&self.process) {
+            trace::set_host(&self.name);
+            lock(&self.condition).apply(|| process.run(time));
+        }
+    }
+
+    pub fn has_process(&self) -> bool {
+        lock(&self.process).is_some()
+    }
+
+    /// For the present process.
+    pub fn set_pace(&self, pace: Pace) {
+        lock(&self.process).iter_mut().for_each(|process| process.pace = pace);
+    }
+
+    /// `SIGTERM`. When the daemon has ended, [`Self::has_stopped`] says so.
+    pub fn terminate(self: &Arc<Self>) {
+        let machine = Arc::clone(self);
+        lock(&self.daemon).iter().for_each(|daemon| daemon.stop.cancel());
+        self.serve(|swarm| async move {
+            swarm.stop().await;
+            machine.has_stopped.store(true, Ordering::Relaxed);
+        });
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.has_stopped.load(Ordering::Relaxed)
+    }
+
+    /// `kill -9`. Its containers continue.
+    pub fn kill(&self) {
+        self.has_stopped.store(false, Ordering::Relaxed);
+        let (daemon, process) = (lock(&self.daemon).take(), lock(&self.process).take());
+        trace::set_host(&self.name);
+        // Values are dropped here, but a killed process closes no database.
+        disk::without_writes(|| drop((daemon, process)));
+    }
+
+    /// The caller cuts its links, so that no peer learns of it. `seed` decides which unflushed writes survive.
+    pub fn power_off(&self, sim: &mut Sim<'_>, seed: u64) -> io::Result<()> {
+        self.kill();
+        sim.crash(self.address);
+        self.containers.power_off();
+        self.routes.clear();
+        lock(&self.condition).forget_power_failure();
+        lock(&self.disk).lose_power(seed)
+    }
+
+    pub fn reset_connections(&self) {
+        lock(&self.tcp).reset();
     }
 
     /// `None` while no daemon serves.
@@ -101,7 +203,7 @@ impl Machine {
     }
 
     pub fn manager(&self) -> Option<Arc<Manager>> {
-        self.swarm()?.manager()
+        lock(&self.daemon).as_ref()?.swarm.manager()
     }
 
     /// `None` without a daemon or a cluster.
@@ -112,7 +214,7 @@ impl Machine {
     /// Runs a request in the daemon, if there is one. It ends with the daemon.
     pub fn serve<F: Future<Output = ()> + Send + 'static>(&self, request: impl FnOnce(Arc<NodeSwarm>) -> F) {
         let daemon = lock(&self.daemon).clone();
-        if let Some(Daemon { swarm, runtime, requests }) = daemon {
+        if let Some(Daemon { swarm, runtime, requests, .. }) = daemon {
             runtime.spawn(request(swarm).map(move |()| drop(requests)));
         }
     }

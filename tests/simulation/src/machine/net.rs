@@ -1,4 +1,7 @@
-//! TCP of the simulated network.
+//! A machine's TCP, over turmoil.
+//!
+//! The connections belong to a host of turmoil, which stands for the kernel, and the daemon gets pipes to them. So they
+//! stay open and buffer while the daemon is paused, and are closed when it is killed.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,29 +9,120 @@ use std::net::{Ipv4Addr, SocketAddr};
 use async_trait::async_trait;
 use skep_identity::{Dialer, Stream};
 use skep_manager::rpc::Listener;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use turmoil::net::{TcpListener, TcpStream};
 
-pub struct Tcp;
+/// Of a socket, in each direction.
+const BUFFER: usize = 256 << 10;
+/// Calls or connections that wait.
+const BACKLOG: usize = 4096;
+
+type Accepted = (DuplexStream, SocketAddr);
+
+pub enum Call {
+    Dial(SocketAddr, oneshot::Sender<io::Result<DuplexStream>>),
+    Listen(u16, mpsc::Sender<Accepted>),
+    Reset,
+}
+
+/// The daemon's side of the kernel.
+#[derive(Clone)]
+pub struct Tcp(mpsc::Sender<Call>);
+
+pub struct Port(mpsc::Receiver<Accepted>);
+
+impl Tcp {
+    /// With the calls for [`serve`].
+    pub fn new() -> (Self, mpsc::Receiver<Call>) {
+        let (sender, calls) = mpsc::channel(BACKLOG);
+        (Self(sender), calls)
+    }
+
+    /// A machine has one port at a time.
+    pub fn listen(&self, port: u16) -> Port {
+        let (sender, accepted) = mpsc::channel(BACKLOG);
+        self.call(Call::Listen(port, sender));
+        Port(accepted)
+    }
+
+    /// Closes all connections, with what they have not delivered.
+    pub fn reset(&self) {
+        self.call(Call::Reset);
+    }
+
+    /// A machine without power answers none.
+    fn call(&self, call: Call) {
+        assert!(!matches!(self.0.try_send(call), Err(TrySendError::Full(_))), "the daemon floods its kernel");
+    }
+}
 
 #[async_trait]
 impl Dialer for Tcp {
     async fn dial(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        Ok(Box::new(TcpStream::connect(to).await?))
-    }
-}
-
-pub struct Port(TcpListener);
-
-impl Port {
-    pub async fn open(port: u16) -> io::Result<Self> {
-        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await.map(Self)
+        let (reply, dialled) = oneshot::channel();
+        self.call(Call::Dial(to, reply));
+        Ok(Box::new(dialled.await.map_err(|_| io::ErrorKind::ConnectionReset)??))
     }
 }
 
 #[async_trait]
 impl Listener for Port {
     async fn accept(&mut self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
-        let (stream, from) = self.0.accept().await?;
+        let (stream, from) = self.0.recv().await.ok_or(io::ErrorKind::NotConnected)?;
         Ok((Box::new(stream), from))
     }
+}
+
+/// The kernel's side.
+pub async fn serve(mut calls: mpsc::Receiver<Call>) -> turmoil::Result {
+    let (mut connections, mut port) = (JoinSet::new(), None);
+    loop {
+        tokio::select! {
+            Some(call) = calls.recv() => match call {
+                Call::Dial(to, reply) => drop(connections.spawn(dial(to, reply))),
+                Call::Listen(number, daemon) => {
+                    drop(port.take());
+                    port = Some((TcpListener::bind((Ipv4Addr::UNSPECIFIED, number)).await?, daemon));
+                }
+                Call::Reset => connections.abort_all(),
+            },
+            accepted = accept(port.as_ref()) => match accepted {
+                Some((stream, pipe)) => drop(connections.spawn(carry(stream, pipe))),
+                None => port = None,
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
+}
+
+/// `None` when the daemon has closed the port.
+async fn accept(port: Option<&(TcpListener, mpsc::Sender<Accepted>)>) -> Option<(TcpStream, DuplexStream)> {
+    let Some((listener, daemon)) = port else { return std::future::pending().await };
+    let (stream, from) = tokio::select! {
+        () = daemon.closed() => None,
+        accepted = listener.accept() => accepted.ok(),
+    }?;
+    let (ours, theirs) = tokio::io::duplex(BUFFER);
+    // Beyond the backlog a connection is closed.
+    drop(daemon.try_send((theirs, from)));
+    Some((stream, ours))
+}
+
+async fn dial(to: SocketAddr, reply: oneshot::Sender<io::Result<DuplexStream>>) {
+    match TcpStream::connect(to).await {
+        Ok(stream) => {
+            let (ours, theirs) = tokio::io::duplex(BUFFER);
+            drop(reply.send(Ok(theirs)));
+            carry(stream, ours).await;
+        }
+        Err(error) => drop(reply.send(Err(error))),
+    }
+}
+
+/// An error closes both sides.
+async fn carry(mut stream: TcpStream, mut pipe: DuplexStream) {
+    let _ = tokio::io::copy_bidirectional(&mut stream, &mut pipe).await;
 }

@@ -4,6 +4,7 @@ pub mod nodes;
 mod objects;
 mod phases;
 pub mod specs;
+mod stacks;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -17,6 +18,7 @@ use skep_proto::model::NodeId;
 pub use phases::Phase;
 
 use crate::invariants::acknowledged::Writes;
+use crate::invariants::applies::Applied;
 use crate::situation::Situation;
 use crate::trace;
 use crate::world::World;
@@ -27,6 +29,8 @@ pub enum Operation {
     Write,
     /// Compares a linearizable read with the ledger.
     Read,
+    /// Many writes and reads, one after the other.
+    Burst,
     CreateService,
     Update,
     /// To an image that does not work.
@@ -40,6 +44,8 @@ pub enum Operation {
     ReplaceSecret,
     /// Creates, changes or removes a Deployment.
     Manifest,
+    /// `skep apply` of a Compose file.
+    Apply,
     /// Drains, pauses or activates a node.
     Availability,
     /// Promotes or demotes a node.
@@ -62,12 +68,22 @@ pub struct Ledger {
     gone: BTreeSet<NodeId>,
     /// Whether the set of managers was asked to change.
     pub changes_roles: bool,
-    pub rotates_root: bool,
+    pub apply: Option<Applied>,
+}
+
+impl Ledger {
+    /// The cluster has returned to some state since `writes`.
+    pub fn rewind(&mut self, writes: &Writes) {
+        self.writes.rewind(writes);
+        self.apply = None;
+    }
 }
 
 pub struct Client {
     control: Arc<dyn ControlPlane>,
     ledger: Arc<Mutex<Ledger>>,
+    /// Of the daemon that it uses.
+    node: Option<NodeId>,
     rng: StdRng,
     /// What it does, for the timeline.
     label: String,
@@ -90,7 +106,7 @@ impl Operation {
         let (ledger, label) = (Arc::clone(&world.ledger), format!("{self:?} at {}", machine.name));
         machine.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
-            let mut client = Client { control, ledger, rng, label };
+            let mut client = Client { control, ledger, node: swarm.status().node, rng, label };
             let outcome = client.perform(self).await;
             report(&client.label, &outcome);
         });
@@ -102,6 +118,8 @@ impl Client {
         match operation {
             Operation::Write => self.write().await,
             Operation::Read => self.read().await,
+            Operation::Burst => self.burst().await,
+            Operation::Apply => self.apply_stack().await,
             Operation::CreateService => self.create_service().await,
             Operation::Update => self.update_image(false).await,
             Operation::BadUpdate => self.update_image(true).await,

@@ -16,13 +16,13 @@ use crate::trace;
 use crate::world::World;
 
 /// `docker swarm init`.
-pub fn init(machine: &Machine) {
+pub fn init(machine: &Machine, force_new_cluster: bool) {
     let request = InitRequest {
         listen_addr: String::new(),
         advertise_addr: String::new(),
         data_path_addr: String::new(),
         data_path_port: 0,
-        force_new_cluster: false,
+        force_new_cluster,
         spec: ClusterSpec::default(),
         availability: Availability::Active,
         address_pools: Vec::new(),
@@ -104,7 +104,6 @@ impl Client {
         let cluster = self.control.cluster().await?;
         let spec = ClusterSpec { force_rotate: cluster.spec.force_rotate + 1, ..cluster.spec.clone() };
         self.announce(spec.force_rotate);
-        lock(&self.ledger).rotates_root = true;
         self.control.update_cluster(cluster.meta.version, spec, Rotations::default()).await
     }
 

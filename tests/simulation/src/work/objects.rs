@@ -16,28 +16,51 @@ use crate::invariants::acknowledged;
 use crate::machine::containers::Program;
 use crate::machine::lock;
 
+/// Writes in a burst.
+const BURST: usize = 10;
+
 type Outcome = Result<(), ControlError>;
 
 impl Client {
     pub(super) async fn write(&mut self) -> Outcome {
-        let removal = lock(&self.ledger).writes.begin_removal(&mut self.rng);
-        if let Some(name) = removal {
-            self.announce(format_args!("remove {name}"));
-            self.control.remove_config(&name).await?;
-            lock(&self.ledger).writes.removed(name);
-        } else {
-            let name = format!("c{:08x}", self.rng.random::<u32>());
-            self.announce(format_args!("create {name}"));
-            let data = vec![1; self.rng.random_range(1..4000)].into();
-            self.control.create_config(ConfigSpec { annotations: named(&name), data, templating: None }).await?;
-            lock(&self.ledger).writes.created(name);
-        }
-        Ok(())
+        self.announce("a config");
+        self.write_config().await
     }
 
     pub(super) async fn read(&mut self) -> Outcome {
         self.announce("configs");
         acknowledged::read(&*self.control, &self.ledger).await
+    }
+
+    pub(super) async fn burst(&mut self) -> Outcome {
+        self.announce("configs");
+        for _ in 0..BURST {
+            self.write_config().await?;
+            acknowledged::read(&*self.control, &self.ledger).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_config(&mut self) -> Outcome {
+        let removal = lock(&self.ledger).writes.begin_removal(&mut self.rng);
+        if let Some(name) = removal {
+            let removed = self.control.remove_config(&name).await;
+            acknowledged::check_once(&name, &removed);
+            removed?;
+            lock(&self.ledger).writes.removed(name);
+        } else {
+            let name = format!("c{:016x}", self.rng.random::<u64>());
+            let data = vec![1; self.rng.random_range(1..4000)].into();
+            let created = self
+                .control
+                .create_config(ConfigSpec { annotations: named(&name), data, templating: None })
+                .await
+                .map(drop);
+            acknowledged::check_once(&name, &created);
+            created?;
+            lock(&self.ledger).writes.created(name);
+        }
+        Ok(())
     }
 
     pub(super) async fn create_service(&mut self) -> Outcome {

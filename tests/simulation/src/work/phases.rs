@@ -7,16 +7,19 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use skep_backend::{ControlError, Swarm};
 use skep_proto::model::container::{Driver, SecretReference};
-use skep_proto::model::service::UpdateState;
-use skep_proto::model::{Availability, NetworkSpec, NodeId, NodeRole, NodeSpec, Version};
+use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::service::{UpdateConfig, UpdateState};
+use skep_proto::model::{Availability, NetworkSpec, NodeId, NodeRole, NodeSpec, ServiceSpec, Version};
 use tokio::sync::oneshot;
 
-use super::specs::{self, NETWORKS, SERVICES, named};
+use super::specs::{self, NETWORKS, named};
 use super::{Client, report};
 use crate::invariants::acknowledged;
 use crate::machine::containers::Program;
 use crate::world::World;
 
+/// More than twice the specs that a node keeps without a task.
+const CHURN: usize = 36;
 const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
@@ -25,6 +28,8 @@ pub enum Phase {
     Deploy,
     /// Undoes what users broke on purpose: drained nodes and bad images. Removes nodes that no machine is.
     Recover,
+    /// Updates a global service many times.
+    Churn,
     /// Removes all services and manifests.
     Clear,
 }
@@ -37,10 +42,11 @@ impl Phase {
         let Some(leader) = world.leader() else { return receiver };
         leader.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
-            let mut client = Client { control, ledger, rng, label: format!("{self:?}") };
+            let mut client = Client { control, ledger, node: swarm.status().node, rng, label: format!("{self:?}") };
             let outcome = match self {
                 Self::Deploy => client.deploy().await,
                 Self::Recover => client.recover(&members).await,
+                Self::Churn => client.churn().await,
                 Self::Clear => client.clear().await,
             };
             report(&client.label, &outcome);
@@ -55,10 +61,6 @@ impl Phase {
 
 impl Client {
     async fn deploy(&mut self) -> Result<(), ControlError> {
-        let is_done = |outcome| match outcome {
-            Ok(()) | Err(ControlError::NameConflict(_)) => Ok(()),
-            Err(error) => Err(error),
-        };
         for name in NETWORKS {
             let driver = Driver { name: "overlay".into(), ..Driver::default() };
             let spec = NetworkSpec { annotations: named(name), driver, ..NetworkSpec::default() };
@@ -74,6 +76,7 @@ impl Client {
 
     async fn recover(&mut self, members: &BTreeSet<NodeId>) -> Result<(), ControlError> {
         acknowledged::read(&*self.control, &self.ledger).await?;
+        self.await_apply().await?;
         let state = self.control.current_state().await?;
         for node in state.nodes() {
             let (id, at, spec) = (node.id, node.meta.version, node.spec.clone());
@@ -111,14 +114,37 @@ impl Client {
         Ok(())
     }
 
+    async fn churn(&mut self) -> Result<(), ControlError> {
+        const NAME: &str = "churn";
+        let mut spec =
+            ServiceSpec { annotations: named(NAME), endpoint: None, ..specs::service("agent", None, &mut self.rng) };
+        spec.task.containers[0].image = Program::Serves.image().into();
+        spec.update = Some(UpdateConfig { parallelism: 0, ..UpdateConfig::default() });
+        is_done(self.control.create_service(spec).await.map(drop))?;
+        for _ in 0..CHURN {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            let service = self.control.current_state().await?.service_named(NAME).expect("it was created");
+            self.update(&service, |spec| spec.task.force_update += 1).await?;
+        }
+        Ok(())
+    }
+
     async fn clear(&mut self) -> Result<(), ControlError> {
         let state = self.control.current_state().await?;
         for document in state.documents("deployments.apps/") {
             self.control.remove_document(document.id, Version(0)).await?;
         }
-        for service in state.services().iter().filter(|s| SERVICES.contains(&&*s.spec.annotations.name)) {
+        for service in state.services().iter().filter(|s| !s.spec.annotations.labels.contains_key(DOCUMENT_LABEL)) {
             self.control.remove_service(&service.id.to_string()).await?;
         }
         Ok(())
+    }
+}
+
+/// An earlier attempt may have created the object.
+fn is_done(outcome: Result<(), ControlError>) -> Result<(), ControlError> {
+    match outcome {
+        Ok(()) | Err(ControlError::NameConflict(_)) => Ok(()),
+        Err(error) => Err(error),
     }
 }

@@ -18,6 +18,7 @@ use crate::machine::containers::Program;
 /// Few names, so that requests collide.
 pub const SERVICES: [&str; 6] = ["web", "api", "queue", "agent", "job", "db"];
 pub const NETWORKS: [&str; 2] = ["front", "back"];
+pub const STACK: &str = "site";
 pub const DEPLOYMENTS: [&str; 2] = ["shop", "blog"];
 
 pub fn named(name: &str) -> Annotations {

@@ -1,0 +1,204 @@
+//! What goes wrong with machines and their links, and when it is over.
+
+pub mod accidents;
+mod strike;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use skep_manager::store::CLUSTER_VERSION;
+use turmoil::Sim;
+
+use crate::machine::clock::WallClock;
+use crate::machine::disk::Stall;
+use crate::machine::process::Pace;
+use crate::machine::{Machine, lock};
+use crate::situation::Situation;
+use crate::work::nodes;
+use crate::world::World;
+use crate::{sys, trace};
+use strike::Strike;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Fault {
+    /// `kill -9` of a daemon. Its containers continue.
+    Kill,
+    /// A daemon is stopped, and starts again as the latest release.
+    Upgrade,
+    /// A daemon does not run for a while.
+    Pause,
+    /// The same, and its timers do not notice.
+    Suspension,
+    PowerLoss,
+    /// The same, in one of the machine's next writes.
+    PowerLossInWrite,
+    /// All machines lose power.
+    Blackout,
+    /// The messages of one machine wait, as TCP retransmits them through an outage.
+    Isolation,
+    /// The same for one link.
+    StalledLink,
+    /// The messages of one link are lost, and its connections with them.
+    BrokenLink,
+    /// The same in one direction.
+    OneWayLink,
+    /// The same between two groups of machines.
+    Partition,
+    /// The connections of a machine are reset again and again. Requests whose answers are lost arrive twice.
+    Resets,
+    FullDisk,
+    SlowDisk,
+    /// A manager's next snapshot takes long to finish, and meanwhile it misses a part of the log.
+    StalledSnapshot,
+    /// A time of day jumps, and then drifts or stands.
+    WrongClock,
+    /// The timers of a daemon run too fast or too slowly.
+    TimerDrift,
+    ContainerCrash,
+    /// A container is removed by hand.
+    ContainerLoss,
+}
+
+/// A later step of a fault, usually its end.
+enum Sequel {
+    Start(Arc<Machine>),
+    Pace(Arc<Machine>),
+    Link(Arc<Machine>, Arc<Machine>),
+    Reset(Arc<Machine>),
+    Disk(Arc<Machine>),
+    Clock(Arc<Machine>),
+}
+
+#[derive(Default)]
+pub struct Faults {
+    /// With their times.
+    sequels: Vec<(Duration, Sequel)>,
+}
+
+impl Faults {
+    pub fn cause(&mut self, fault: Fault, sim: &mut Sim<'_>, world: &mut World, rng: &mut StdRng) -> io::Result<()> {
+        // Half of the faults hit the leader.
+        let all = world.machines.clone();
+        let any = all.choose(rng).expect("there are machines");
+        let is_old = |machine: &&Arc<Machine>| machine.version.load(Ordering::Relaxed) < CLUSTER_VERSION;
+        let next = all.iter().find(is_old).filter(|_| fault == Fault::Upgrade);
+        let one = Arc::clone(next.or(world.leader().filter(|_| rng.random())).unwrap_or(any));
+        let others: Vec<_> = all.iter().filter(|other| other.name != one.name).collect();
+        let (other, duration) = (*others.choose(rng).expect("there are several machines"), draw_duration(rng));
+        let target = match fault {
+            Fault::Blackout | Fault::Partition => String::new(),
+            Fault::StalledLink | Fault::BrokenLink | Fault::OneWayLink => format!(" {} to {}", one.name, other.name),
+            _ => format!(" {}", one.name),
+        };
+        trace::fault(format_args!("{fault:?}{target} for {duration:.1?}"));
+        let mut strike = self.strike(sim, world, rng, duration);
+        match fault {
+            Fault::Kill => strike.kill(&one),
+            Fault::Upgrade => {
+                one.version.store(CLUSTER_VERSION, Ordering::Relaxed);
+                strike.world.trouble(&one, strike.until);
+                one.terminate();
+                // A request that arrives meanwhile must not find the node free for a new cluster.
+                one.node().into_iter().for_each(|_| nodes::init(&one, false));
+            }
+            Fault::Pause => strike.set_pace(&one, Pace::Paused),
+            Fault::Suspension => strike.set_pace(&one, Pace::Suspended),
+            Fault::PowerLoss => strike.power_off(&one)?,
+            Fault::PowerLossInWrite => lock(&one.condition).fail_power(strike.rng.random_range(0..30)),
+            Fault::Blackout => all.iter().try_for_each(|machine| strike.power_off(machine))?,
+            Fault::Isolation => strike.isolate(&one, &others),
+            Fault::StalledLink => strike.cut(&one, other).hold(one.address, other.address),
+            Fault::BrokenLink => strike.cut(&one, other).partition(one.address, other.address),
+            Fault::OneWayLink => strike.cut(&one, other).partition_oneway(one.address, other.address),
+            Fault::Partition => strike.partition(&all),
+            Fault::Resets => strike.reset(&one),
+            Fault::FullDisk => {
+                lock(&one.condition).fill(strike.rng.random_range(0..20));
+                strike.affect(&one, Sequel::Disk);
+            }
+            Fault::SlowDisk => strike.congest(&one),
+            Fault::StalledSnapshot => {
+                lock(&one.condition).stall = Some(Stall::Armed(Duration::from_secs(strike.rng.random_range(6..16))));
+            }
+            Fault::WrongClock => strike.set_clock(&one),
+            Fault::TimerDrift => {
+                let speed = 10 * strike.rng.random_range(8..=12);
+                strike.set_pace(&one, Pace::Runs(speed));
+            }
+            Fault::ContainerCrash | Fault::ContainerLoss => match one.containers.running().choose(strike.rng) {
+                Some(unit) if fault == Fault::ContainerCrash => one.containers.kill(unit.task.id),
+                Some(unit) => one.containers.node().lose(unit.task.id),
+                None => {}
+            },
+        }
+        Ok(())
+    }
+
+    /// Takes the steps that are due by `time`, and those that a machine has caused itself.
+    pub fn proceed(
+        &mut self,
+        time: Duration,
+        sim: &mut Sim<'_>,
+        world: &mut World,
+        rng: &mut StdRng,
+    ) -> io::Result<()> {
+        for machine in world.machines.clone() {
+            let stall = lock(&machine.condition).stall.take_if(|stall| matches!(stall, Stall::Began(_)));
+            if let Some(Stall::Began(time)) = stall {
+                trace::note(format_args!("  the snapshot of {} stalls for {time:.1?}", machine.name));
+                world.trouble(&machine, sys::elapsed() + time);
+                self.strike(sim, world, rng, time / 2).disconnect(&machine);
+            }
+            if lock(&machine.condition).has_lost_power() {
+                let duration = draw_duration(rng);
+                trace::note(format_args!("  {} loses power in a write, for {duration:.1?}", machine.name));
+                trace::reach(Situation::PowerLostInWrite);
+                self.strike(sim, world, rng, duration).power_off(&machine)?;
+            } else if machine.has_stopped() {
+                self.strike(sim, world, rng, Duration::ZERO).kill(&machine);
+            }
+        }
+        for (_, sequel) in self.sequels.extract_if(.., |(at, _)| *at <= time) {
+            match sequel {
+                Sequel::Start(machine) => machine.start(sim)?,
+                Sequel::Pace(machine) => machine.set_pace(Pace::TRUE),
+                Sequel::Link(one, other) => {
+                    sim.release(one.address, other.address);
+                    sim.repair(one.address, other.address);
+                }
+                Sequel::Reset(machine) => machine.reset_connections(),
+                Sequel::Disk(machine) => lock(&machine.condition).repair(),
+                Sequel::Clock(machine) => *lock(&machine.clock) = WallClock::TRUE,
+            }
+        }
+        Ok(())
+    }
+
+    pub fn end_all(&mut self, sim: &mut Sim<'_>, world: &mut World, rng: &mut StdRng) -> io::Result<()> {
+        trace::note("all faults end");
+        self.proceed(Duration::MAX, sim, world, rng)?;
+        world.machines.iter().for_each(|machine| lock(&machine.condition).repair());
+        world.end_trouble();
+        Ok(())
+    }
+
+    fn strike<'a, 'sim>(
+        &'a mut self,
+        sim: &'a mut Sim<'sim>,
+        world: &'a mut World,
+        rng: &'a mut StdRng,
+        duration: Duration,
+    ) -> Strike<'a, 'sim> {
+        Strike { sim, world, sequels: &mut self.sequels, rng, until: sys::elapsed() + duration }
+    }
+}
+
+/// From less than an election to more than a node's grace.
+fn draw_duration(rng: &mut StdRng) -> Duration {
+    Duration::from_secs_f64(0.1 * 200_f64.powf(rng.random()))
+}

@@ -1,0 +1,119 @@
+//! One fault as it is caused.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+use turmoil::Sim;
+
+use super::Sequel;
+use crate::machine::process::Pace;
+use crate::machine::{Machine, lock};
+use crate::world::World;
+use crate::{sys, trace};
+
+pub struct Strike<'a, 'sim> {
+    pub sim: &'a mut Sim<'sim>,
+    pub world: &'a mut World,
+    pub(super) sequels: &'a mut Vec<(Duration, Sequel)>,
+    pub rng: &'a mut StdRng,
+    pub until: Duration,
+}
+
+impl<'sim> Strike<'_, 'sim> {
+    pub(super) fn affect(&mut self, machine: &Arc<Machine>, end: impl FnOnce(Arc<Machine>) -> Sequel) {
+        self.world.trouble(machine, self.until);
+        self.sequels.push((self.until, end(Arc::clone(machine))));
+    }
+
+    pub fn kill(&mut self, machine: &Arc<Machine>) {
+        if machine.has_process() {
+            machine.kill();
+            self.affect(machine, Sequel::Start);
+        }
+    }
+
+    pub fn power_off(&mut self, machine: &Arc<Machine>) -> io::Result<()> {
+        self.break_links(machine);
+        self.affect(machine, Sequel::Start);
+        machine.power_off(self.sim, self.rng.random())
+    }
+
+    /// Unless it is a spare manager, the others suffer too.
+    pub fn disconnect(&mut self, machine: &Arc<Machine>) {
+        self.break_links(machine);
+        self.sequels.push((self.until, Sequel::Reset(Arc::clone(machine))));
+        if self.world.managers().count() < 3 {
+            self.world.trouble_all(self.until);
+        }
+    }
+
+    fn break_links(&mut self, machine: &Arc<Machine>) {
+        for other in self.world.machines.iter().filter(|other| other.name != machine.name) {
+            self.sim.partition(machine.address, other.address);
+            self.sequels.push((self.until, Sequel::Link(Arc::clone(machine), Arc::clone(other))));
+        }
+    }
+
+    pub fn set_pace(&mut self, machine: &Arc<Machine>, pace: Pace) {
+        machine.set_pace(pace);
+        self.affect(machine, Sequel::Pace);
+    }
+
+    pub fn congest(&mut self, machine: &Arc<Machine>) {
+        let congestion = Duration::from_millis(self.rng.random_range(200..4000));
+        trace::note(format_args!("  a flush takes up to {congestion:.1?}"));
+        lock(&machine.condition).congestion = congestion;
+        self.affect(machine, Sequel::Disk);
+    }
+
+    pub fn reset(&mut self, machine: &Arc<Machine>) {
+        let mut at = sys::elapsed();
+        while at < self.until {
+            self.sequels.push((at, Sequel::Reset(Arc::clone(machine))));
+            at += Duration::from_millis(self.rng.random_range(200..1500));
+        }
+        self.world.trouble(machine, self.until);
+        // The nodes cannot keep a session with it.
+        if machine.manager().is_some() {
+            self.world.trouble_all(self.until);
+        }
+    }
+
+    /// The others must not suffer from it, unless it is the only manager.
+    pub fn isolate(&mut self, machine: &Arc<Machine>, others: &[&Arc<Machine>]) {
+        let is_spare = self.world.managers().count() >= 3;
+        for other in others {
+            self.sim.hold(machine.address, other.address);
+            self.affect(machine, |machine| Sequel::Link(machine, Arc::clone(other)));
+            if !is_spare {
+                self.world.trouble(other, self.until);
+            }
+        }
+    }
+
+    /// Records a fault of a link, which the caller then causes.
+    pub fn cut(&mut self, one: &Arc<Machine>, other: &Arc<Machine>) -> &Sim<'sim> {
+        self.world.trouble(other, self.until);
+        self.affect(one, |one| Sequel::Link(one, Arc::clone(other)));
+        self.sim
+    }
+
+    pub fn partition(&mut self, all: &[Arc<Machine>]) {
+        let (left, right): (Vec<_>, Vec<_>) = all.iter().partition(|_| self.rng.random());
+        trace::note(format_args!("  apart: {:?}", left.iter().map(|machine| &machine.name).collect::<Vec<_>>()));
+        for (one, other) in left.iter().flat_map(|one| right.iter().map(move |other| (one, other))) {
+            self.cut(one, other).partition(one.address, other.address);
+        }
+    }
+
+    pub fn set_clock(&mut self, machine: &Arc<Machine>) {
+        let (jump_ms, speed) = (self.rng.random_range(-60_000..60_000), self.rng.random_range(0..3) * 75);
+        trace::note(format_args!("  by {jump_ms} ms, then at {speed} %"));
+        let changed = lock(&machine.clock).changed(jump_ms, speed);
+        *lock(&machine.clock) = changed;
+        self.sequels.push((self.until, Sequel::Clock(Arc::clone(machine))));
+    }
+}
