@@ -16,6 +16,7 @@ pub mod images;
 pub mod load;
 pub mod registry;
 pub mod session;
+pub mod small_disk;
 pub mod stand_ins;
 pub mod terminal;
 

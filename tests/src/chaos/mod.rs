@@ -1,12 +1,14 @@
 //! Random failures during a random workload, both derived from one seed, and the checks that follow.
 //!
 //! ```text
-//! seed ──► schedule (kills, cuts, power) ──► lab ◄── workload (clients that write and read) ◄── seed
+//! seed ──► schedule (kills, cuts, disks) ──► lab ◄── workload, kubectl and builds (clients) ◄── seed
 //!                                             │            └──► histories ──► linear
 //!                                             └──► converge: desired = observed state, on every node; residue: nothing is left
 //! ```
 
+pub mod builds;
 pub mod converge;
+pub mod kubectl;
 pub mod linear;
 pub mod residue;
 pub mod schedule;

@@ -25,7 +25,13 @@ pub enum Fault {
     Part(String, String),
     /// Stops dropping frames between two nodes.
     Join(String, String),
+    /// Fills the disk of one of [`SMALL_DISKS`].
+    Fill(String),
+    Free(String),
 }
+
+/// The nodes whose disks can be filled.
+pub const SMALL_DISKS: [&str; 2] = ["m2", "w2"];
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -38,6 +44,8 @@ impl fmt::Display for Fault {
             Self::Heal(node) => write!(f, "heal {node}"),
             Self::Part(a, b) => write!(f, "cut {a} {b}"),
             Self::Join(a, b) => write!(f, "heal {a} {b}"),
+            Self::Fill(node) => write!(f, "fill the disk of {node}"),
+            Self::Free(node) => write!(f, "free the disk of {node}"),
         }
     }
 }
@@ -61,7 +69,7 @@ pub fn plan(seed: u64, nodes: &[String], within: Duration) -> Vec<(Duration, Fau
         busy.retain(|(until, _)| *until > now);
         let node = random.pick(nodes).clone();
         let other = random.pick(nodes).clone();
-        let kind = random.below(12);
+        let kind = random.below(16);
         let gone = GONE.0 + random.below(GONE.1 - GONE.0) * random.below(100) / 100;
         // Usually a majority of managers stays. In one of six cases it may not, and then no write may be acknowledged.
         let may_take_majority = random.below(6) == 0;
@@ -77,6 +85,8 @@ pub fn plan(seed: u64, nodes: &[String], within: Duration) -> Vec<(Duration, Fau
                 9..11 if node != other && !is_busy(&other) => {
                     (Fault::Part(node.clone(), other.clone()), Some(Fault::Join(node.clone(), other.clone())))
                 }
+                11..15 if SMALL_DISKS.contains(&&*node) => (Fault::Fill(node.clone()), Some(Fault::Free(node.clone()))),
+                11..13 => (Fault::Kill(node.clone()), Some(Fault::Start(node.clone()))),
                 _ => (Fault::KillNames(node.clone()), None),
             };
             let mut names = BTreeSet::from([node]);
@@ -125,12 +135,13 @@ mod tests {
                     Fault::Kill(n) | Fault::PowerOff(n) => assert!(broken.insert(Fault::Start(n.clone())), "{fault}"),
                     Fault::Cut(n) => assert!(broken.insert(Fault::Heal(n.clone())), "{fault}"),
                     Fault::Part(a, b) => assert!(broken.insert(Fault::Join(a.clone(), b.clone())), "{fault}"),
+                    Fault::Fill(n) => assert!(broken.insert(Fault::Free(n.clone())), "{fault}"),
                     Fault::KillNames(_) => {}
                     end => assert!(broken.remove(end), "{fault} without a fault"),
                 }
             }
             assert!(broken.is_empty(), "seed {seed} leaves {broken:?}");
         }
-        assert_eq!(kinds.len(), 8, "all kinds of faults occur");
+        assert_eq!(kinds.len(), 10, "all kinds of faults occur");
     }
 }

@@ -3,21 +3,30 @@
 //! A seed determines the run. `SKEP_CHAOS_SEED` sets it, and `SKEP_CHAOS_SECONDS` sets how long faults are injected.
 //! With `SKEP_CHAOS_MINUTES` (set by `tests/scripts/chaos`), successive seeds run, each in its own lab.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
+use skep_tests::chaos::builds::Builds;
 use skep_tests::chaos::converge::{self, api};
+use skep_tests::chaos::kubectl::KubectlClient;
 use skep_tests::chaos::linear::{self, Verdict};
 use skep_tests::chaos::residue::{self, Residue};
-use skep_tests::chaos::schedule::{self, Fault};
+use skep_tests::chaos::schedule::{self, Fault, SMALL_DISKS};
 use skep_tests::chaos::workload::{self, Key, Kind, Record, Workload};
-use skep_tests::{Lab, eventually, host};
+use skep_tests::small_disk::SmallDisk;
+use skep_tests::{Lab, eventually, host, images};
+
+use crate::kubectl::kubectl_program;
 
 /// Seconds of failures in the short form.
 const SHORT: u64 = 20;
+/// Its seed, which fills both disks.
+const SHORT_SEED: u64 = 2;
 const CLIENTS: u64 = 6;
 const NETWORK: &str = "chaos";
 /// The subnet is small enough for a leaked address to be noticed.
@@ -32,7 +41,7 @@ fn setting(name: &str) -> Option<u64> {
 #[test]
 #[ignore = "needs root"]
 fn acknowledged_writes_hold_and_the_cluster_converges_under_random_failures() {
-    let first = setting("SKEP_CHAOS_SEED").unwrap_or(1);
+    let first = setting("SKEP_CHAOS_SEED").unwrap_or(SHORT_SEED);
     let seconds = setting("SKEP_CHAOS_SECONDS").unwrap_or(SHORT);
     let end = Instant::now() + Duration::from_secs(60 * setting("SKEP_CHAOS_MINUTES").unwrap_or(0));
     let mut failed = Vec::new();
@@ -53,6 +62,8 @@ fn acknowledged_writes_hold_and_the_cluster_converges_under_random_failures() {
 struct Run {
     seed: u64,
     seconds: u64,
+    /// Before the lab, so that they are unmounted first.
+    disks: BTreeMap<&'static str, SmallDisk>,
     lab: Lab,
 }
 
@@ -78,14 +89,27 @@ impl Drop for Run {
 
 impl Run {
     fn new(seed: u64, seconds: u64) -> Self {
-        Self { seed, seconds, lab: Lab::up(3, 2, &[]) }
+        let lab = Lab::up(3, 2, &["--daemon-arg=--kubernetes-addr=0.0.0.0:6443"]);
+        images::load_busybox(&lab);
+        let disks = SMALL_DISKS.map(|node| (node, SmallDisk::for_node(&lab, node).expect("root can mount"))).into();
+        eventually("all nodes are back", || converge::check(&lab));
+        Self { seed, seconds, disks, lab }
     }
 
     fn all(mut self) {
         let began = Instant::now();
         let before = residue::settled(&mut self.lab);
         let keys = self.prepare();
-        let record = self.fail_and_write(&keys);
+        let mut kubectl = KubectlClient::new(&self.lab, kubectl_program()).expect("an untroubled cluster takes it");
+        let stop = AtomicBool::new(false);
+        let (record, builds) = std::thread::scope(|scope| {
+            scope.spawn(|| kubectl.run(self.seed, &stop));
+            let builds = scope.spawn(|| Builds::run(&self.lab, self.seed, &stop));
+            // The scope waits for the clients, also after a panic.
+            let record = std::panic::catch_unwind(AssertUnwindSafe(|| self.fail_and_write(&keys)));
+            stop.store(true, Ordering::Relaxed);
+            (record.expect("the faults can be caused"), builds.join().expect("it does not panic"))
+        });
         let failed = began.elapsed();
         self.judge(&keys, &record);
         let lab = &self.lab;
@@ -94,16 +118,21 @@ impl Run {
             eventually(&format!("{node} answers on the published port"), || lab.http(&node, 8080, "/health").map(drop));
         }
         let converged = began.elapsed();
+        eventually("what kubectl has changed holds", || kubectl.check());
+        builds.check(lab).expect("built images are whole");
+        eventually("the Deployment is removed", || kubectl.remove_all());
         self.remove_all();
         for (node, before) in before {
             let lab = &mut self.lab;
             eventually(&format!("{node} keeps nothing"), || Residue::of(lab, &node)?.ensure_same(&before));
         }
         println!(
-            "seed {}: {} requests answered and {} not, converged {:.1} s after the last failure, {:.1} s in all",
+            "seed {}: {} requests answered and {} not, {} ConfigMaps, {} builds, converged {:.1} s after the last failure, {:.1} s in all",
             self.seed,
             record.answered,
             record.unanswered,
+            kubectl.created.len(),
+            builds.0.len(),
             (converged - failed).as_secs_f64(),
             began.elapsed().as_secs_f64()
         );
@@ -124,7 +153,7 @@ impl Run {
         workload::keys(w1.and_then(|n| n["ID"].as_str()).expect("w1 is a node"))
     }
 
-    fn fail_and_write(&mut self, keys: &[Key]) -> Record {
+    fn fail_and_write(&self, keys: &[Key]) -> Record {
         let nodes = self.lab.nodes();
         let sockets: Vec<String> =
             nodes.iter().filter(|n| n.starts_with('m')).map(|n| self.lab.socket(n).to_owned()).collect();
@@ -142,16 +171,21 @@ impl Run {
         workload.finish()
     }
 
-    fn apply(&mut self, fault: &Fault) -> anyhow::Result<()> {
-        let lab = &mut self.lab;
+    fn apply(&self, fault: &Fault) -> anyhow::Result<()> {
+        let lab = &self.lab;
         let words: Vec<&str> = match fault {
             Fault::Kill(node) => vec!["kill", node],
-            Fault::PowerOff(node) => vec!["power-off", node],
+            Fault::PowerOff(node) => {
+                lab.lab(&["power-off", node])?;
+                return self.disks.get(&**node).map_or(Ok(()), |disk| disk.attach(lab, node));
+            }
             Fault::Start(node) => vec!["start", node],
             Fault::Cut(node) => vec!["cut", node],
             Fault::Heal(node) => vec!["heal", node],
             Fault::Part(a, b) => vec!["cut", a, b],
             Fault::Join(a, b) => vec!["heal", a, b],
+            Fault::Fill(node) => return self.disks[&**node].fill(),
+            Fault::Free(node) => return self.disks[&**node].free(),
             Fault::KillNames(node) => {
                 host::name_servers(&lab.daemon_root(node)).into_iter().for_each(host::kill);
                 return Ok(());
