@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_proto::model::TaskId;
+use skep_proto::model::container::MountKind;
 use skep_proto::model::session::{
     AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, SpecKey,
 };
 use skep_proto::model::view::NetworkView;
 
 use super::{Loaded, Table, Write};
+use crate::task::step::Goal;
 
 /// Why a message with assignments is refused. Its session must end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -89,6 +91,33 @@ impl AssignmentSet {
         self.incomplete = false;
         writes.push(Write::number("index", set.index));
         Ok(writes)
+    }
+
+    /// The goal of each task.
+    pub fn goals(&self) -> Vec<(TaskId, Goal)> {
+        // Managers that were restored from a backup do not know all tasks, and so cannot wait for them to stop.
+        let strays = self.tasks.values().filter(|entry| entry.gone && !entry.task.observed.is_terminal());
+        let in_use: BTreeSet<&str> = strays.flat_map(|entry| self.volumes_of(entry)).collect();
+        let must_wait = |entry| !in_use.is_empty() && self.volumes_of(entry).any(|name| in_use.contains(name));
+        let goal = |entry: &AssignedEntry| match Goal::of(entry.task.desired) {
+            _ if entry.gone => Goal::Gone,
+            // The managers have replaced it by another task.
+            _ if entry.task.observed.is_terminal() => Goal::Shutdown,
+            goal => goal,
+        };
+        let goals = self.tasks.iter().map(|(id, entry)| match goal(entry) {
+            Goal::Running if must_wait(entry) => (*id, Goal::Ready),
+            goal => (*id, goal),
+        });
+        goals.collect()
+    }
+
+    /// The named volumes that a task mounts.
+    fn volumes_of(&self, entry: &AssignedEntry) -> impl Iterator<Item = &str> {
+        let containers = self.specs.get(&entry.task.spec).into_iter().flat_map(|spec| &spec.task.containers);
+        let volumes =
+            containers.flat_map(|container| &container.mounts).filter(|mount| mount.kind == MountKind::Volume);
+        volumes.map(|mount| &*mount.source).filter(|name| !name.is_empty())
     }
 
     fn check_specs(&self, set: &Assignments) -> Result<(), RefusedSet> {

@@ -8,7 +8,7 @@ use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer};
 use skep_proto::model::view::NetworkView;
 use tokio::sync::watch;
 
-use super::assignment_set::{AssignedEntry, AssignmentSet, RefusedSet};
+use super::assignment_set::{AssignmentSet, RefusedSet};
 use super::{LocalState, StateError, Table, Write};
 use crate::executor::TaskUnit;
 use crate::executor::files::Files;
@@ -175,13 +175,7 @@ impl Desired {
 
     /// The goal of each task, without a copy of the task.
     pub fn goals(&self) -> Vec<(TaskId, Goal)> {
-        let goal = |entry: &AssignedEntry| match entry {
-            entry if entry.gone => Goal::Gone,
-            // The managers have replaced it by another task.
-            entry if entry.task.observed.is_terminal() => Goal::Shutdown,
-            entry => Goal::of(entry.task.desired),
-        };
-        self.assigned().tasks.iter().map(|(id, entry)| (*id, goal(entry))).collect()
+        self.assigned().goals()
     }
 
     pub fn unit(&self, task: TaskId) -> Option<TaskUnit> {

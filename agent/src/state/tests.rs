@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedFile, AssignmentChange, Assignments, FileContent, FileId, ManagerPeer};
 use skep_proto::model::view::{OverlayNetwork, Peer};
@@ -9,6 +10,7 @@ use skep_proto::model::{NetworkId, NodeId, SecretId, TaskId, TaskState};
 
 use super::assignment_set::{AssignmentSet, RefusedSet};
 use super::*;
+use crate::task::step::Goal;
 use crate::test_support::{address, database, report, spec, task};
 
 fn set(index: u64, complete: bool, changes: Vec<AssignmentChange>) -> Assignments {
@@ -231,4 +233,28 @@ async fn background_writes_wait_for_an_awaited_one_but_not_for_long() {
     let began = Instant::now();
     state.write_later(Vec::new());
     assert_eq!((writer.collect().await.unwrap().len(), began.elapsed()), (1, LINGER));
+}
+
+#[test]
+fn a_task_waits_for_an_unknown_one_that_still_writes_to_its_volume() {
+    let data = Mount {
+        kind: MountKind::Volume,
+        source: "data".into(),
+        target: "/data".into(),
+        read_only: false,
+        consistency: String::new(),
+        bind: None,
+        volume: None,
+        tmpfs: None,
+    };
+    for (mounts, meanwhile) in [(vec![data], Goal::Ready), (Vec::new(), Goal::Running)] {
+        let (mut spec, mut assigned) = (spec(), AssignmentSet::default());
+        Arc::make_mut(&mut spec).task.containers[0].mounts = mounts;
+        for id in [1, 2] {
+            assigned.apply(set(id, true, vec![AssignmentChange::PutSpec(Arc::clone(&spec)), put(id.into())])).unwrap();
+        }
+        assert_eq!(assigned.goals(), [(TaskId(1), Goal::Gone), (TaskId(2), meanwhile)]);
+        assigned.forget(TaskId(1));
+        assert_eq!(assigned.goals(), [(TaskId(2), Goal::Running)]);
+    }
 }
