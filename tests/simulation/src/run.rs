@@ -21,7 +21,7 @@ use crate::faults::accidents::{Accident, Saved};
 use crate::invariants::{self, Invariant, convergence, no_leftovers};
 use crate::machine::Machine;
 use crate::observed::Observed;
-use crate::scenario::{AROUND_ACCIDENT, Event, Kind, STORM, Scenario};
+use crate::scenario::{AROUND_ACCIDENT, Event, Kind, SPARES, STORM, Scenario};
 use crate::situation::Situation;
 use crate::work::{Phase, nodes};
 use crate::world::World;
@@ -35,8 +35,6 @@ const LOOK: Duration = Duration::from_millis(50);
 const CONVERGENCE: Duration = Duration::from_secs(180);
 /// A converged cluster writes nothing for this long, after it has finished what it keeps for later.
 const QUIET: Duration = Duration::from_secs(15);
-/// Machines that are not in the cluster at first.
-const SPARES: usize = 1;
 
 /// The run has failed; the trace says why.
 struct Failed;
@@ -143,10 +141,10 @@ impl Run<'_> {
 
     fn converge(&mut self) -> Result<(), Failed> {
         works(self.faults.end_all(&mut self.sim, &mut self.world, &mut self.rng))?;
-        // Otherwise the operator would take a node that is joining for one that is gone.
+        // Otherwise the operator would take a node that is joining or returning for one that is gone.
         self.until(convergence::NAME, |world| {
             ensure!(world.machines.iter().all(|machine| machine.is_idle()), "a request has no answer");
-            Ok(())
+            convergence::daemons(world)
         })?;
         self.complete(Phase::Recover)?;
         self.until(convergence::NAME, convergence::check)?;

@@ -17,6 +17,8 @@ use crate::work::Operation;
 pub const STORM: Duration = Duration::from_secs(60);
 /// How long clients work before an accident, and after it.
 pub const AROUND_ACCIDENT: Duration = Duration::from_secs(12);
+/// Machines that are not in the cluster at first.
+pub const SPARES: usize = 1;
 
 /// Of a cluster as it is formed.
 #[derive(Debug, Clone, Copy)]
@@ -82,7 +84,7 @@ impl Scenario {
         let work = Operation::value_variants().iter().filter(|kind| kind.is_essential() || rng.random_ratio(1, 2));
         let work: Vec<Kind> = work.copied().map(Kind::Operation).collect();
         let version = if rng.random_ratio(1, 4) { rng.random_range(1..CLUSTER_VERSION) } else { CLUSTER_VERSION };
-        let upgrades = if version < CLUSTER_VERSION { managers + workers } else { 0 };
+        let upgrades = if version < CLUSTER_VERSION { managers + workers + SPARES } else { 0 };
         let accident = Accident::value_variants().choose(rng).copied().filter(|_| rng.random_ratio(2, 5));
         let usual = Operation::value_variants().iter().filter(|kind| kind.is_essential());
         let usual: Vec<Kind> = usual.copied().map(Kind::Operation).collect();

@@ -27,12 +27,18 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     manifests(state)
 }
 
-/// Every daemon runs, and the managers that the state lists are voters that have applied it.
-pub fn managers(world: &World, state: &Observed) -> anyhow::Result<()> {
+/// Every daemon runs without an error.
+pub fn daemons(world: &World) -> anyhow::Result<()> {
     for machine in &world.machines {
         let status = machine.swarm().with_context(|| format!("{} has no daemon", machine.name))?.status();
         ensure!(status.state != LocalState::Error, "{}: {}", machine.name, status.error);
     }
+    Ok(())
+}
+
+/// The managers that the state lists are voters that have applied it.
+pub fn managers(world: &World, state: &Observed) -> anyhow::Result<()> {
+    daemons(world)?;
     let leader = world.leader().and_then(|machine| machine.manager()).context("there is no leader")?;
     let voters: BTreeSet<u64> = leader.raft().members().iter().filter(|m| m.voter).map(|m| m.id).collect();
     let running: BTreeSet<u64> = world.managers().map(|(_, manager)| manager.raft_id()).collect();

@@ -11,8 +11,9 @@ use crate::work::specs::STACK;
 use crate::world::World;
 
 pub const NAME: &str = "nothing is left over";
-/// The dispatcher lets a node keep some specs without a task, which it may need again.
-const SPARE_SPECS: usize = 24;
+/// The dispatcher lets a node keep some specs without a task, which it may need again: 16, and those whose tasks
+/// the node was still removing when it last dropped the others.
+const SPARE_SPECS: usize = 40;
 
 /// Says what is still there.
 pub fn check(world: &World) -> anyhow::Result<()> {

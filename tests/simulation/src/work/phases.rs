@@ -18,8 +18,8 @@ use crate::invariants::acknowledged;
 use crate::machine::containers::Program;
 use crate::world::World;
 
-/// More than twice the specs that a node keeps without a task.
-const CHURN: usize = 36;
+/// Far more than the specs that a node keeps without a task.
+const CHURN: usize = 55;
 const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
