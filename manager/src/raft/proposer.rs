@@ -140,9 +140,9 @@ impl Proposer {
         }
         let (answer, rx) = oneshot::channel();
         let waiting = Waiting { group, since: Instant::now(), answer };
-        let stopped = || ProposeError::Refused("this manager is shutting down".into());
-        self.queue.send(waiting).await.map_err(|_| stopped())?;
-        rx.await.unwrap_or_else(|_| Err(stopped()))
+        // This member may stop at any time, and the others may still commit what it has taken from the queue.
+        self.queue.send(waiting).await.map_err(|_| ProposeError::NoLeader(Duration::ZERO))?;
+        rx.await.unwrap_or(Err(ProposeError::Timeout))
     }
 }
 

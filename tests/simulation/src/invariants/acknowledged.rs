@@ -45,9 +45,13 @@ impl Writes {
     }
 }
 
-/// Only one client writes a config, so a conflict means that its request was applied before.
+/// Only one client writes a config, so a conflict means that its request was applied before. Nor has a manager
+/// any reason to refuse it for good.
 pub fn check_once(name: &str, outcome: &Result<(), ControlError>) {
-    if let Err(error @ (ControlError::NameConflict(_) | ControlError::NotFound { .. })) = outcome {
+    if let Err(
+        error @ (ControlError::NameConflict(_) | ControlError::NotFound { .. } | ControlError::FailedPrecondition(_)),
+    ) = outcome
+    {
         trace::fail("a write takes effect once", format_args!("{name}: {error}"));
     }
 }
