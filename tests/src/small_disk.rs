@@ -1,7 +1,7 @@
 //! A file system that a test can fill.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -45,7 +45,8 @@ impl SmallDisk {
     /// # Errors
     /// When writing ends for another reason.
     pub fn fill(&self) -> anyhow::Result<()> {
-        let error = io::copy(&mut io::repeat(1), &mut File::create(self.0.join("fill"))?).err();
+        let (mut file, block) = (File::create(self.0.join("fill"))?, vec![1; 1 << 20]);
+        let error = std::iter::repeat_with(|| file.write_all(&block)).find_map(Result::err);
         ensure!(error.as_ref().is_some_and(|error| error.kind() == io::ErrorKind::StorageFull), "{error:?}");
         Ok(())
     }
