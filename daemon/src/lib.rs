@@ -45,12 +45,21 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::SubscriberBuilder;
+use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
 /// How long open API requests may take when the daemon stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// How long to wait for the lock of an earlier daemon that is still ending.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Logs go to standard error. A line that cannot be written is dropped: reporting that there would panic in whichever
+/// task logs, for example when the disk is full.
+fn log() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> std::io::Stderr> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr as _).with_ansi(false).log_internal_errors(false)
+}
 
 /// Runs the daemon until SIGTERM or SIGINT.
 ///
@@ -68,7 +77,7 @@ pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
         eprintln!("configuration OK");
         return Ok(ExitCode::SUCCESS);
     }
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
+    log().with_env_filter(filter).init();
     anyhow::ensure!(
         rustix::process::geteuid().is_root(),
         "the daemon needs root: it creates namespaces, mounts and cgroups (rootless is not supported)"

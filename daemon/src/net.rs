@@ -27,7 +27,7 @@ pub struct NetFlags {
 /// When the directory or socket cannot be used.
 pub fn run(flags: NetFlags) -> anyhow::Result<ExitCode> {
     memory::configure();
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
+    crate::log().init();
     if let Some(dir) = flags.cgroup
         && let Err(error) = detached_cgroup::add(&dir, std::process::id())
     {

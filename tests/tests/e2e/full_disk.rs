@@ -1,6 +1,9 @@
 //! A manager whose disk is full: acknowledged writes persist, tasks keep running, and it participates again once there
 //! is space.
 
+use std::fs::File;
+use std::io::Write;
+
 use anyhow::{Context, ensure};
 use skep_tests::small_disk::SmallDisk;
 use skep_tests::{Lab, eventually};
@@ -17,6 +20,9 @@ fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     eventually("the port answers", || lab.http("m1", 8080, "/health").map(drop));
     let tasks = lab.running("m1", "web");
     disk.fill().unwrap();
+    // Also the last block of the daemon's log.
+    let mut log = File::options().append(true).open(lab.root("m1").join("daemon.log")).unwrap();
+    assert!(log.write_all(&[b' '; 1 << 16]).is_err());
     let content = vec![b'x'; 400_000];
     let mut acknowledged = Vec::new();
     let mut refused = 0;
