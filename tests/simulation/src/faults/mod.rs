@@ -53,7 +53,7 @@ pub enum Fault {
     Resets,
     FullDisk,
     SlowDisk,
-    /// A manager's next snapshot takes long to finish, and meanwhile it misses a part of the log.
+    /// A manager's next snapshot is delayed, and the manager is disconnected so that it falls behind.
     StalledSnapshot,
     /// A time of day jumps, and then drifts or stands.
     WrongClock,
@@ -103,7 +103,7 @@ impl Faults {
                 one.version.store(CLUSTER_VERSION, Ordering::Relaxed);
                 strike.world.trouble(&one, strike.until);
                 one.terminate();
-                // A request that arrives meanwhile must not find the node free for a new cluster.
+                // `swarm init` during the shutdown must be refused.
                 one.node().into_iter().for_each(|_| nodes::init(&one, false));
             }
             Fault::Pause => strike.set_pace(&one, Pace::Paused),
