@@ -33,9 +33,9 @@ fn networks_of_a_node_have_dockers_options() {
     docker("network rm side");
 
     let (address, gateway) = (lab.address("m1"), lab.gateway());
-    let subnet = format!("{}.0/24", address.rsplit_once('.').unwrap().0);
+    let (prefix, _) = address.rsplit_once('.').unwrap();
+    let (subnet, own) = (format!("{prefix}.0/24"), format!("{prefix}.200"));
     docker(&format!("network create -d macvlan -o parent=eth0 --subnet {subnet} --gateway {gateway} lan"));
-    let own = address.replace(address.rsplit('.').next().unwrap(), "200");
     docker(&format!("run -d --name direct --network lan --ip {own} -p 8080:80 {SLEEP}"));
     let shown = lab.inspect("m1", "container", "direct").unwrap();
     assert_eq!(shown["NetworkSettings"]["Ports"], json!({"80/tcp": null}), "published ports have no effect");
