@@ -162,6 +162,10 @@ impl Machine {
 
     /// `SIGTERM`. When the daemon has ended, [`Self::has_stopped`] says so.
     pub fn terminate(self: &Arc<Self>) {
+        if self.has_process() && self.swarm().is_none() {
+            // It is still starting.
+            self.has_stopped.store(true, Ordering::Relaxed);
+        }
         let machine = Arc::clone(self);
         lock(&self.daemon).iter().for_each(|daemon| daemon.stop.cancel());
         self.serve(|swarm| async move {
@@ -219,8 +223,9 @@ impl Machine {
         }
     }
 
-    /// Whether its daemon runs and has answered all requests.
+    /// Whether its daemon runs and has answered all requests. One that has stopped seems to be in no cluster.
     pub fn is_idle(&self) -> bool {
-        lock(&self.daemon).as_ref().is_some_and(|daemon| Arc::strong_count(&daemon.requests) == 1)
+        !self.has_stopped()
+            && lock(&self.daemon).as_ref().is_some_and(|daemon| Arc::strong_count(&daemon.requests) == 1)
     }
 }
