@@ -23,11 +23,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::READY_TIMEOUT;
 use super::host::{AgentParts, Host, Membership};
 use super::manager_role::ManagerRole;
 use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
+use super::{LEAVE_TIMEOUT, READY_TIMEOUT};
 use crate::managers::{ManagerAccess, Managers};
 
 /// For other nodes to start the tasks of one that shuts down, and for its connections to end.
@@ -90,11 +90,6 @@ impl Member {
         joins: bool,
     ) -> anyhow::Result<Self> {
         let identity = connector.live().identity();
-        if joins && identity.role == NodeRole::Manager {
-            role.promote(&role.saved().managers).await?;
-            let manager = role.manager().context("the manager has started")?;
-            manager.wait_until_ready(READY_TIMEOUT).await.context("the cluster did not accept this manager")?;
-        }
         let saved = role.saved();
         let described = host.enter_cluster(identity.node, saved.data_path).await?;
         // A node whose disk is full can return if nothing has changed.
@@ -118,8 +113,7 @@ impl Member {
         let membership = Membership { live, session: session.clone(), describe, data_path, stop: stop.clone() };
         Arc::clone(host).accompany(membership, &mut parts);
         parts.spawn(renew(connector, disk, session.clone(), stop.clone()));
-        parts.spawn(Arc::clone(&role).run(session.clone()));
-        Ok(Self {
+        let mut member = Self {
             node: identity.node,
             user_tls,
             advertise: saved.advertise,
@@ -128,7 +122,29 @@ impl Member {
             session,
             stop,
             parts: std::sync::Mutex::new(parts),
-        })
+        };
+        if joins
+            && identity.role == NodeRole::Manager
+            && let Err(error) = member.join_managers().await
+        {
+            member.leave(LEAVE_TIMEOUT).await;
+            return Err(error);
+        }
+        let parts = member.parts.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
+        parts.spawn(Arc::clone(&member.role).run(member.session.clone()));
+        Ok(member)
+    }
+
+    /// Makes a new node a voter. Its agent must report its release first: the leader admits no manager that would lower
+    /// the cluster version.
+    async fn join_managers(&self) -> anyhow::Result<()> {
+        let mut session = self.session.clone();
+        let opened = tokio::time::timeout(READY_TIMEOUT, session.wait_for(|status| status.manager.is_some()));
+        let is_open = matches!(opened.await, Ok(Ok(_)));
+        anyhow::ensure!(is_open, "this node has no session with the leader: {}", self.session.borrow().error);
+        self.role.promote(&self.role.saved().managers).await?;
+        let manager = self.role.manager().context("the manager has started")?;
+        manager.wait_until_ready(READY_TIMEOUT).await.context("the cluster did not accept this manager")
     }
 
     pub fn user_tls(&self) -> Arc<ServerConfig> {

@@ -195,6 +195,14 @@ impl NodeSwarm {
         Ok(())
     }
 
+    /// Removes the cluster's network and the access to its managers, after the member has stopped.
+    async fn disconnect(&self) {
+        self.managers.set_access(ManagerAccess::NoCluster);
+        if let Err(error) = self.host.leave_cluster().await {
+            tracing::warn!(error = skep_proto::chain(error.as_ref()), "cannot remove all of the cluster's network");
+        }
+    }
+
     /// Removes the files of a cluster. Containers of its tasks are gone already, or the next member removes them.
     fn remove_state(&self) -> anyhow::Result<()> {
         SavedMembership::remove(&self.config.root)?;
@@ -376,6 +384,7 @@ impl NodeSwarm {
             self.enter(start).await
         };
         if let Err(error) = entered.await {
+            self.disconnect().await;
             if let Err(second) = self.remove_state() {
                 tracing::error!(
                     error = skep_proto::chain(second.as_ref()),
@@ -514,10 +523,7 @@ impl Swarm for NodeSwarm {
                 "this node cannot take part in its cluster; use --force to leave it anyway".into(),
             ));
         }
-        self.managers.set_access(ManagerAccess::NoCluster);
-        if let Err(error) = self.host.leave_cluster().await {
-            tracing::warn!(error = skep_proto::chain(error.as_ref()), "cannot remove all of the cluster's network");
-        }
+        self.disconnect().await;
         self.error.store(None);
         self.locked.store(false, Ordering::Release);
         self.remove_state().map_err(|error| internal("removing the cluster's files", error))

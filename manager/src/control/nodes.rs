@@ -6,6 +6,7 @@ use skep_proto::model::{Node, NodeId, NodeRole, NodeSpec, NodeState, Version};
 
 use super::{Control, reachability, refusal};
 use crate::ca::trust;
+use crate::membership::admission;
 use crate::store::{Change, Group, Refusal, State};
 use crate::volumes::choice;
 
@@ -39,6 +40,10 @@ impl Control {
                 return Err(refusal::to_control_error(Refusal::LastManager));
             }
             self.parts.membership.check_demotion(id).await?;
+        }
+        // The leader checks again when the node asks for its Raft id, also one that has not described itself yet.
+        if found.spec.role == NodeRole::Worker && spec.role == NodeRole::Manager && admission::is_described(found) {
+            admission::check(&state, found).map_err(|refusal| ControlError::FailedPrecondition(refusal.to_string()))?;
         }
         self.change_latest(|state| {
             let found = state.nodes().get(id).ok_or_else(|| not_found(&id.to_string()))?;

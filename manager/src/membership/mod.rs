@@ -4,6 +4,7 @@
 //! says whether it *is*. On the leader, [`role`] repeatedly changes the group until it matches the records. If a leader
 //! fails half-way, the next one continues.
 
+pub mod admission;
 pub mod role;
 mod service;
 
@@ -35,6 +36,11 @@ const CALL: Duration = Duration::from_secs(10);
 const READ: Duration = Duration::from_secs(5);
 /// How long the list of managers waits for a leader: the time of an election.
 const ELECTION: Duration = Duration::from_millis(1500);
+
+/// How long the leader waits for the description of a node that joins.
+const DESCRIPTION: Duration = Duration::from_secs(4);
+/// Attempts to record a membership. The node's session changes the same record.
+const TRIES: usize = 5;
 
 /// Joins, departures and the list of managers. Works on any manager.
 pub struct Membership {
@@ -117,7 +123,27 @@ impl Membership {
 
     /// Assigns a node its Raft id. On the leader only.
     async fn join(&self, node: NodeId, address: SocketAddr) -> Result<u64, Status> {
+        let _ = tokio::time::timeout(DESCRIPTION, self.described(node)).await;
         let _assigning = self.raft_ids.lock().await;
+        let mut tries = 1;
+        loop {
+            match self.try_join(node, address).await {
+                Err(status) if status.code() == Code::Aborted && tries < TRIES => tries += 1,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Waits until the record of a node that is no member yet has its release.
+    async fn described(&self, node: NodeId) {
+        let (mut state, mut watch) = self.store.view_and_watch();
+        while state.nodes().get(node).is_some_and(|node| node.manager.is_none() && !admission::is_described(node)) {
+            let Some((next, _)) = watch.next().await else { return };
+            state = next;
+        }
+    }
+
+    async fn try_join(&self, node: NodeId, address: SocketAddr) -> Result<u64, Status> {
         self.raft.read_index(READ).await.map_err(no_leader)?;
         let state = self.store.view();
         let record = state
@@ -132,9 +158,8 @@ impl Membership {
         }
         // The index only grows, and the change below uses the next one, so no id is assigned twice.
         let raft_id = record.manager.map_or(state.index() + 1, |m| m.raft_id);
-        let mut record = (**record).clone();
-        record.manager = Some(ManagerMembership { raft_id, address });
-        self.commit(Change::update(&record)).await?;
+        let group = admission::admit(&state, record, ManagerMembership { raft_id, address });
+        self.commit(group.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?).await?;
         Ok(raft_id)
     }
 
@@ -157,7 +182,7 @@ impl Membership {
         let mut record = (**record).clone();
         record.manager = None;
         record.spec.role = NodeRole::Worker;
-        self.commit(Change::update(&record)).await?;
+        self.commit(Group::of(Change::update(&record))).await?;
         if membership.raft_id == self.raft.id() {
             // The next leader removes this manager: see `role`.
             self.raft.transfer_leadership(None, CALL).await.map_err(raft_status)?;
@@ -166,8 +191,8 @@ impl Membership {
         self.raft.remove(membership.raft_id, CALL).await.map_err(raft_status)
     }
 
-    async fn commit(&self, change: Change) -> Result<(), Status> {
-        match self.proposer.propose(Group::of(change)).await {
+    async fn commit(&self, group: Group) -> Result<(), Status> {
+        match self.proposer.propose(group).await {
             Ok(Outcome::Applied { .. }) => Ok(()),
             Ok(Outcome::Refused(refusal)) => Err(Status::aborted(refusal.to_string())),
             Err(error) => Err(Status::unavailable(error.to_string())),

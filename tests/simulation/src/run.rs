@@ -95,7 +95,7 @@ impl Run<'_> {
         self.until(NAME, |_| machines[0].node().map(drop).context("there is no cluster"))?;
         for (number, machine) in machines.iter().enumerate().skip(1) {
             let role = if number < scenario.managers { NodeRole::Manager } else { NodeRole::Worker };
-            nodes::join(machine, &machines[0], role);
+            nodes::join(&self.world, machine, &machines[0], role);
         }
         self.until(NAME, |world| {
             let state = world.state.as_deref().context("there is no state")?;

@@ -2,6 +2,7 @@
 
 pub mod acknowledged;
 pub mod applies;
+mod cluster_version;
 pub mod convergence;
 mod justified_stops;
 mod known_networks;
@@ -66,5 +67,6 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(log_matching::LogMatching),
         Box::<newest_snapshot::NewestSnapshot>::default(),
         Box::new(one_host::OneHost),
+        Box::new(cluster_version::ClusterVersion),
     ]
 }

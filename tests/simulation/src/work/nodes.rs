@@ -33,7 +33,7 @@ pub fn init(machine: &Machine, force_new_cluster: bool) {
 }
 
 /// `docker swarm join`, with the present token and the address of `manager`.
-pub fn join(machine: &Machine, manager: &Machine, role: NodeRole) {
+pub fn join(world: &World, machine: &Machine, manager: &Machine, role: NodeRole) {
     let Some(cluster) = manager.manager().and_then(|manager| manager.cluster()) else { return };
     let request = JoinRequest {
         listen_addr: String::new(),
@@ -48,7 +48,16 @@ pub fn join(machine: &Machine, manager: &Machine, role: NodeRole) {
     };
     let label = format!("Join {} as {role:?} at {}", machine.name, manager.name);
     trace::note(&label);
-    machine.serve(|swarm| async move { report(&label, &swarm.join(request).await) });
+    // A manager's agent runs before the join has succeeded, and leaves if it fails.
+    let (ledger, name) = (Arc::clone(&world.ledger), machine.name.clone());
+    let may_leave = role == NodeRole::Manager && lock(&ledger).left.insert(name.clone());
+    machine.serve(|swarm| async move {
+        let outcome = swarm.join(request).await;
+        if may_leave && outcome.is_ok() {
+            lock(&ledger).left.remove(&name);
+        }
+        report(&label, &outcome);
+    });
 }
 
 pub(super) fn join_any(world: &World, rng: &mut StdRng) {
@@ -56,7 +65,7 @@ pub(super) fn join_any(world: &World, rng: &mut StdRng) {
     let (Some(machine), Some((manager, _))) = (outside.choose(rng), world.managers().choose(rng)) else { return };
     let role = if rng.random_ratio(1, 4) { NodeRole::Manager } else { NodeRole::Worker };
     lock(&world.ledger).changes_roles |= role == NodeRole::Manager;
-    join(machine, manager, role);
+    join(world, machine, manager, role);
 }
 
 /// Also removes the records of nodes that left earlier, as an operator would.

@@ -1,0 +1,116 @@
+//! Decides whether a node may become a manager. Pure.
+//!
+//! The cluster version is the lowest one among the managers. It must never fall: the log already has entries that an
+//! earlier release cannot read, and stored applies and the records of volumes would no longer be acted on.
+
+use skep_proto::model::Node;
+use skep_proto::model::node::ManagerMembership;
+
+use crate::store::{CLUSTER_VERSION, Change, Group, State};
+
+/// The latest cluster version of releases up to 0.2.0, which join as managers before they describe themselves.
+const UNDESCRIBED_VERSION: u32 = 3;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error(
+        "node {name} runs an earlier release than the managers (cluster version {supported}, not {needed}): upgrade \
+         it before it becomes a manager"
+    )]
+    EarlierRelease { name: String, supported: u32, needed: u32 },
+    #[error(
+        "this node has not reported its release, and a manager needs cluster version {needed}: upgrade it if it runs \
+         0.2.0 or earlier, and try again"
+    )]
+    UnknownRelease { needed: u32 },
+}
+
+/// Whether the node's agent has reported its description.
+pub fn is_described(node: &Node) -> bool {
+    !node.description.hostname.is_empty()
+}
+
+/// # Errors
+/// When `node` would lower the cluster version as a manager.
+pub fn check(state: &State, node: &Node) -> Result<(), Refusal> {
+    let (supported, needed) = (node.description.cluster_version, state.cluster_version());
+    if !is_described(node) {
+        return if needed > UNDESCRIBED_VERSION { Err(Refusal::UnknownRelease { needed }) } else { Ok(()) };
+    }
+    if supported < needed {
+        return Err(Refusal::EarlierRelease { name: node.description.hostname.clone(), supported, needed });
+    }
+    Ok(())
+}
+
+/// The changes that record the membership of `node`.
+///
+/// # Errors
+/// As [`check`].
+pub fn admit(state: &State, node: &Node, membership: ManagerMembership) -> Result<Group, Refusal> {
+    let mut changes = vec![Change::update(&Node { manager: Some(membership), ..node.clone() })];
+    if node.manager.is_none() {
+        check(state, node)?;
+        // The version may rise before this is committed. The record of the earliest manager has then changed, so
+        // writing it again makes the group fail.
+        let managers = state.nodes().values().filter(|other| other.manager.is_some());
+        let earliest = managers.min_by_key(|other| other.description.cluster_version);
+        let may_rise = earliest.filter(|earliest| earliest.description.cluster_version < CLUSTER_VERSION);
+        changes.extend(may_rise.map(|earliest| Change::update(&**earliest)));
+    }
+    Ok(changes.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::NodeId;
+
+    use super::*;
+    use crate::store::Outcome;
+    use crate::world::World;
+
+    fn membership(raft_id: u64) -> ManagerMembership {
+        ManagerMembership { raft_id, address: "10.0.0.1:2377".parse().unwrap() }
+    }
+
+    fn cluster(version: u32) -> (World, NodeId) {
+        let mut world = World::new();
+        let manager = world.add_node("m1", |node| {
+            (node.manager, node.description.cluster_version) = (Some(membership(1)), version);
+        });
+        (world, manager)
+    }
+
+    fn admission(world: &mut World, name: &str, version: u32) -> Result<Group, Refusal> {
+        let id = world.add_node(name, |node| node.description.cluster_version = version);
+        let state = world.view();
+        admit(&state, state.nodes().get(id).unwrap(), membership(2))
+    }
+
+    #[test]
+    fn a_node_that_would_lower_the_cluster_version_is_refused() {
+        let (mut world, _) = cluster(5);
+        let earlier = Refusal::EarlierRelease { name: "n1".into(), supported: 3, needed: 5 };
+        assert_eq!(admission(&mut world, "n1", 3), Err(earlier));
+        assert_eq!(admission(&mut world, "", 0), Err(Refusal::UnknownRelease { needed: 5 }));
+        assert!(admission(&mut world, "n2", 5).is_ok());
+    }
+
+    #[test]
+    fn the_earlier_release_is_admitted_while_a_manager_runs_it() {
+        let (mut world, _) = cluster(3);
+        for (name, version) in [("n1", 3), ("", 0)] {
+            let group = admission(&mut world, name, version).unwrap();
+            assert!(matches!(world.propose(vec![group])[..], [Outcome::Applied { .. }]));
+        }
+    }
+
+    #[test]
+    fn an_admission_fails_if_the_version_has_risen_since() {
+        let (mut world, manager) = cluster(3);
+        let group = admission(&mut world, "n1", 3).unwrap();
+        world.update_node(manager, |node| node.description.cluster_version = 5);
+        assert!(matches!(world.propose(vec![group])[..], [Outcome::Refused(_)]));
+        assert_eq!(world.view().cluster_version(), 5);
+    }
+}
