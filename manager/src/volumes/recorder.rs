@@ -50,10 +50,13 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     };
     let mut changed = Changed { state, records: BTreeMap::new() };
     for row in last_to_run(state, reference, env.now) {
-        let node = row.node.and_then(|node| state.nodes().lookup(node));
-        // The report of a node that is down may be outdated by an operator's choice.
-        let Some(node) = node.filter(|node| node.state == NodeState::Ready) else { continue };
-        for volume in mounts::of_task(state, row).iter().filter(|volume| node.description.has_volume(&volume.name)) {
+        let Some(node) = row.node.and_then(|node| state.nodes().lookup(node)) else { continue };
+        // The report of a node that is down may be outdated by an operator's choice, which leaves a record.
+        let is_there = |name: &str| {
+            node.description.has_volume(name)
+                && (node.state == NodeState::Ready || state.volumes_named(name).is_empty())
+        };
+        for volume in mounts::of_task(state, row).iter().filter(|volume| is_there(&volume.name)) {
             changed.record(service, row.slot, volume, node, env);
         }
         if changed.records.len() >= ROUND {

@@ -385,6 +385,18 @@ fn a_prune_keeps_the_volumes_of_services_without_tasks() {
 }
 
 #[test]
+fn a_volume_is_recorded_although_its_node_went_down_first() {
+    let mut world = world();
+    world.update_node(world.named("manager"), |node| node.description.cluster_version = 3);
+    world.deploy("db", 1, mount("data", None));
+    world.update_node(world.named("n1"), |node| node.state = NodeState::Down);
+    world.settle();
+    world.update_node(world.named("manager"), |node| node.description.cluster_version = CLUSTER_VERSION);
+    world.settle();
+    assert!(world.view().volume_on("data", world.named("n1")).is_some());
+}
+
+#[test]
 fn nothing_is_recorded_while_a_manager_could_not_read_it() {
     let mut world = world();
     world.update_node(world.named("manager"), |node| node.description.cluster_version = 3);
