@@ -4,6 +4,9 @@
 //! no valid batch after them, are a write that was never acknowledged, and are removed. Invalid bytes before a valid
 //! batch or in an earlier segment were acknowledged and have changed since. The node then refuses to start, because it
 //! cannot know what it acknowledged.
+//!
+//! After a kill or a failed flush, what is read here may be in the page cache alone. Raft takes it for durable, so the
+//! last batch and the folder are flushed first.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,7 +19,7 @@ use super::segment;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    #[error("cannot read the raft log {file}: {source}")]
+    #[error("cannot open the raft log {file}: {source}")]
     Io { file: String, source: io::Error },
     /// Acknowledged bytes have changed.
     #[error(
@@ -167,6 +170,7 @@ pub(super) fn recover(disk: &dyn Disk, seal: &Seal) -> Result<Recovered, Recover
         read_segment(disk, seal, number, i == 0, i + 1 == numbers.len(), &mut out)?;
     }
     check_whole(&out, &numbers)?;
+    disk.sync().map_err(|source| RecoverError::Io { file: "folder".into(), source })?;
     Ok(out)
 }
 
@@ -188,7 +192,7 @@ fn read_segment(
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, 0).map_err(io)?;
 
-    let (mut at, mut last_index) = (0, None);
+    let (mut at, mut last_batch, mut last_index) = (0, 0, None);
     while let Some(batch) = record::read_batch(&bytes[at.min(length)..]) {
         if is_first && at == 0 {
             out.next_sequence = batch.sequence;
@@ -207,6 +211,7 @@ fn read_segment(
             out.state.replay(record).map_err(|what| damaged(at, what))?;
         }
         out.next_sequence += 1;
+        last_batch = at;
         at += batch.span;
     }
 
@@ -221,10 +226,12 @@ fn read_segment(
         // An incomplete write, which was never acknowledged. It is zeroed, so that no later batch can include its
         // bytes.
         file.write_all_at(&vec![0; end], at as u64).map_err(io)?;
-        file.sync().map_err(io)?;
         out.cut = end as u64;
     }
     if is_last {
+        // After a failed flush the kernel counts the pages as clean, so the batch is written again.
+        file.write_all_at(&bytes[last_batch..at.min(length)], last_batch as u64).map_err(io)?;
+        file.sync().map_err(io)?;
         out.tail = Some(Tail { number, file, position: at as u64, last_index });
     } else {
         out.full.push(Full { number, last_index });

@@ -127,6 +127,24 @@ async fn the_error_for_a_damaged_log_says_what_to_do() {
 }
 
 #[tokio::test]
+async fn what_a_restart_has_read_survives_a_loss_of_power() {
+    // The disk fails at each step of an append that begins a segment, and of one that does not.
+    for (length, after, seed) in (0..160).map(|n| ([100, 4000][n % 2], n as u64 / 2 % 8, n as u64)) {
+        let (disk, ..) = three_batches().await;
+        let mut log = open(&disk).unwrap();
+        disk.fail(after, io::ErrorKind::StorageFull);
+        let _ = append(&mut log, vec![entry(3, 5, length)]).await;
+        close(log).await;
+        disk.repair();
+        let log = open(&disk).unwrap();
+        let read = contents(&log);
+        close(log).await;
+        disk.crash(seed);
+        assert_eq!(contents(&open(&disk).unwrap()), read, "{length} bytes, after {after} writes");
+    }
+}
+
+#[tokio::test]
 async fn a_missing_segment_is_detected() {
     let disk = Memory::default();
     let mut log = open(&disk).unwrap();
