@@ -224,6 +224,8 @@ impl Member {
 
     /// Stops the node's tasks, reports that it leaves, and stops all parts.
     pub async fn leave(&self, patience: Duration) {
+        // A promotion while the tasks stop would make this node a voter, and the others could lose their quorum.
+        self.role.cancel();
         let agent = self.agent.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
         if let Some(agent) = agent {
             agent.leave(patience).await;

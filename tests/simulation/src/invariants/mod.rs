@@ -6,6 +6,7 @@ mod cluster_version;
 pub mod convergence;
 mod justified_stops;
 mod known_networks;
+mod left_workers;
 mod log_matching;
 mod newest_snapshot;
 pub mod no_leftovers;
@@ -68,5 +69,6 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<newest_snapshot::NewestSnapshot>::default(),
         Box::new(one_host::OneHost),
         Box::new(cluster_version::ClusterVersion),
+        Box::new(left_workers::LeftWorkers),
     ]
 }

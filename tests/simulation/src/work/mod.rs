@@ -65,7 +65,7 @@ pub struct Ledger {
     /// Machines that were asked to leave.
     pub left: BTreeSet<String>,
     /// Nodes that have left.
-    gone: BTreeSet<NodeId>,
+    pub gone: BTreeSet<NodeId>,
     /// Whether the set of managers was asked to change.
     pub changes_roles: bool,
     pub apply: Option<Applied>,
