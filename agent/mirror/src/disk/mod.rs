@@ -1,0 +1,14 @@
+//! The system calls of both sides. Every path is resolved below a [`Root`], and no device or pipe is opened for I/O.
+
+mod content;
+mod handle;
+mod root;
+mod scan;
+mod status;
+pub mod sys;
+
+pub use content::{CHUNK, Chunks};
+pub use handle::Handle;
+pub use root::{Context, Root, is_replaced};
+pub use scan::{Entry, find_change, scan};
+pub use status::{Stamp, Status};

@@ -1,0 +1,76 @@
+//! What statx(2) reports.
+
+use std::num::NonZeroU32;
+use std::os::fd::AsFd;
+
+use rustix::fs::{self, AtFlags, FileType, Statx, StatxAttributes, StatxFlags};
+use rustix::io::Result;
+
+use crate::table::{Identity, Shape};
+
+pub struct Status(Statx);
+
+/// The values by which a change of an inode is noticed.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Stamp {
+    pub identity: Identity,
+    /// Bytes of a file; 0 for other types.
+    pub size: u64,
+    /// The ctime in nanoseconds.
+    pub changed: i64,
+}
+
+impl Status {
+    /// Of `name` in the folder `fd`, or of `fd` itself if `name` is empty. A symbolic link is not followed.
+    pub fn at(fd: impl AsFd, name: &[u8]) -> Result<Self> {
+        let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::EMPTY_PATH;
+        fs::statx(fd, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME).map(Self)
+    }
+
+    /// `fd` and `name` are those given to [`Status::at`].
+    pub fn shape(&self, fd: impl AsFd, name: &[u8]) -> Result<Shape> {
+        let (major, minor) = (self.0.stx_rdev_major, self.0.stx_rdev_minor);
+        Ok(match self.file_type() {
+            FileType::Directory => Shape::Folder,
+            FileType::RegularFile => Shape::File,
+            FileType::Symlink => Shape::Symlink(fs::readlinkat(fd, name, Vec::new())?.as_bytes().into()),
+            FileType::CharacterDevice => Shape::CharacterDevice(major, minor),
+            FileType::BlockDevice => Shape::BlockDevice(major, minor),
+            FileType::Fifo => Shape::Pipe,
+            FileType::Socket | FileType::Unknown => Shape::Foreign,
+        })
+    }
+
+    pub fn file_type(&self) -> FileType {
+        FileType::from_raw_mode(self.0.stx_mode.into())
+    }
+
+    pub fn stamp(&self) -> Stamp {
+        let Statx { stx_ino, stx_btime, stx_ctime, stx_size, .. } = self.0;
+        Stamp {
+            identity: Identity { number: stx_ino, born: NonZeroU32::MIN.saturating_add(stx_btime.tv_nsec) },
+            size: if self.file_type() == FileType::RegularFile { stx_size } else { 0 },
+            changed: stx_ctime.tv_sec.saturating_mul(1_000_000_000).saturating_add(stx_ctime.tv_nsec.into()),
+        }
+    }
+
+    /// In bytes.
+    pub fn allocated(&self) -> u64 {
+        self.0.stx_blocks.saturating_mul(512)
+    }
+
+    pub fn raw(&self) -> &Statx {
+        &self.0
+    }
+
+    /// Whether a folder is on another device than `root`, like a subvolume of btrfs, or anything is mounted here.
+    pub fn is_mount_point(&self, root: &Self) -> bool {
+        let device = |status: &Self| (status.0.stx_dev_major, status.0.stx_dev_minor);
+        self.0.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+            || (self.file_type() == FileType::Directory && device(self) != device(root))
+    }
+
+    pub fn is_immutable(&self) -> bool {
+        self.0.stx_attributes.intersects(StatxAttributes::IMMUTABLE | StatxAttributes::APPEND)
+    }
+}

@@ -1,0 +1,50 @@
+//! Makes a folder on another node equal to a folder that containers are writing to.
+//!
+//! ```text
+//! Source::open  <-- inventory --  Replica::open, Replica::describe
+//! Source::pass  ---- Live ---->   Replica::apply     repeated while the writers run
+//! Source::pass  ---- Last ---->   Replica::apply     compares digests; the copy is then equal and durable
+//! ```
+//!
+//! All calls block. The streams and the content of both folders are untrusted: nothing outside a root is read or
+//! written. `README.md` has the format, and the rules by which a pass skips a file.
+
+mod attributes;
+mod digest;
+mod disk;
+mod error;
+mod hash;
+mod path;
+mod progress;
+mod replica;
+mod source;
+mod table;
+mod wire;
+
+pub use error::Error;
+pub use progress::Progress;
+pub use replica::Replica;
+pub use source::Source;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pass {
+    /// Writers run. What vanishes or is replaced during the pass is left to the next one, so the copy is not
+    /// consistent afterwards.
+    Live,
+    /// No writer is expected: any change fails the pass. It ends with a digest of the whole tree.
+    Last,
+}
+
+/// The figures of one pass, which are equal on both sides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PassSummary {
+    pub kind: Pass,
+    /// Names in the whole tree, apart from folders.
+    pub files: u64,
+    /// Allocated bytes of the whole tree at the source.
+    pub size: u64,
+    /// Bytes of file content that the source read.
+    pub read: u64,
+    /// Bytes of file content that the source sent.
+    pub sent: u64,
+}

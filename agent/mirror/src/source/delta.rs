@@ -1,0 +1,131 @@
+//! Compares one inode with its copy, and sends the difference.
+
+use std::io;
+
+use rustix::fs::OFlags;
+
+use super::pass::Sender;
+use super::settle::{Now, is_current};
+use crate::disk::{Chunks, Context, Entry, Handle, Status, is_replaced};
+use crate::hash::BLOCK;
+use crate::table::{Block, InodeId, block_count};
+use crate::wire::{Record, hash_attributes};
+use crate::{Error, Pass};
+
+struct Delta<'a, 'b> {
+    sender: &'a mut Sender<'b>,
+    path: &'a [u8],
+    size: u64,
+    /// Whether the record that opens the inode was sent. An inode without a difference causes no record.
+    is_open: bool,
+}
+
+/// Makes `inode` equal to the entry, or creates it. Returns `None` if a writer has taken the entry away.
+pub fn send(
+    sender: &mut Sender<'_>,
+    entry: &Entry,
+    inode: Option<InodeId>,
+    buffer: &mut [u8],
+) -> Result<Option<InodeId>, Error> {
+    if inode.is_some_and(|id| is_current(&sender.source.table[id], &entry.stamp)) {
+        return Ok(inode);
+    }
+    let (path, kind, now) = (&*entry.path, sender.summary.kind, Now::read());
+    let Some((handle, status)) = open(sender, entry)? else { return Ok(None) };
+    let (source, stamp) = (&mut *sender.source, status.stamp());
+    let is_settled =
+        source.rules.settle(kind, now, &handle, &entry.shape, &stamp).context("flush", &source.root, path)?;
+    let attributes = handle.attributes(&status).context("read the attributes of", &source.root, path)?;
+    let hash = Some(hash_attributes(&mut source.hasher, &attributes));
+
+    let id = match inode {
+        Some(id) => id,
+        None => {
+            sender.out.push(&Record::Create { path, shape: entry.shape.clone(), size: stamp.size })?;
+            source.table.touch_parent(path);
+            source.table.create(entry.path.clone(), entry.shape.clone())?
+        }
+    };
+    let differs = (source.table[id].attributes, source.table[id].size) != (hash, stamp.size);
+    let old_blocks = std::mem::take(&mut source.table[id].blocks);
+    let mut delta = Delta { sender, path, size: stamp.size, is_open: inode.is_none() };
+    let blocks = delta.send_content(&handle, &old_blocks, buffer)?;
+    if differs || delta.is_open {
+        delta.push(&Record::Close { attributes })?;
+    }
+
+    let inode = &mut sender.source.table[id];
+    (inode.attributes, inode.size, inode.blocks) = (hash, stamp.size, blocks);
+    (inode.origin, inode.settled_at) = (Some(stamp.identity), is_settled.then_some(stamp.changed));
+    Ok(Some(id))
+}
+
+/// Opens the entry if its path still leads to the inode that the scan saw.
+fn open(sender: &Sender<'_>, entry: &Entry) -> Result<Option<(Handle, Status)>, Error> {
+    let (root, path) = (&sender.source.root, &*entry.path);
+    let opened = match root.open_inode(path, OFlags::RDONLY) {
+        // `WouldBlock`: a writer holds a lease on the file.
+        Err(error) if is_replaced(&error) || error.kind() == io::ErrorKind::WouldBlock => None,
+        result => {
+            let (handle, status) = result.context("open", root, path)?;
+            let shape = status.shape(handle.file(), b"").context("read", root, path)?;
+            (status.stamp().identity == entry.stamp.identity && shape == entry.shape).then_some((handle, status))
+        }
+    };
+    match (opened, sender.summary.kind) {
+        (None, Pass::Last) => Err(Error::Changed { path: root.shown(path) }),
+        (opened, Pass::Live | Pass::Last) => Ok(opened),
+    }
+}
+
+impl Delta<'_, '_> {
+    /// Sends the blocks that differ from `old` and the new holes. Returns the file's blocks.
+    fn send_content(&mut self, handle: &Handle, mut old: &[Block], buffer: &mut [u8]) -> Result<Box<[Block]>, Error> {
+        let mut blocks = Vec::with_capacity(old.len().max(usize::from(self.size > 0)));
+        let mut chunks = Chunks::new(handle.file(), self.size);
+        while let Some((first, chunk)) = chunks.next(buffer).context("read", &self.sender.source.root, self.path)? {
+            self.sender.progress.check()?;
+            self.sender.summary.read += chunk.len() as u64;
+            self.punch_before(first, &mut old)?;
+            // The offset in the chunk from which all blocks differ.
+            let mut run = 0;
+            for (index, content) in chunk.chunks(BLOCK).enumerate() {
+                let block = Block { number: first + index as u64, hash: self.sender.source.hasher.block(content) };
+                let previous =
+                    if old.first().is_some_and(|b| b.number == block.number) { old.split_off_first() } else { None };
+                if previous == Some(&block) {
+                    self.write(first + (run / BLOCK) as u64, &chunk[run..index * BLOCK])?;
+                    run = index * BLOCK + content.len();
+                }
+                blocks.push(block);
+            }
+            self.write(first + (run / BLOCK) as u64, &chunk[run..])?;
+        }
+        self.punch_before(block_count(self.size), &mut old)?;
+        Ok(blocks.into())
+    }
+
+    /// Takes the blocks before `end` from `old`: the file has no data there any longer.
+    fn punch_before(&mut self, end: u64, old: &mut &[Block]) -> Result<(), Error> {
+        let (gone, rest) = old.split_at(old.iter().take_while(|block| block.number < end).count());
+        *old = rest;
+        let (Some(first), Some(last)) = (gone.first(), gone.last()) else { return Ok(()) };
+        self.push(&Record::Punch { block: first.number, count: last.number - first.number + 1 })
+    }
+
+    fn write(&mut self, block: u64, content: &[u8]) -> Result<(), Error> {
+        if !content.is_empty() {
+            self.push(&Record::Write { block, content })?;
+            self.sender.summary.sent += content.len() as u64;
+            self.sender.progress.add(content.len() as u64);
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, record: &Record<'_>) -> Result<(), Error> {
+        if !std::mem::replace(&mut self.is_open, true) {
+            self.sender.out.push(&Record::Change { path: self.path, size: self.size })?;
+        }
+        self.sender.out.push(record)
+    }
+}

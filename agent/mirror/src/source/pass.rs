@@ -1,0 +1,173 @@
+//! One pass of the source: scan, plan, remove names, add and compare inodes, set the attributes of folders.
+
+use std::collections::{HashMap, HashSet};
+use std::io::Write;
+
+use super::plan::{Plan, Removal, Target, plan};
+use super::settle::is_current;
+use super::{Source, delta};
+use crate::digest::{Digest, digest};
+use crate::disk::{CHUNK, Entry, find_change, scan};
+use crate::hash::random;
+use crate::path::{self, SharedPath};
+use crate::table::{InodeId, Shape};
+use crate::wire::{FrameWriter, Record};
+use crate::{Error, Pass, PassSummary, Progress};
+
+pub struct Sender<'a> {
+    pub source: &'a mut Source,
+    pub out: FrameWriter<'a>,
+    pub progress: &'a Progress,
+    pub summary: PassSummary,
+}
+
+/// A folder of the copy that holds inodes between their old and new names. It is an ordinary folder to the replica, so
+/// the pass after an interruption removes it like any other.
+struct Parking {
+    folder: SharedPath,
+    inodes: HashSet<InodeId>,
+}
+
+pub fn send(source: &mut Source, kind: Pass, out: &mut dyn Write, progress: &Progress) -> Result<PassSummary, Error> {
+    let mut entries = scan(&source.root, &source.table, kind, progress)?;
+    entries.retain(|entry| entry.shape != Shape::Foreign);
+    let Plan { mut targets, removals, anchors } = plan(&source.table, &entries);
+
+    let files = entries.iter().filter(|entry| entry.shape != Shape::Folder).count() as u64;
+    let inodes = (0..).zip(entries.iter().zip(&targets)).filter(|(position, (_, target))| target.first == *position);
+    let size = inodes.map(|(_, (entry, _))| entry.allocated).fold(0, u64::saturating_add);
+    progress.set_size(size);
+    let summary = PassSummary { kind, files, size, read: 0, sent: 0 };
+    let mut sender = Sender { source, out: FrameWriter::new(out), progress, summary };
+    sender.out.push(&Record::Begin { kind, files, size })?;
+    sender.out.flush()?;
+    if kind == Pass::Live {
+        let Source { root, table, rules, .. } = &*sender.source;
+        let is_stale =
+            |entry: &Entry, target: &Target| target.inode.is_none_or(|id| !is_current(&table[id], &entry.stamp));
+        rules.prepare(root, entries.iter().zip(&targets).filter(|(e, target)| is_stale(e, target)).map(|(e, _)| e));
+    }
+
+    let mut buffer = vec![0; CHUNK];
+    let mut parking = sender.remove_names(removals)?;
+    sender.add_names(&entries, &mut targets, anchors, &mut parking, &mut buffer)?;
+    if sender.source.table.get(&parking.folder).is_some() {
+        sender.remove(&parking.folder)?;
+    }
+    // Folders come last, because every change of their names sets their time.
+    for (entry, target) in entries.iter().zip(&targets).rev().filter(|(entry, _)| entry.shape == Shape::Folder) {
+        progress.check()?;
+        delta::send(&mut sender, entry, target.inode, &mut buffer)?;
+    }
+    let digest = match kind {
+        Pass::Live => None,
+        Pass::Last => Some(sender.conclude(&entries, &targets)?),
+    };
+    sender.out.push(&Record::End { read: sender.summary.read, digest })?;
+    sender.out.flush()?;
+    Ok(sender.summary)
+}
+
+impl Sender<'_> {
+    fn remove_names(&mut self, removals: Vec<Removal>) -> Result<Parking, Error> {
+        // Random, so that no writer can have taken the name.
+        let folder = format!(".skep-renaming-{:032x}", u128::from_le_bytes(random()?));
+        let mut parking = Parking { folder: folder.as_bytes().into(), inodes: HashSet::new() };
+        for removal in removals {
+            self.progress.check()?;
+            match removal {
+                Removal::Remove(path) => self.remove(&path)?,
+                Removal::Park(path, id) => {
+                    if parking.inodes.is_empty() {
+                        self.make_folder(&parking.folder)?;
+                    }
+                    parking.inodes.insert(id);
+                    self.rename(&path, &parking.path(id))?;
+                }
+            }
+        }
+        Ok(parking)
+    }
+
+    /// Gives each entry its name in the copy, and compares each inode that is not a folder once.
+    fn add_names(
+        &mut self,
+        entries: &[Entry],
+        targets: &mut [Target],
+        mut anchors: HashMap<InodeId, SharedPath>,
+        parking: &mut Parking,
+        buffer: &mut [u8],
+    ) -> Result<(), Error> {
+        let mut is_compared = vec![false; entries.len()];
+        for (position, entry) in entries.iter().enumerate() {
+            self.progress.check()?;
+            let Target { first, is_in_place, .. } = targets[position];
+            let first = first as usize;
+            match targets[first].inode {
+                Some(_) if is_in_place => {}
+                Some(id) if parking.inodes.remove(&id) => self.rename(&parking.path(id), &entry.path)?,
+                Some(id) => {
+                    self.link(anchors.get(&id).expect("an inode that is not parked has a name"), &entry.path)?
+                }
+                None if entry.shape == Shape::Folder => targets[first].inode = Some(self.make_folder(&entry.path)?),
+                None => {}
+            }
+            // If this name has vanished, the inode's next name is tried.
+            if entry.shape != Shape::Folder
+                && !is_compared[first]
+                && let Some(id) = delta::send(self, entry, targets[first].inode, buffer)?
+            {
+                targets[first].inode = Some(id);
+                is_compared[first] = true;
+            }
+            if let Some(id) = targets[first].inode.filter(|_| entry.links > 1) {
+                anchors.entry(id).or_insert_with(|| entry.path.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that nothing has changed since the scan, and returns the digest.
+    fn conclude(&mut self, entries: &[Entry], targets: &[Target]) -> Result<Digest, Error> {
+        // The replica works meanwhile.
+        self.out.flush()?;
+        let Source { root, table, .. } = &*self.source;
+        if let Some(entry) = find_change(root, entries, self.progress)? {
+            return Err(Error::Changed { path: root.shown(&entry.path) });
+        }
+        // The names are those of the scan and not of the table, so that the digest also checks the plan.
+        let inode = |target: &Target| targets[target.first as usize].inode.expect("the last pass skips no entry");
+        Ok(digest(table, entries.iter().zip(targets).map(|(entry, target)| (&*entry.path, inode(target)))))
+    }
+
+    fn make_folder(&mut self, path: &SharedPath) -> Result<InodeId, Error> {
+        self.out.push(&Record::MakeFolder { path })?;
+        self.source.table.touch_parent(path);
+        self.source.table.create(path.clone(), Shape::Folder)
+    }
+
+    fn remove(&mut self, path: &[u8]) -> Result<(), Error> {
+        self.out.push(&Record::Remove { path })?;
+        self.source.table.touch_parent(path);
+        self.source.table.remove(path)
+    }
+
+    fn rename(&mut self, from: &[u8], to: &SharedPath) -> Result<(), Error> {
+        self.out.push(&Record::Rename { from, to })?;
+        self.source.table.touch_parent(from);
+        self.source.table.touch_parent(to);
+        self.source.table.rename(from, to.clone())
+    }
+
+    fn link(&mut self, from: &[u8], to: &SharedPath) -> Result<(), Error> {
+        self.out.push(&Record::Link { from, to })?;
+        self.source.table.touch_parent(to);
+        self.source.table.link(from, to.clone())
+    }
+}
+
+impl Parking {
+    fn path(&self, id: InodeId) -> SharedPath {
+        path::join(&self.folder, id.index().to_string().as_bytes()).into()
+    }
+}
