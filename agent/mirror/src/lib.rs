@@ -13,12 +13,15 @@ mod attributes;
 mod digest;
 mod disk;
 mod error;
+pub mod fuzz;
 mod hash;
 mod path;
 mod progress;
 mod replica;
 mod source;
 mod table;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 pub use error::Error;

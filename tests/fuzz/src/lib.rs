@@ -29,10 +29,15 @@ pub const TARGETS: &[Target] = &[
     Target { name: "selector", check: kubernetes::selector, seeds: seeds::selector },
     Target { name: "spdy", check: kubernetes::spdy, seeds: seeds::spdy },
     Target { name: "tar", check: archive::check, seeds: archive::seeds },
+    Target { name: "mirror", check: mirror, seeds: skep_mirror::fuzz::seeds },
     Target { name: "dns", check: skep_network::dns::exercise_message, seeds: seeds::dns },
     Target { name: "wireguard", check: |input| _ = skep_wireguard::exercise_message(input), seeds: seeds::wireguard },
     Target { name: "raft-log", check: raft_log::check, seeds: raft_log::seeds },
 ];
+
+fn mirror(input: &[u8]) {
+    skep_mirror::fuzz::check(input, tempfile::tempdir().expect("there is a temporary directory").path());
+}
 
 #[cfg(test)]
 mod tests {

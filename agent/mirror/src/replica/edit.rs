@@ -57,6 +57,11 @@ impl Edit {
         if offset + length != (self.next_block * BLOCK_BYTES).min(self.size) {
             return Err(Error::Invalid("a block is incomplete"));
         }
+        // A file that grows write by write gets extra space from XFS, which would fill its holes.
+        if self.current_size < self.size && offset + length < self.size {
+            file.set_len(self.size).context("set the size of", &replica.root, &self.path)?;
+            self.current_size = self.size;
+        }
         file.write_all_at(content, offset).context("write", &replica.root, &self.path)?;
         self.current_size = self.current_size.max(offset + length);
         for (number, content) in (block..).zip(content.chunks(BLOCK)) {

@@ -45,4 +45,10 @@ impl Source {
         self.is_interrupted = false;
         Ok(summary)
     }
+
+    /// Tests do not wait for files to age.
+    #[cfg(test)]
+    pub(crate) fn rules(&mut self) -> &mut settle::Rules {
+        &mut self.rules
+    }
 }
