@@ -122,9 +122,9 @@ fn owners_set_id_bits_and_capabilities_survive_a_later_write() {
 #[ignore = "needs root"]
 fn devices_are_created_and_never_opened() {
     let folders = Folders::copy_in_memory();
-    // No driver has this major number, so opening would fail.
+    // This major number is reserved for local use and has no driver, so opening would fail.
     let make = |name, kind, minor| {
-        rustix::fs::mknodat(CWD, folders.at(name), kind, Mode::RUSR, rustix::fs::makedev(4000, minor)).unwrap();
+        rustix::fs::mknodat(CWD, folders.at(name), kind, Mode::RUSR, rustix::fs::makedev(60, minor)).unwrap();
     };
     make("character", FileType::CharacterDevice, 1);
     make("block", FileType::BlockDevice, 70_000);
