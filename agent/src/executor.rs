@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
 use skep_proto::model::service::PortConfig;
 use skep_proto::model::session::{AssignedSpec, AssignedTask};
+use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{ContainerId, HealthStatus, Labels, NodeId, TaskId};
 
 #[cfg(any(test, feature = "testing"))]
@@ -126,6 +127,12 @@ pub trait Executor: Send + Sync + 'static {
     /// # Cancel safety
     /// Safe.
     async fn prepare(&self, unit: &TaskUnit) -> Result<(), ExecutorError>;
+
+    /// Gets an image for a task that will come.
+    ///
+    /// # Cancel safety
+    /// Safe.
+    async fn fetch_image(&self, image: &TaskImage) -> Result<(), ExecutorError>;
 
     /// Creates the containers without starting them.
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError>;

@@ -16,6 +16,7 @@ pub mod reports;
 pub mod session;
 pub mod state;
 pub mod task;
+pub mod volumes;
 
 #[cfg(test)]
 mod test_support;

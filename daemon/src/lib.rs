@@ -11,6 +11,7 @@ pub mod net;
 mod network;
 mod node;
 mod notify;
+mod peers;
 mod remove;
 mod resources;
 pub mod restore;

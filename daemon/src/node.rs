@@ -34,6 +34,7 @@ use skep_runner::{Runner, RunnerParts};
 use super::config::Config;
 use super::managers::Managers;
 use super::network::ClusterNetwork;
+use super::volumes::store::NodeVolumes;
 
 /// Containers created or started at a time: the kernel serialises most of the work.
 const PARALLEL_STARTS: usize = 8;
@@ -47,6 +48,7 @@ pub struct NodeServices {
     pub network: Arc<ClusterNetwork>,
     pub managers: Arc<Managers>,
     pub engine: Arc<NodeEngine>,
+    pub volume_store: NodeVolumes,
     pub image_pins: Arc<crate::stacks::ImagePins>,
     /// Distinguishes this run of the daemon from that of a copy of the node.
     pub instance: u64,
@@ -91,6 +93,7 @@ impl NodeServices {
             images,
             containers,
             volumes,
+            volume_store: NodeVolumes::new(runner.clone(), Arc::clone(&managers), Arc::clone(&network)),
             runner,
             network,
             managers,
@@ -153,6 +156,7 @@ impl NodeServices {
             local_volumes,
             cluster_version: CLUSTER_VERSION,
             health: None,
+            transfers: Vec::new(),
         }
     }
 

@@ -494,6 +494,7 @@ impl Leader {
         self.run_planner(parts, allocator::Allocator, stop);
         self.run_planner(parts, scheduler::Scheduler::default(), stop);
         self.run_planner(parts, crate::volumes::Recorder, stop);
+        self.run_planner(parts, crate::volumes::moves::Moves::default(), stop);
         self.run_planner(parts, reaper::Reaper, stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
         let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));

@@ -222,6 +222,7 @@ impl World {
         let services: Vec<u32> = state.services().iter().map(|(r, _)| r.handle()).collect();
         let mut parts = vec![allocator::plan(&state), scheduler::plan(&state, &mut self.schedule, env.now)];
         parts.push(reaper::plan(&state, reaper::Key::Cluster, &env));
+        parts.push(crate::volumes::moves::plan(&state, env.now));
         for handle in services {
             parts.push(cron::plan(&state, handle, env.now));
             parts.push(orchestrator::plan(&state, handle, &mut env));

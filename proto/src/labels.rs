@@ -65,6 +65,8 @@ pub const APPLIED_LABEL: &str = "io.skep.applied";
 /// Label of a node that allows its tasks additional privileges: names of
 /// [`Allowance`](crate::model::node::Allowance), separated by commas.
 pub const ALLOW_LABEL: &str = "io.skep.allow";
+/// Label of a drained node whose volumes stay. It is removed when the drain ends.
+pub const LEAVE_VOLUMES_LABEL: &str = "io.skep.leave-volumes";
 /// Engine label: `true` where tasks can use IPv6 addresses.
 pub const IPV6_LABEL: &str = "io.skep.ipv6";
 /// Label of a container among several of a task: its name there.

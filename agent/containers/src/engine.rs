@@ -1,6 +1,7 @@
 //! The calls of [`Engine`]. Those that do more than one step have a method of the same name in the module of their
 //! object.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgres
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::transfer::MoveProgress;
 
 use super::{NodeEngine, errors};
 
@@ -74,6 +76,10 @@ impl Engine for NodeEngine {
 
     async fn storage(&self) -> Result<StorageReport, EngineError> {
         self.storage().await
+    }
+
+    fn incoming_volumes(&self) -> BTreeMap<String, MoveProgress> {
+        self.runner.volumes.progress()
     }
 
     async fn node_load(&self, query: LoadQuery) -> Result<LoadReport, EngineError> {

@@ -119,8 +119,8 @@ pub const VXLAN_OVERHEAD: u32 = 50;
 /// UDP port of VXLAN over WireGuard. It differs from the registered port (4789) because a VXLAN socket accepts
 /// everything that reaches its port: encrypted and unencrypted VXLAN must not share one.
 pub const ENCRYPTED_PORT: u16 = 4790;
-/// TCP port on the WireGuard address where a node sends images to other nodes.
-pub const IMAGES_PORT: u16 = 2378;
+/// TCP port on the WireGuard address where a node sends images and volumes to other nodes.
+pub const PEERS_PORT: u16 = 2378;
 /// Default UDP port of WireGuard.
 pub const WIREGUARD_PORT: u16 = 51820;
 /// Overhead of WireGuard over IPv4 in bytes: IP 20, UDP 8, header 16, tag 16 (WireGuard paper, section 5.4.6).

@@ -74,7 +74,10 @@ pub fn volume(error: VolumeError) -> EngineError {
         VolumeError::NotFound(name) => EngineError::NoSuchVolume(name),
         VolumeError::InvalidName(_) | VolumeError::InvalidOption(_) => EngineError::Invalid(error.to_string()),
         VolumeError::NoSuchDriver(_) => EngineError::NoSuchPlugin(error.to_string()),
-        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } => EngineError::Conflict(error.to_string()),
+        VolumeError::InUse { .. }
+        | VolumeError::OtherDriver { .. }
+        | VolumeError::Sealed(_)
+        | VolumeError::Immovable { .. } => EngineError::Conflict(error.to_string()),
         // The client needs the kernel's reason to correct its request.
         VolumeError::Mount { .. } => {
             let text = chain(&error);

@@ -35,12 +35,16 @@ impl RunError {
             Self::Invalid(_) => false,
             Self::Image(error) => error.is_temporary(),
             Self::Volume(error) => match error {
-                VolumeError::Mount { .. } | VolumeError::Plugin { .. } | VolumeError::Storage { .. } => true,
+                VolumeError::Mount { .. }
+                | VolumeError::Plugin { .. }
+                | VolumeError::Storage { .. }
+                | VolumeError::Sealed(_) => true,
                 VolumeError::NotFound(_)
                 | VolumeError::InvalidName(_)
                 | VolumeError::InvalidOption(_)
                 | VolumeError::NoSuchDriver(_)
                 | VolumeError::OtherDriver { .. }
+                | VolumeError::Immovable { .. }
                 | VolumeError::InUse { .. } => false,
             },
             Self::Sandbox(error) => error.is_temporary(),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use skep_proto::model::transfer::TaskImage;
 use tokio::sync::watch;
 
 use super::*;
@@ -171,6 +172,10 @@ impl Executor for FakeNode {
             inner.tasks.entry(id).or_insert(FakeTask { sandbox: true, containers: Containers::Absent }).sandbox = true;
         })
         .await
+    }
+
+    async fn fetch_image(&self, _: &TaskImage) -> Result<(), ExecutorError> {
+        Ok(())
     }
 
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnet::IpNet;
 use skep_proto::model::TaskId;
 use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer};
+use skep_proto::model::transfer::AssignedVolume;
 use skep_proto::model::view::NetworkView;
 use tokio::sync::watch;
 
@@ -30,6 +31,7 @@ pub struct Desired {
     reports: Arc<Reports>,
     revision: watch::Sender<u64>,
     files: Files,
+    volumes: watch::Sender<Arc<Vec<AssignedVolume>>>,
     /// The latest revision that is applied to the node's network.
     in_network: watch::Sender<u64>,
 }
@@ -45,6 +47,7 @@ impl Desired {
             reports,
             revision: watch::Sender::new(1),
             files,
+            volumes: watch::Sender::default(),
             in_network: watch::Sender::new(0),
         }
     }
@@ -75,6 +78,7 @@ impl Desired {
             self.require_complete();
             return Err(error.into());
         }
+        self.publish_volumes();
         self.revision.send_modify(|revision| *revision += 1);
         let revision = *self.revision.borrow();
         Ok(revision)
@@ -109,6 +113,7 @@ impl Desired {
     pub async fn abandon(&self) -> Result<(), StateError> {
         let writes = self.assigned().abandon();
         self.files.set(Arc::default());
+        self.publish_volumes();
         self.revision.send_modify(|revision| *revision += 1);
         self.state.write(writes).await
     }
@@ -163,6 +168,16 @@ impl Desired {
     /// The revision of the assignments, which grows with each change.
     pub fn revisions(&self) -> watch::Receiver<u64> {
         self.revision.subscribe()
+    }
+
+    /// What the node has to do about volumes.
+    pub fn volumes(&self) -> watch::Receiver<Arc<Vec<AssignedVolume>>> {
+        self.volumes.subscribe()
+    }
+
+    fn publish_volumes(&self) {
+        let volumes = Arc::clone(&self.assigned().volumes);
+        self.volumes.send_if_modified(|known| !Arc::ptr_eq(&std::mem::replace(known, Arc::clone(&volumes)), &volumes));
     }
 
     pub fn view(&self) -> Arc<NetworkView> {

@@ -13,6 +13,7 @@ use futures_util::stream::BoxStream;
 use ipnet::IpNet;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
+use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{
     Availability, Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, ContainerId, Document, DocumentId, Network,
@@ -239,6 +240,10 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Makes a node's copy of a volume the current one.
     async fn use_volume(&self, _name: &str, _choice: VolumeChoice) -> Result<(), ControlError> {
         Err(ControlError::Unsupported("choosing the copy of a volume".into()))
+    }
+    /// Begins or cancels the move of a volume. The leader carries it out.
+    async fn move_volume(&self, _name: &str, _request: MoveRequest) -> Result<MoveRoute, ControlError> {
+        Err(ControlError::Unsupported("moving a volume".into()))
     }
     /// Deletes the records of a volume's lost copies, so that no task waits for them.
     async fn forget_volume(&self, _name: &str) -> Result<(), ControlError> {

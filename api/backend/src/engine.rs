@@ -1,5 +1,6 @@
 //! This node's containers, images, volumes and local networks, as APIs see them.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgres
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, Labels, Network};
 
 use super::BoxDuplex;
@@ -46,6 +48,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Images and volumes of this node with their sizes. Takes a few seconds.
     async fn storage(&self) -> Result<StorageReport, EngineError> {
         Err(EngineError::Unsupported("storage is not measured by this engine".into()))
+    }
+
+    /// How far the volumes are that move to this node, by name.
+    fn incoming_volumes(&self) -> BTreeMap<String, MoveProgress> {
+        BTreeMap::new()
     }
 
     /// What this node and its containers used in the last hour.

@@ -1,6 +1,7 @@
 //! The calls from managers to the engines of nodes. Nodes of neighbouring releases must understand each other, so a
 //! call that an older node lacks fails with an error that says so.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 
 use crate::engine::{Attached, TerminalSize};
@@ -93,6 +95,9 @@ pub trait RemoteEngines: RemoteImages {
 
     /// Images and volumes of a node with their sizes.
     async fn storage(&self, node: NodeId) -> Result<StorageReport, RemoteError>;
+
+    /// How far the volumes are that move to a node, by name.
+    async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError>;
 
     /// Has a node fetch an image from others; returns when it is there.
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError>;

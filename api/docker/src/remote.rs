@@ -1,6 +1,7 @@
 //! The client of all calls from managers to nodes, which serve [`crate::local_router`]. Paths, headers and bodies are
 //! those that released nodes understand.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output, OutputStr
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 use skep_proto::percent;
 use tokio_util::io::ReaderStream;
@@ -227,6 +229,10 @@ impl RemoteEngines for HttpEngines {
 
     async fn storage(&self, node: NodeId) -> Result<StorageReport, RemoteError> {
         self.ask(node, "/skep/storage/node", &(), "the dashboard").await
+    }
+
+    async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError> {
+        self.ask(node, "/skep/moves/node", &(), "moves of volumes").await
     }
 
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError> {

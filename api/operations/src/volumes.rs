@@ -1,13 +1,22 @@
 //! Volumes with regard to the cluster: where their copies are, and removals that the managers must know of.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use skep_backend::EngineError;
+use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
+use skep_backend::{ControlError, EngineError};
+use skep_proto::model::transfer::{MovePhase, MoveProgress, MoveStatus};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
-use skep_proto::model::{ClusterVolume, NodeState};
+use skep_proto::model::{ClusterVolume, NodeId, NodeState};
 
 use crate::{Backend, BackendError};
+
+/// How long a list waits for the target of a move.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The progress of moves, by target and name.
+type Incoming = BTreeMap<NodeId, BTreeMap<String, MoveProgress>>;
 
 /// Docker's names of anonymous volumes, which no service can name.
 pub fn is_anonymous(name: &str) -> bool {
@@ -15,6 +24,21 @@ pub fn is_anonymous(name: &str) -> bool {
 }
 
 impl Backend {
+    /// [`copies`], with the progress that the targets of moves report.
+    ///
+    /// # Errors
+    /// Those of [`Self::control`], and when the cluster has no leader.
+    pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>, ControlError> {
+        let state = self.control()?.current_state().await?;
+        let moves = state.volumes().into_iter().filter_map(|record| record.moving.clone());
+        let targets = BTreeSet::from_iter(moves.filter(|moving| moving.phase != MovePhase::Waiting).map(|m| m.to));
+        let ask = |node| async move {
+            let answer = tokio::time::timeout(PROGRESS_TIMEOUT, self.remote.incoming_volumes(node)).await;
+            (node, answer.ok().and_then(Result::ok).unwrap_or_default())
+        };
+        Ok(with_progress(&*state, &join_all(targets.into_iter().map(ask)).await.into_iter().collect()))
+    }
+
     /// Removes a volume of this node. Tasks then no longer wait for its data.
     ///
     /// # Errors
@@ -58,10 +82,19 @@ impl Backend {
 
 /// The named volumes of all nodes, by name; the current copies first.
 pub fn copies(state: &dyn ClusterState) -> Vec<VolumeCopy> {
+    with_progress(state, &Incoming::new())
+}
+
+fn with_progress(state: &dyn ClusterState, incoming: &Incoming) -> Vec<VolumeCopy> {
     let records = state.volumes();
-    let paths: BTreeSet<&str> = records.iter().map(|record| record.path.as_str()).collect();
+    // The sealed copies of a move are not listed beside their record.
+    let places = |record: &ClusterVolume| {
+        let sealed = record.leftovers.iter().map(|left| left.node).chain(record.moving.iter().map(|moving| moving.to));
+        Vec::from_iter(sealed.chain([record.owner]).map(|node| ClusterVolume::path(record.name(), node)))
+    };
+    let paths: BTreeSet<String> = records.iter().flat_map(|record| places(record)).collect();
     let recorded: BTreeSet<&str> = records.iter().map(|record| record.name()).collect();
-    let mut copies: Vec<VolumeCopy> = records.iter().map(|record| of_record(state, record)).collect();
+    let mut copies: Vec<VolumeCopy> = records.iter().map(|record| of_record(state, record, incoming)).collect();
     for node in state.nodes() {
         let reported = node.description.volumes.iter().chain(&node.description.local_volumes);
         let others = reported.filter(|name| !paths.contains(ClusterVolume::path(name, node.id).as_str()));
@@ -70,13 +103,15 @@ pub fn copies(state: &dyn ClusterState) -> Vec<VolumeCopy> {
             state: if recorded.contains(name.as_str()) { CopyState::Outdated } else { CopyState::Local },
             node: node.description.hostname.clone(),
             services: Vec::new(),
+            moving: None,
+            move_error: String::new(),
         }));
     }
     copies.sort();
     copies
 }
 
-fn of_record(state: &dyn ClusterState, record: &ClusterVolume) -> VolumeCopy {
+fn of_record(state: &dyn ClusterState, record: &ClusterVolume, incoming: &Incoming) -> VolumeCopy {
     let condition = match state.node(record.owner) {
         Some(node) if node.state != NodeState::Ready => CopyState::Unavailable,
         Some(node) if record.may_be_empty || !node.description.lacks_volume(record.name()) => CopyState::Current,
@@ -88,5 +123,11 @@ fn of_record(state: &dyn ClusterState, record: &ClusterVolume) -> VolumeCopy {
         state: condition,
         node: record.owner_name.clone(),
         services: services.into_iter().collect(),
+        moving: record.moving.as_ref().map(|moving| MoveStatus {
+            to: state.node(moving.to).map(|node| node.description.hostname.clone()).unwrap_or_default(),
+            phase: moving.phase,
+            progress: incoming.get(&moving.to).and_then(|all| all.get(record.name())).copied(),
+        }),
+        move_error: record.failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
     }
 }

@@ -1,6 +1,6 @@
 //! Images of other nodes: found and, where necessary, forwarded by the managers, else read from the nodes themselves.
 
-mod server;
+pub mod server;
 
 use std::sync::Arc;
 
@@ -17,8 +17,6 @@ use skep_proto::wire::peers::content_client::ContentClient;
 use skep_proto::wire::peers::{PartsRequest, ReadRequest};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-pub use server::serve;
 
 use super::managers::Managers;
 

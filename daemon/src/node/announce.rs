@@ -33,6 +33,8 @@ pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDe
         tokio::select! {
             () = stop.cancelled() => return,
             _ = interval.tick() => {}
+            // The tasks of a volume that moves are down until it is reported.
+            () = services.volumes.moved() => {}
         }
         let (pinned, local, plugins) = (services.pinned_volumes(), services.local_volumes(), services.plugins());
         // A volume that has had content is not read again.

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use super::{NodeServices, announce, now};
 use crate::swarm::addresses::{self, Local};
 use crate::swarm::host::{AgentParts, Host, Membership, Ranges};
-use crate::{encryption, images};
+use crate::{encryption, peers};
 
 #[async_trait]
 impl Host for NodeServices {
@@ -71,6 +71,7 @@ impl Host for NodeServices {
             executor: self.executor(node, description, files),
             network: self.network.clone(),
             streams: self.streams(),
+            volumes: Arc::new(self.volume_store.clone()),
             instance: self.instance,
             commits: Workers::Threads,
         }
@@ -79,7 +80,7 @@ impl Host for NodeServices {
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
         let Membership { live, session, describe, data_path, stop } = membership;
         parts.spawn(encryption::run(Arc::clone(&self), live.clone(), session, describe.clone(), stop.clone()));
-        parts.spawn(images::serve(Arc::clone(&self), live.clone(), stop.clone()));
+        parts.spawn(peers::serve(Arc::clone(&self), live.clone(), stop.clone()));
         parts.spawn(announce::health(self.config.root.clone(), live, describe.clone(), stop.clone()));
         parts.spawn(announce::volumes(Arc::clone(&self), describe.clone(), stop.clone()));
         parts.spawn(announce::addresses(self, data_path, describe, stop));

@@ -14,6 +14,7 @@ use skep_agent::executor::files::Files;
 use skep_agent::network::Network;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::streams::StreamService;
+use skep_agent::volumes::store::VolumeStore;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, LiveIdentity};
 use skep_io::thread::Workers;
@@ -81,6 +82,7 @@ pub struct AgentParts {
     pub executor: Arc<dyn Executor>,
     pub network: Arc<dyn Network>,
     pub streams: Arc<dyn StreamService>,
+    pub volumes: Arc<dyn VolumeStore>,
     pub instance: u64,
     /// Where the agent's state is committed.
     pub commits: Workers,

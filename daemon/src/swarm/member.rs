@@ -13,6 +13,7 @@ use rustls::ServerConfig;
 use skep_agent::executor::files::Files;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
+use skep_agent::volumes::Mover;
 use skep_agent::{Agent, AgentDeps, state};
 use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
@@ -98,8 +99,8 @@ impl Member {
         }
         let stop = CancellationToken::new();
         let initial = NodeDescription { trust: Some(connector.live().current().trust()), ..described };
-        let (describe, description) = watch::channel(initial);
-        let agent = start_agent(root, &**host, &connector, &saved, description, stop.child_token())?;
+        let describe = watch::Sender::new(initial);
+        let (agent, mover) = start_agent(root, &**host, &connector, &saved, describe.clone(), stop.child_token())?;
         let session = agent.status();
         managers.set_access(ManagerAccess::Cluster {
             connector: connector.clone(),
@@ -108,6 +109,7 @@ impl Member {
         });
         let user_tls = connector.live().user_server_config();
         let mut parts = JoinSet::new();
+        parts.spawn(mover.run(stop.clone()));
         parts.spawn(announce_trust(connector.live().clone(), describe.clone(), stop.clone()));
         let (live, data_path) = (connector.live().clone(), saved.data_path);
         let membership = Membership { live, session: session.clone(), describe, data_path, stop: stop.clone() };
@@ -287,26 +289,29 @@ fn start_agent(
     host: &dyn Host,
     connector: &Connector,
     saved: &SavedMembership,
-    description: watch::Receiver<NodeDescription>,
+    describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
-) -> anyhow::Result<Agent> {
+) -> anyhow::Result<(Agent, Mover)> {
     let node = connector.live().identity().node;
-    let facts = description.borrow().clone();
+    let facts = describe.borrow().clone();
     let files = Files::default();
-    let AgentParts { executor, network, streams, instance, commits } = host.agent_parts(node, facts, files.clone());
+    let AgentParts { executor, network, streams, volumes, instance, commits } =
+        host.agent_parts(node, facts, files.clone());
     let state = state::open(&root.join("state").join("agent.redb"), commits)?;
     let deps = AgentDeps {
-        executor,
+        executor: Arc::clone(&executor),
         network,
         transport: Arc::new(Grpc::new(Arc::new(connector.clone()))),
         streams,
-        description,
+        description: describe.subscribe(),
         clock: Arc::clone(connector.live().clock()),
         rng: StdRng::from_os_rng(),
         files,
         instance,
     };
-    Ok(Agent::start(node, seeds(saved), state, deps, stop))
+    let agent = Agent::start(node, seeds(saved), state, deps, stop);
+    let mover = Mover { store: volumes, executor, assigned: agent.desired().volumes(), describe };
+    Ok((agent, mover))
 }
 
 /// Reports which root the node's certificate was issued by, each time it is renewed.

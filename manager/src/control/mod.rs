@@ -55,6 +55,7 @@ use skep_io::thread::Workers;
 use skep_proto::convert::encode;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
+use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{
     Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, Document, DocumentId, Network, NetworkId, NetworkSpec, Node,
@@ -325,6 +326,9 @@ impl ControlPlane for Control {
 
     async fn use_volume(&self, name: &str, choice: VolumeChoice) -> Result<(), ControlError> {
         self.use_volume(name, choice).await
+    }
+    async fn move_volume(&self, name: &str, request: MoveRequest) -> Result<MoveRoute, ControlError> {
+        self.move_volume(name, request).await
     }
     async fn forget_volume(&self, name: &str) -> Result<(), ControlError> {
         self.forget_volume(name).await

@@ -2,13 +2,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ManagerStatus, NodeStatus, NodeTls};
-use skep_proto::model::{Node, NodeId, NodeRole, NodeSpec, NodeState, Version};
+use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::model::{Availability, Node, NodeId, NodeRole, NodeSpec, NodeState, Version};
 
 use super::{Control, reachability, refusal};
 use crate::ca::trust;
 use crate::membership::admission;
 use crate::store::{Change, Group, Refusal, State};
-use crate::volumes::choice;
+use crate::volumes::{choice, moves};
 
 impl Control {
     pub(super) async fn nodes(&self) -> Result<Vec<NodeStatus>, ControlError> {
@@ -52,9 +53,15 @@ impl Control {
             }
             let mut node = (**found).clone();
             node.spec.clone_from(&spec);
+            if found.spec.availability == Availability::Drain && spec.availability != Availability::Drain {
+                node.spec.annotations.labels.remove(LEAVE_VOLUMES_LABEL);
+            }
             Ok(Some(Change::update(&node)))
         })
-        .await
+        .await?;
+        // A client that waits for a drain must not look before the moves of the node's volumes have begun.
+        self.wait_while(|state| state.volumes().values().any(|v| v.owner == id && moves::is_due(state, v))).await;
+        Ok(())
     }
 
     pub(super) async fn remove_node(&self, reference: &str, force: bool) -> Result<(), ControlError> {

@@ -265,14 +265,14 @@ fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     check_labels(spec)?;
     let invalid = |text: String| Err(ControlError::InvalidArgument(text));
     check_size(spec)?;
-    let choices = [
-        (REBALANCE_LABEL, rebalance::AUTO, rebalance::ONCE),
-        (VOLUME_POLICY_LABEL, volume::STAY, volume::MOVE),
-        (VOLUME_WRITERS_LABEL, volume::ONE, volume::MANY),
+    let choices: [(&str, &[&str]); 3] = [
+        (REBALANCE_LABEL, &[rebalance::AUTO, rebalance::ONCE]),
+        (VOLUME_POLICY_LABEL, &volume::POLICIES),
+        (VOLUME_WRITERS_LABEL, &[volume::ONE, volume::MANY]),
     ];
-    for (label, one, other) in choices {
-        if let Some(value) = spec.annotations.labels.get(label).filter(|value| *value != one && *value != other) {
-            return invalid(format!("the label {label} is {one} or {other}, not {value:?}"));
+    for (label, words) in choices {
+        if let Some(value) = spec.annotations.labels.get(label).filter(|value| !words.contains(&value.as_str())) {
+            return invalid(format!("the label {label} is {}, not {value:?}", words.join(" or ")));
         }
     }
     match spec.mode {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::control::ControlError;
+use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::wire::volumes::volumes_server::{Volumes, VolumesServer};
 use skep_proto::wire::volumes::{Names, RemovedResponse};
@@ -11,16 +12,21 @@ use tonic::{Request, Response, Status};
 
 use super::attachment_service::{caller, status};
 use super::{Control, nodes};
-use crate::store::{Change, Group};
-use crate::volumes::choice::{self, ChoiceError};
+use crate::store::{Change, Group, State};
+use crate::volumes::moves::request::MoveError;
+use crate::volumes::{choice, moves};
 
-/// How long a choice waits for a node to report a volume.
+/// How long a request waits for a node to report a volume.
 const REPORT: Duration = Duration::from_secs(3);
 
 impl Control {
     pub(super) async fn use_volume(&self, name: &str, choice: VolumeChoice) -> Result<(), ControlError> {
         if !choice.empty {
-            self.wait_for_report(name, &choice.node).await;
+            // A volume that was just created is not in its node's record yet.
+            self.wait_while(|state| {
+                nodes::find_present(state, &choice.node).is_ok_and(|n| !n.description.has_volume(name))
+            })
+            .await;
         }
         self.change_latest_together(|state| {
             let node = nodes::find_present(state, &choice.node)?;
@@ -29,16 +35,33 @@ impl Control {
         .await
     }
 
-    /// A volume that was just created is not in its node's record yet.
-    async fn wait_for_report(&self, name: &str, node: &str) {
+    pub(super) async fn move_volume(&self, name: &str, request: MoveRequest) -> Result<MoveRoute, ControlError> {
+        let change = |state: &State| {
+            let from = (!request.from.is_empty()).then(|| nodes::find_present(state, &request.from)).transpose()?;
+            if request.cancel {
+                return Ok(moves::request::cancel(state, name, from.as_deref()));
+            }
+            let to = nodes::find_present(state, &request.node)?;
+            Ok(moves::request::begin(state, name, from.as_deref(), &to, &mut rand::rng()))
+        };
+        // Nodes may not have reported yet that a volume was created, removed or moved away.
+        self.wait_while(|state| matches!(change(state), Ok(Err(MoveError::Unknown(_) | MoveError::Taken { .. }))))
+            .await;
+        let route = change(&*self.read().await?)?.map_err(refused)?.route;
+        self.change_latest_together(|state| Ok(change(state)?.map_err(refused)?.changes)).await?;
+        Ok(route)
+    }
+
+    /// Gives nodes and planners a moment.
+    pub(super) async fn wait_while(&self, is_early: impl Fn(&State) -> bool) {
         let (mut state, mut watch) = self.parts.store.view_and_watch();
         let reported = async {
-            while nodes::find_present(&state, node).is_ok_and(|node| !node.description.has_volume(name)) {
+            while is_early(&state) {
                 let Some((next, _)) = watch.next().await else { return };
                 state = next;
             }
         };
-        // The choice itself says that the volume is missing.
+        // The request itself says what is missing.
         let _ = tokio::time::timeout(REPORT, reported).await;
     }
 
@@ -47,7 +70,7 @@ impl Control {
     }
 }
 
-fn refused(error: ChoiceError) -> ControlError {
+fn refused(error: impl std::error::Error) -> ControlError {
     ControlError::FailedPrecondition(error.to_string())
 }
 

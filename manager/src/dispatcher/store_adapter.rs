@@ -5,17 +5,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
-use skep_proto::model::{Cluster, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, TaskStatus};
+use skep_proto::model::transfer::AssignedVolume;
+use skep_proto::model::{Cluster, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, TaskStatus, VolumeId};
 use skep_proto::text::clip;
 
 use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, TaskFacts, Touched, TouchedTask,
 };
 use crate::store::{
-    self, Change, Group, HostPort, Kind, NodeRef, Outcome, Propose, ProposeError, Reference, Refusal, ServiceRef,
-    State, Store, TaskRow, VOLUMES_VERSION, usual_message,
+    self, Change, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, Propose, ProposeError, Reference, Refusal,
+    ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
 };
-use crate::volumes::mounts;
+use crate::volumes::{mounts, moves};
 
 /// Bytes of text in one proposal of statuses at most: half of an entry, to leave room for the encoding.
 const BATCH_BYTES: usize = store::MAX_ENTRY_BYTES / 2;
@@ -71,6 +72,10 @@ impl ClusterView for State {
 
     fn recorded_volumes(&self, handle: u32) -> Vec<String> {
         self.row_at(handle).map(|row| mounts::recorded(self, row)).unwrap_or_default()
+    }
+
+    fn volumes_of(&self, node: NodeId) -> Vec<AssignedVolume> {
+        moves::assignments::of_node(self, node)
     }
 
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts> {
@@ -179,6 +184,9 @@ impl ClusterStore for StoreAdapter {
             if state.cluster_version() < VOLUMES_VERSION {
                 (changed.description.health, changed.description.empty_volumes) = (None, Vec::new());
             }
+            if state.cluster_version() < MOVES_VERSION {
+                changed.description.transfers.clear();
+            }
             if changed == *node {
                 return Ok(());
             }
@@ -286,6 +294,7 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
         networks: ids(Kind::Network).map(NetworkId).collect(),
         nodes: ids(Kind::Node).map(NodeId).collect(),
         cluster: ids(Kind::Cluster).next().is_some(),
+        volumes: ids(Kind::ClusterVolume).any(|id| state.volumes().get(VolumeId(id)).is_none_or(|v| v.epoch > 0)),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {
         let services = task.service.map_or_else(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
+use skep_proto::model::transfer::AssignedVolume;
 use skep_proto::model::{
     Cluster, Network, NetworkId, Node, NodeDescription, NodeId, NodeState, Service, ServiceId, TaskId, TaskState,
     TaskStatus,
@@ -59,6 +60,10 @@ pub trait ClusterView: Send + Sync {
     fn recorded_volumes(&self, _handle: u32) -> Vec<String> {
         Vec::new()
     }
+    /// What a node has to do about volumes.
+    fn volumes_of(&self, _node: NodeId) -> Vec<AssignedVolume> {
+        Vec::new()
+    }
     /// All tasks of a node, ended ones included.
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts>;
     /// All tasks of a service, ended ones included.
@@ -93,6 +98,8 @@ pub struct Touched {
     pub nodes: Vec<NodeId>,
     /// The cluster's own record.
     pub cluster: bool,
+    /// The record of a volume that nodes may be sent.
+    pub volumes: bool,
 }
 
 /// Changes since the last ones that were read.

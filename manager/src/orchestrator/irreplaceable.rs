@@ -11,6 +11,7 @@ use crate::reconcile::Env;
 use crate::scheduler::filter::satisfies_placement;
 use crate::store::{Change, Group, State, TaskRow};
 use crate::volumes::location::{Location, Locator, Query};
+use crate::volumes::moves;
 
 /// What becomes of a slot's running task, named by its handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +39,14 @@ impl<'a> Holds<'a> {
 
     pub(super) fn judge(&mut self, slot: &Slot<'_>, number: u32, now: Timestamp) -> Hold {
         let state = self.input.state;
+        let is_leaving = |row: &TaskRow| {
+            row.node.and_then(|node| state.nodes().lookup(node)).is_some_and(|node| moves::must_stop(state, row, node))
+        };
+        if let Some((handle, row)) = slot.tasks().find(|(_, row)| row.is_live() && is_leaving(row)) {
+            // Without a next task the usual rules create one, so that the slot keeps its number.
+            let has_next = slot.newest_live().is_some_and(|(_, next)| next.node.is_none());
+            return desire(handle, row, TaskState::Shutdown).filter(|_| has_next).map_or(Hold::None, Hold::End);
+        }
         let running = slot.tasks().filter(|(_, row)| row.is_running()).max_by_key(|(_, row)| row.created_index);
         let Some((handle, row)) = running else { return Hold::None };
         let standby = slot.newest_live().filter(|(newest, next)| is_standby(self.input, *newest, next));

@@ -27,7 +27,7 @@ use slot::Slot;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::scheduler::filter::satisfies_placement;
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, State, TaskRow, Touched};
-use crate::volumes::mounts;
+use crate::volumes::{mounts, moves};
 
 /// The planner. Its key is a service.
 #[derive(Debug, Default)]
@@ -54,6 +54,11 @@ impl Planner for Orchestrator {
         if !nodes.is_empty() {
             keys.extend(services_on(state, &nodes));
         }
+        let volumes = touched.objects.iter().filter(|o| o.kind == Kind::ClusterVolume);
+        let records = volumes.filter_map(|o| state.volumes().at(o.handle)).filter(|record| record.epoch > 0);
+        let users =
+            records.flat_map(|record| state.nodes().reference(record.owner)).flat_map(|n| state.rows_on_node(n));
+        keys.extend(users.filter_map(|(_, row)| Some(row.service?.handle())));
         keys
     }
 
@@ -139,7 +144,7 @@ pub(crate) fn desire(handle: u32, row: &TaskRow, to: TaskState) -> Option<Change
 pub(crate) enum MustMove {
     /// The node is lost or was removed.
     Lost,
-    /// The node is drained, or no longer satisfies the constraints.
+    /// The node is drained or no longer satisfies the constraints, or the task's volume is leaving it.
     Unwanted,
 }
 
@@ -151,7 +156,9 @@ pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
         return Some(MustMove::Lost);
     }
     let fits = || state.spec_of(row).is_none_or(|spec| satisfies_placement(node, &spec.task.placement));
-    (node.spec.availability == Availability::Drain || !fits()).then_some(MustMove::Unwanted)
+    let returns = || row.state < TaskState::Running && moves::may_return(state, row, node);
+    let is_drained = node.spec.availability == Availability::Drain && !returns();
+    (is_drained || !fits() || moves::must_stop(state, row, node)).then_some(MustMove::Unwanted)
 }
 
 /// Whether the state and availability of a node allow new tasks.

@@ -59,7 +59,7 @@ impl Bits {
     }
 
     /// Removes those that do not pass. Returns how many were removed.
-    fn retain(&mut self, mut passes: impl FnMut(u32) -> bool) -> usize {
+    pub(super) fn retain(&mut self, mut passes: impl FnMut(u32) -> bool) -> usize {
         let refused: Vec<u32> = self.iter().filter(|handle| !passes(*handle)).collect();
         refused.iter().for_each(|handle| self.set(*handle, false));
         refused.len()
@@ -274,7 +274,7 @@ impl Refused {
 }
 
 /// Free resources of nodes, decreased while a plan places tasks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Columns {
     nano_cpus: Vec<i64>,
     memory: Vec<i64>,
@@ -288,6 +288,8 @@ pub(super) struct Columns {
     leaving: Option<u32>,
     /// Generic resources that this task releases, by node and kind.
     left: BTreeMap<(u32, String), u64>,
+    /// The task that is being placed may start on a node that is drained or paused.
+    pub ignores_availability: bool,
 }
 
 impl Columns {
@@ -310,6 +312,7 @@ impl Columns {
             ports: BTreeSet::new(),
             leaving: None,
             left: BTreeMap::new(),
+            ignores_availability: false,
         }
     }
 
@@ -336,7 +339,12 @@ impl Columns {
         within: Option<&Bits>,
     ) -> Bits {
         let mut alive = within.unwrap_or(&cache.present).clone();
-        refused.add(Filter::Ready, alive.and(&cache.ready));
+        let unavailable = if self.ignores_availability {
+            alive.retain(|handle| state.nodes().at(handle).is_some_and(|node| node.state == NodeState::Ready))
+        } else {
+            alive.and(&cache.ready)
+        };
+        refused.add(Filter::Ready, unavailable);
         refused.add(Filter::Disk, alive.and(&cache.has_disk_space));
         if spec.nano_cpus > 0 || spec.memory > 0 || spec.generic().next().is_some() {
             refused.add(Filter::Resources, alive.retain(|handle| self.has_room(state, handle, spec)));

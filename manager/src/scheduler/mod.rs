@@ -8,6 +8,7 @@ mod columns;
 pub mod constraint;
 pub mod filter;
 pub mod rank;
+pub mod targets;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,7 @@ use skep_proto::model::{NodeState, TaskState, Timestamp};
 use crate::reconcile::{Env, Plan, Planner, isolate};
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, SharedSpec, State, TaskRow, Touched};
 use crate::volumes::location::{self, Location, Locator, Query};
-use crate::volumes::mounts;
+use crate::volumes::{mounts, moves};
 
 pub use columns::Cache;
 
@@ -314,7 +315,9 @@ impl Round<'_> {
         let mut within = Bits::default();
         nodes.iter().for_each(|node| within.set(node.handle(), true));
         let mut refused = Refused::default();
+        self.columns.ignores_availability = required.is_some() && returns(query, handle, row, &nodes);
         let mut placed = self.place_within(Some(&within), handle, row, spec, &mut refused);
+        self.columns.ignores_availability = false;
         if placed.is_none() && required.is_none() {
             refused = Refused::default();
             placed = self.place_within(None, handle, row, spec, &mut refused);
@@ -382,6 +385,14 @@ fn has_stopping_writer(query: Query<'_>, node: NodeRef) -> bool {
     let Query { state, service, spec, slot, .. } = query;
     state.nodes().lookup(node).is_some_and(|node| node.state == NodeState::Ready)
         && mounts::has_stopping_writer(state, service, spec, slot, node)
+}
+
+/// Whether the task replaces one that was stopped for a move of its volume, which then failed.
+fn returns(query: Query<'_>, handle: u32, row: &TaskRow, nodes: &[NodeRef]) -> bool {
+    let state = query.state;
+    let mut others = state.rows_in_slot(query.reference, query.slot).filter(|(other, _)| *other != handle);
+    nodes.iter().all(|node| state.nodes().lookup(*node).is_some_and(|node| moves::may_return(state, row, node)))
+        && others.all(|(_, other)| !other.is_live())
 }
 
 fn assign(handle: u32, row: &TaskRow, node: NodeRef) -> Group {

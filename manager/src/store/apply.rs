@@ -312,7 +312,9 @@ impl State {
     fn check_room(&self, row: &TaskRow, to: NodeRef) -> Result<(), Refusal> {
         let refuse = |reason| Err(Refusal::NodeRefuses { reason });
         let Some(node) = self.nodes.lookup(to) else { return refuse(NodeReason::Gone) };
-        if node.state != NodeState::Ready || node.spec.availability != Availability::Active {
+        // Tasks that were stopped for a failed move of their volume return to its node.
+        let takes_back = || self.volumes.values().any(|volume| volume.interrupted && volume.owner == node.id);
+        if node.state != NodeState::Ready || (node.spec.availability != Availability::Active && !takes_back()) {
             return refuse(NodeReason::Unavailable);
         }
         let spec = self.spec_of(row).ok_or(Refusal::SpecGone)?;

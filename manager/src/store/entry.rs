@@ -29,7 +29,11 @@ pub const FORMAT: u8 = 1;
 /// | 3 | a restarted task continues its pod |
 /// | 4 | records of volumes; the health of nodes; OOM score, swap and SELinux options of services; a first published port replaces tasks |
 /// | 5 | the leader carries out stored applies ([`skep_backend::stacks::APPLIES_VERSION`]) |
-pub const CLUSTER_VERSION: u32 = 5;
+/// | 6 | moves of volumes; after a failed one, a node that is not active may be assigned tasks |
+pub const CLUSTER_VERSION: u32 = 6;
+
+/// Since this version managers keep the fields for moves of volumes, and nodes take part in them.
+pub const MOVES_VERSION: u32 = 6;
 
 /// Since this version managers can read records of volumes, and keep the fields of objects that came with it. An earlier
 /// one drops fields that it does not know, and then takes the others' snapshots for damaged.

@@ -9,8 +9,8 @@ use skep_proto::model::{ClusterVolume, Node, NodeState, ServiceMode, VolumeId};
 use skep_proto::template::task::{TaskContext, expand_text, is_template};
 
 use super::recorder::new_record;
-use super::{location, mounts};
-use crate::store::{Change, State, VOLUMES_VERSION};
+use super::{location, mounts, moves};
+use crate::store::{Change, MOVES_VERSION, State, VOLUMES_VERSION};
 
 /// Why a choice is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +31,8 @@ pub enum ChoiceError {
         "service {service} still uses {volume} on node {node}: stop it first (docker service scale {service}=0), then copy the data"
     )]
     InUse { volume: String, node: String, service: String },
+    #[error("the volume {0} is being moved: wait for that, or end it with `skep volume move {0} --cancel`")]
+    Moving(String),
     #[error("no copy of {0} is lost: remove the volume on its node instead")]
     NotLost(String),
     #[error(
@@ -59,6 +61,9 @@ pub fn choose(
     if is_unknown(state, name) {
         return Err(ChoiceError::Unknown(volume));
     }
+    if records.iter().any(|record| record.moving.is_some()) {
+        return Err(ChoiceError::Moving(volume));
+    }
     match (node.description.has_volume(name), *empty) {
         (false, false) => return Err(ChoiceError::NoCopy { volume, node: hostname }),
         (true, true) if !node.description.is_volume_empty(name) => {
@@ -72,6 +77,11 @@ pub fn choose(
     let mut chosen = stored.map_or_else(|| new_record(VolumeId::random(rng), name, node), |stored| (**stored).clone());
     chosen.users.extend(given_up.iter().flat_map(|record| record.users.iter().cloned()));
     chosen.may_be_empty = *empty;
+    if state.cluster_version() >= MOVES_VERSION {
+        // This opens a copy that was sealed for a move of which the managers know nothing.
+        chosen.epoch = moves::Epochs::of(state).next();
+        chosen.leftovers.extend(given_up.iter().flat_map(|record| record.leftovers.iter().cloned()));
+    }
     let put = if stored.is_some() { Change::update(&chosen) } else { Change::create(&chosen) };
     Ok(given_up.iter().map(|record| Change::delete(&***record)).chain([put]).collect())
 }

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::labels::VOLUME_POLICY_LABEL;
-use skep_proto::model::volume::MOVE;
+use skep_proto::model::transfer::explain_moving;
+use skep_proto::model::volume::EMPTY;
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 
 use super::mounts::{self, TaskVolume};
+use super::moves;
 use crate::scheduler::filter::satisfies_placement;
 use crate::store::{NodeRef, ServiceRef, State, TaskRow};
 
@@ -58,7 +60,23 @@ pub struct Locator {
 
 /// Explains why a task waits for the nodes with its volume. `refused` says why they cannot take it.
 pub fn explain(state: &State, volume: &TaskVolume, nodes: &[NodeRef], refused: &str) -> String {
-    waiting(volume, &format!("is on {}: {refused}", names(state, nodes)))
+    let record = match nodes {
+        [only] => state.nodes().lookup(*only).and_then(|node| state.volume_on(&volume.name, node.id)),
+        _ => None,
+    };
+    match record.map(|record| (record, &record.failure)) {
+        Some((record, _)) if record.moving.is_some() || moves::is_due(state, record) => moving(state, record),
+        Some((record, Some(failure))) => waiting(
+            volume,
+            &format!("is on node {}: {refused}, and it was not moved: {}", record.owner_name, failure.reason),
+        ),
+        Some((_, None)) | None => waiting(volume, &format!("is on {}: {refused}", names(state, nodes))),
+    }
+}
+
+fn moving(state: &State, record: &ClusterVolume) -> String {
+    let target = record.moving.as_ref().and_then(|moving| state.nodes().get(moving.to));
+    explain_moving(record.name(), &record.owner_name, target.map(|node| &*node.description.hostname))
 }
 
 /// `skep_observe::findings` reads the beginning of this text.
@@ -67,7 +85,7 @@ fn waiting(volume: &TaskVolume, why: &str) -> String {
     let label = if volume.is_pinned {
         String::new()
     } else {
-        format!("; the label {VOLUME_POLICY_LABEL}={MOVE} lets the service start elsewhere without its data")
+        format!("; the label {VOLUME_POLICY_LABEL}={EMPTY} lets the service start elsewhere without its data")
     };
     format!("the volume {name} {why}; `skep volume use {name} NODE` chooses another copy{label}")
 }
@@ -101,6 +119,10 @@ impl Locator {
         let records = state.volumes_named(&volume.name);
         let name = &service.spec.annotations.name;
         let own = records.iter().find(|r| r.users.iter().any(|user| user.slot == slot && user.service == *name));
+        let mut candidates = records.iter().filter(|record| own.is_none_or(|own| own.id == record.id));
+        if let Some(record) = candidates.find(|record| moves::is_stopping(record)) {
+            return Location::Nowhere(moving(state, record));
+        }
         match (own, records.is_empty()) {
             (Some(own), _) => match owner(state, own) {
                 Ok(node) => Location::Required { volume, nodes: vec![node] },

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::volume::{MANY, MOVE};
+use skep_proto::model::volume::{EMPTY, FOLLOW, MANY, MOVE, VolumeUser};
 use skep_proto::model::{Service, TaskSpec, TaskState};
 use skep_proto::template::task::{TaskContext, expand_text};
 
@@ -25,7 +25,7 @@ impl TaskVolume {
     /// Whether the task must run where this volume is. `service` is the present record, so that a new label also applies
     /// to tasks that wait.
     pub fn binds(&self, service: &Service) -> bool {
-        self.is_pinned || !may_move(service)
+        self.is_pinned || !may_start_empty(service)
     }
 }
 
@@ -69,13 +69,17 @@ pub fn of_task(state: &State, row: &TaskRow) -> Vec<TaskVolume> {
     state.spec_of(row).map(|spec| of_slot(&spec.task, &spec.service, row.slot)).unwrap_or_default()
 }
 
-fn may_move(service: &Service) -> bool {
-    service.spec.annotations.labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| policy == MOVE)
+pub fn policy(service: &Service) -> &str {
+    service.spec.annotations.labels.get(VOLUME_POLICY_LABEL).map_or(FOLLOW, String::as_str)
+}
+
+fn may_start_empty(service: &Service) -> bool {
+    [EMPTY, MOVE].contains(&policy(service))
 }
 
 /// Whether tasks of `spec` have a volume that may determine where they run.
 pub fn is_bound(spec: &TaskSpec, service: &Service) -> bool {
-    on_node(spec).any(|mount| is_pinned(mount) || !may_move(service))
+    on_node(spec).any(|mount| is_pinned(mount) || !may_start_empty(service))
 }
 
 /// Whether `other` writes to a volume that a task of `spec` in `slot` must write to alone.
@@ -106,7 +110,12 @@ pub fn recorded(state: &State, row: &TaskRow) -> Vec<String> {
     let node = row.node.and_then(|node| state.nodes().lookup(node));
     // The task of a global service has no other place, and no record.
     let (Some(service), Some(node), 1..) = (service, node, row.slot) else { return Vec::new() };
-    let has_data = |name: &String| state.volume_on(name, node.id).is_some_and(|record| !record.may_be_empty);
+    let is_own = |user: &VolumeUser| user.slot == row.slot && user.service == service.spec.annotations.name;
+    let has_data = |name: &String| match state.volume_on(name, node.id) {
+        Some(record) => !record.may_be_empty,
+        // The volume has left the node since the task was placed.
+        None => state.volumes_named(name).iter().any(|record| record.users.iter().any(is_own)),
+    };
     let binding = of_task(state, row).into_iter().filter(|volume| volume.binds(service));
     binding.map(|volume| volume.name).filter(has_data).collect()
 }

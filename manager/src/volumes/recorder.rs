@@ -96,6 +96,11 @@ pub(super) fn new_record(id: VolumeId, name: &str, node: &Node) -> ClusterVolume
         owner_name: node.description.hostname.clone(),
         users: Vec::new(),
         may_be_empty: false,
+        epoch: 0,
+        moving: None,
+        failure: None,
+        interrupted: false,
+        leftovers: Vec::new(),
     }
 }
 

@@ -5,7 +5,7 @@ use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Driver, Mount, MountKind, VolumeOptions};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
-use skep_proto::model::volume::{MANY, MOVE, VolumeChoice};
+use skep_proto::model::volume::{MANY, MOVE, STAY, VolumeChoice};
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceId, ServiceMode, ServiceSpec, TaskState};
 
 use super::choice::{self, ChoiceError};
@@ -16,7 +16,7 @@ use crate::world::World;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Three workers, and a manager without tasks.
-fn world() -> World {
+pub(super) fn world() -> World {
     let mut world = World::new().nodes(3);
     world.add_node("manager", |node| {
         node.manager = Some(ManagerMembership { raft_id: 1, address: "10.0.0.1:2377".parse().unwrap() });
@@ -26,7 +26,7 @@ fn world() -> World {
     world
 }
 
-fn mount(source: &str, volume: Option<VolumeOptions>) -> impl FnOnce(&mut ServiceSpec) + use<> {
+pub(super) fn mount(source: &str, volume: Option<VolumeOptions>) -> impl FnOnce(&mut ServiceSpec) + use<> {
     let (source, target) = (source.to_owned(), format!("/{source}"));
     let mount = Mount {
         kind: MountKind::Volume,
@@ -41,13 +41,13 @@ fn mount(source: &str, volume: Option<VolumeOptions>) -> impl FnOnce(&mut Servic
     move |spec| spec.task.containers[0].mounts.push(mount)
 }
 
-fn claim(source: &str) -> impl FnOnce(&mut ServiceSpec) + use<> {
+pub(super) fn claim(source: &str) -> impl FnOnce(&mut ServiceSpec) + use<> {
     mount(source, Some(VolumeOptions { pinned: true, ..VolumeOptions::default() }))
 }
 
 impl World {
     /// Creates a service, whose nodes then report its volumes.
-    fn deploy(&mut self, name: &str, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
+    pub(super) fn deploy(&mut self, name: &str, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
         let id = self.add_service(name, ServiceMode::Replicated { replicas }, change);
         self.settle();
         self.report(id);
@@ -64,31 +64,31 @@ impl World {
         self.settle();
     }
 
-    fn create_volume(&mut self, node: NodeId, name: &str) {
+    pub(super) fn create_volume(&mut self, node: NodeId, name: &str) {
         self.update_node(node, |node| {
             node.description.local_volumes.retain(|known| known != name);
             node.description.local_volumes.push(name.into());
         });
     }
 
-    fn named(&self, name: &str) -> NodeId {
+    pub(super) fn named(&self, name: &str) -> NodeId {
         self.view().nodes().values().find(|node| node.description.hostname == name).unwrap().id
     }
 
-    fn homes(&self, id: ServiceId) -> Vec<String> {
+    pub(super) fn homes(&self, id: ServiceId) -> Vec<String> {
         self.spread(id).into_keys().collect()
     }
 
-    fn waits(&self, id: ServiceId) -> String {
+    pub(super) fn waits(&self, id: ServiceId) -> String {
         self.tasks(id).into_iter().find(|t| t.node.is_none() && t.desired <= TaskState::Running).unwrap().status.error
     }
 
-    fn scale(&mut self, id: ServiceId, replicas: u64) {
+    pub(super) fn scale(&mut self, id: ServiceId, replicas: u64) {
         self.update_service(id, |service| service.spec.mode = ServiceMode::Replicated { replicas });
         self.settle();
     }
 
-    fn remove_node(&mut self, id: NodeId) {
+    pub(super) fn remove_node(&mut self, id: NodeId) {
         let state = self.view();
         let node = state.nodes().get(id).unwrap();
         let mut changes = choice::before_removal(&state, node, &mut rand::rng());
@@ -273,14 +273,17 @@ fn a_task_that_nothing_can_replace_outlasts_the_loss_and_the_drain_of_its_node()
     let away = [(NodeState::Down, Availability::Active), (NodeState::Ready, Availability::Drain)];
     for (state, availability) in away {
         let mut world = world();
-        let id = world.deploy("db", 1, mount("data", None));
+        let id = world.deploy("db", 1, |spec| {
+            mount("data", None)(spec);
+            spec.annotations.labels.insert(VOLUME_POLICY_LABEL.into(), STAY.into());
+        });
         let (before, home) = (world.running(id), world.named("n1"));
         world.update_node(home, |node| (node.state, node.spec.availability) = (state, availability));
         world.pass(MINUTE);
         assert_eq!(
             world.waits(id),
             "the volume data is on node n1: no suitable node (1 node not available for new tasks); `skep volume use \
-             data NODE` chooses another copy; the label skep.volume-policy=move lets the service start elsewhere \
+             data NODE` chooses another copy; the label skep.volume-policy=empty lets the service start elsewhere \
              without its data"
         );
         world.update_node(home, |node| (node.state, node.spec.availability) = (NodeState::Ready, Availability::Active));

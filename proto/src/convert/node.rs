@@ -31,6 +31,7 @@ record!(NodeDescription {
     cluster_version,
     health,
     empty_volumes,
+    transfers,
 });
 record!(NodeHealth { problems, disk_full, certificate_expires });
 record!(NodeProblem { check, failed, seen, advice });

@@ -19,6 +19,7 @@ use crate::model::secret::SecretData;
 use crate::model::service::*;
 use crate::model::session::*;
 use crate::model::task::*;
+use crate::model::transfer::*;
 use crate::model::view::*;
 use crate::model::*;
 
@@ -221,8 +222,13 @@ structs! {
     NodeSpec { annotations, role, availability }
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
-        named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes
+        named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
+        transfers
     }
+    TransferReport { name, epoch, stage, error }
+    AssignedVolume { name, epoch, role, peer, is_last, images }
+    TransferPeer { node, index }
+    TaskImage { reference, auth, pull }
     NodeHealth { problems, disk_full, certificate_expires }
     NodeProblem { check, failed, seen, advice }
     WireGuard { port, key, next }
@@ -276,6 +282,8 @@ enums! {
     Pull { Always, IfNotPresent, Never }
     RestartCondition { None, OnFailure, Any }
     MountKind { Bind, Volume, Tmpfs }
+    TransferStage { CaughtUp, Received, Retired, Failed }
+    VolumeRole { Own, Send, Receive, Retire, Discard }
     NodeRole { Worker, Manager }
     Availability { Active, Pause, Drain }
     NodeState { Unknown, Down, Ready, Disconnected }
@@ -345,6 +353,7 @@ impl Arb for AssignmentChange {
             arb().prop_map(Self::RemoveEndpoint),
             arb().prop_map(Self::PutFile),
             arb().prop_map(Self::RemoveFile),
+            arb().prop_map(Self::SetVolumes),
         ]
         .boxed()
     }

@@ -1,8 +1,35 @@
-//! Records of volumes.
+//! Records of volumes, and their moves.
 
-use super::field::record;
+use super::field::{choice, record};
+use crate::model::transfer::{
+    AssignedVolume, Leftover, MoveFailure, MovePhase, TaskImage, TransferPeer, TransferReport, TransferStage,
+    VolumeMove, VolumeRole,
+};
 use crate::model::volume::{ClusterVolume, VolumeUser};
 use crate::wire::objects as wire;
 
-record!(ClusterVolume { id, meta, path, owner, owner_name, users, may_be_empty });
+record!(ClusterVolume {
+    id,
+    meta,
+    path,
+    owner,
+    owner_name,
+    users,
+    may_be_empty,
+    epoch,
+    moving,
+    failure,
+    interrupted,
+    leftovers,
+});
 record!(VolumeUser { service, slot });
+record!(VolumeMove { to, phase, since, requested });
+choice!(MovePhase { Waiting, Copying, Stopping });
+record!(MoveFailure { reason, at, to, attempts, requested });
+record!(Leftover { node, epoch, keep });
+record!(AssignedVolume { name, epoch, role, peer, is_last, images });
+choice!(VolumeRole { Own, Send, Receive, Retire, Discard });
+record!(TransferPeer { node, index });
+record!(TaskImage { reference, auth, pull });
+record!(TransferReport { name, epoch, stage, error });
+choice!(TransferStage { CaughtUp, Received, Retired, Failed });

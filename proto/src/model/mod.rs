@@ -30,6 +30,7 @@ pub mod storage;
 pub mod task;
 pub mod time;
 pub mod top;
+pub mod transfer;
 pub mod view;
 pub mod volume;
 

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 
 use super::doctor::{Check, Outcome};
 use super::task::Platform;
+use super::transfer::TransferReport;
 use super::volume::MAX_REPORTED;
 use super::{Annotations, Labels, Meta, NodeId, Timestamp};
 use crate::labels::ALLOW_LABEL;
@@ -136,6 +137,8 @@ pub struct NodeDescription {
     pub health: Option<NodeHealth>,
     /// Those of its volumes that contain nothing. Stored since cluster version 4.
     pub empty_volumes: Vec<String>,
+    /// Its part in moves of volumes, by name. Stored since cluster version 6.
+    pub transfers: Vec<TransferReport>,
 }
 
 /// What a node's regular checks of itself have found.
@@ -188,6 +191,10 @@ impl NodeDescription {
 
     pub fn is_volume_empty(&self, name: &str) -> bool {
         self.empty_volumes.iter().any(|known| known == name)
+    }
+
+    pub fn transfer(&self, name: &str, epoch: u64) -> Option<&TransferReport> {
+        self.transfers.iter().find(|report| report.name == name && report.epoch == epoch)
     }
 
     pub fn problems(&self) -> &[NodeProblem] {

@@ -2,12 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::transfer::{Leftover, MoveFailure, MoveStatus, VolumeMove};
 use super::{Meta, NodeId, VolumeId};
 
-/// The task waits for that node. This is the default.
+/// The volume moves when its node is drained or no longer satisfies the constraints. This is the default.
+pub const FOLLOW: &str = "follow";
+/// The task waits for the node with its volume.
 pub const STAY: &str = "stay";
-/// The task moves to another node, without its data.
+/// The task starts on another node, without its data.
+pub const EMPTY: &str = "empty";
+/// The first name of [`EMPTY`].
 pub const MOVE: &str = "move";
+/// The values of [`VOLUME_POLICY_LABEL`](crate::labels::VOLUME_POLICY_LABEL).
+pub const POLICIES: [&str; 4] = [FOLLOW, STAY, EMPTY, MOVE];
 
 /// The earlier task ends first, whatever the order of updates. This is the default.
 pub const ONE: &str = "one";
@@ -33,6 +40,15 @@ pub struct ClusterVolume {
     pub users: Vec<VolumeUser>,
     /// An operator has agreed that the owner creates the volume empty.
     pub may_be_empty: bool,
+    /// Grows when an attempt to move the volume begins or ends, and when an operator chooses the copy; 0 before. This and
+    /// the following fields are stored since cluster version 6.
+    pub epoch: u64,
+    pub moving: Option<VolumeMove>,
+    /// Why the last move did not succeed.
+    pub failure: Option<MoveFailure>,
+    /// Its tasks were stopped for a move that did not complete. They may start again although the owner is not active.
+    pub interrupted: bool,
+    pub leftovers: Vec<Leftover>,
 }
 
 /// A slot of a service.
@@ -75,6 +91,11 @@ pub struct VolumeCopy {
     pub node: String,
     /// The services that ran on it.
     pub services: Vec<String>,
+    #[serde(rename = "Move", default, skip_serializing_if = "Option::is_none")]
+    pub moving: Option<MoveStatus>,
+    /// Why the last move did not succeed; empty if it did.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub move_error: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use skep_manager::store::State;
+use skep_manager::volumes::moves;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{NodeState, Service};
 
@@ -19,6 +20,8 @@ pub enum Situation {
     UpdatePaused,
     UpdateRolledBack,
     TaskWaitsForVolume,
+    VolumeMoved,
+    MoveEndedAfterStop,
     UnknownOutcome,
     LateSnapshot,
     PowerLostInWrite,
@@ -62,6 +65,12 @@ impl Situation {
                 Some(UpdateState::RollbackCompleted) => found.push(Self::UpdateRolledBack),
                 _ => {}
             }
+        }
+        for old in before.volumes().values().filter(|record| moves::is_stopping(record)) {
+            let new = after.volumes().get(old.id).filter(|new| new.epoch != old.epoch);
+            found.extend(
+                new.map(|new| if new.owner == old.owner { Self::MoveEndedAfterStop } else { Self::VolumeMoved }),
+            );
         }
         let rotates = |state: &State| state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
         found.extend((rotates(before) && !rotates(after)).then_some(Self::RootRotated));

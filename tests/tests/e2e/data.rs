@@ -32,6 +32,11 @@ fn a_database_keeps_its_data_through_updates_drains_prunes_and_the_loss_of_its_n
 fn it_keeps_running_on_a_drained_or_silent_node(lab: &Lab) {
     lab.wait_for_running("m1", "db", 1);
     let task = lab.running("m1", "db");
+    lab.skep("m1", "node drain w1 --wait --leave-volumes").unwrap();
+    wait_for_error(lab, "the volume data is on node w1");
+    lab.skep("m1", "node activate w1").unwrap();
+    assert_eq!(lab.docker("m1", "node inspect --format {{.Spec.Labels}} w1").unwrap(), "map[]\n");
+    lab.docker("m1", "service update -d --label-add skep.volume-policy=stay db").unwrap();
     let refused = lab.skep("m1", "node drain w1 --wait").unwrap_err().to_string();
     assert!(refused.contains("db.1: the volume data is on node w1"), "{refused}");
     lab.skep("m1", "node activate w1").unwrap();

@@ -71,4 +71,5 @@ mod services;
 mod sharing;
 mod sidecars;
 mod updates;
+mod volume_moves;
 mod volumes;

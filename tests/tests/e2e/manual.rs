@@ -51,6 +51,17 @@ fn nodes() {
     follow(&mut installed(), include_str!("../../../docs/nodes.md"), "# Maintain nodes");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn volumes() {
+    let mut lab = Lab::up(1, 1, &[]);
+    images::load_busybox(&lab);
+    let database = "--name shop_db --init --mount src=shop_data,dst=/v busybox:test sleep 1000";
+    lab.docker("m1", &format!("service create --constraint node.role==worker {database}")).expect("it starts");
+    lab.docker("m1", "service update --constraint-rm node.role==worker shop_db").expect("it may run anywhere");
+    follow(&mut lab, include_str!("../../../docs/volumes.md"), "## Replace a server that has data");
+}
+
 /// Both versions are the current one here; `earlier_release` upgrades real releases.
 #[test]
 #[ignore = "needs root"]

@@ -5,11 +5,14 @@
 //! volumes/<name>/volume.json    labels, options, creation time
 //! volumes/<name>/plugin.json    the same of a volume whose content a plugin has; earlier releases leave it alone
 //! volumes/<name>/mounted        where the plugin has mounted it, and since which boot
+//! volumes/<name>/sealed         the epoch of a move, while no container may use the volume
+//! volumes/.replicas/<name>/     a copy that is being received, or has moved away
 //! volumes/.tmp-<random>         being created or removed; deleted at open
 //! ```
 //! rename(2) creates and removes a volume atomically, so a volume under its name is complete.
 
 mod mount;
+mod moves;
 mod options;
 mod plugged;
 mod plugin;
@@ -28,7 +31,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use serde::{Deserialize, Serialize};
 use skep_io::thread::blocking;
 use skep_proto::model::engine::Volume;
+use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{Labels, Timestamp};
+use tokio::sync::{Notify, watch};
 
 pub use skep_proto::model::container::ANONYMOUS_VOLUME as ANONYMOUS;
 
@@ -68,6 +73,12 @@ pub enum VolumeError {
         /// Ids of the containers that use it.
         containers: Vec<String>,
     },
+    #[error(
+        "the volume {0} is sealed for a move to or from another node; if `skep volume ls --cluster` shows none, `skep volume use {0} NODE` opens it, and `docker volume rm --force {0}` removes it"
+    )]
+    Sealed(String),
+    #[error("the volume {name} cannot move: {why}")]
+    Immovable { name: String, why: &'static str },
     /// The mount that the volume's options describe failed.
     #[error("error while mounting volume '{}': failed to mount local volume: mount {device}:{}{hint}", target.display(), target.display())]
     Mount {
@@ -110,6 +121,12 @@ struct Inner {
     /// Volumes that are being mounted or unmounted. A server that does not answer delays only its own volume.
     mounting: Mutex<HashMap<String, Weak<Mutex<()>>>>,
     plugins: plugin::Places,
+    /// The epochs of sealed volumes. Locked after `volumes`.
+    seals: Mutex<BTreeMap<String, u64>>,
+    /// A move has brought or taken a volume.
+    moved: Notify,
+    /// Of the replicas that are being received.
+    progress: watch::Sender<BTreeMap<String, MoveProgress>>,
 }
 
 /// The content of `volume.json` and `plugin.json`.
@@ -135,7 +152,9 @@ impl Volumes {
             create_dir(&root)?;
             let volumes = read_all(&root)?;
             let plugins = plugin::Places::default();
-            Ok(Self(Arc::new(Inner { root, clock, volumes: Mutex::new(volumes), mounting: Mutex::default(), plugins })))
+            let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
+            let (mounting, moved, progress) = Default::default();
+            Ok(Self(Arc::new(Inner { root, clock, volumes, mounting, plugins, seals, moved, progress })))
         })
         .await
     }
@@ -211,13 +230,17 @@ impl Volumes {
     }
 
     /// Removes a volume and its content. `containers` are the ids of the containers that use it. With `force`, a
-    /// missing volume is no error.
+    /// missing volume is no error, and a sealed one is removed too.
     ///
     /// # Errors
-    /// [`VolumeError::NotFound`], [`VolumeError::InUse`].
+    /// [`VolumeError::NotFound`], [`VolumeError::InUse`], [`VolumeError::Sealed`].
     pub async fn remove(&self, name: &str, force: bool, containers: &[String]) -> Result<(), VolumeError> {
         if !containers.is_empty() {
             return Err(VolumeError::InUse { name: name.to_owned(), containers: containers.to_vec() });
+        }
+        // It may be about to become the current copy, of which a prune knows nothing yet.
+        if !force && self.sealed_at(name).is_some() {
+            return Err(VolumeError::Sealed(name.to_owned()));
         }
         let (inner, name) = (self.0.clone(), name.to_owned());
         blocking(move || match inner.remove(&name, force) {
@@ -231,9 +254,12 @@ impl Volumes {
     /// directory to bind into the container.
     ///
     /// # Errors
-    /// [`VolumeError::NotFound`], [`VolumeError::Mount`].
+    /// [`VolumeError::NotFound`], [`VolumeError::Sealed`], [`VolumeError::Mount`].
     pub async fn mount(&self, name: &str) -> Result<PathBuf, VolumeError> {
         let volume = self.get(name)?;
+        if self.sealed_at(name).is_some() {
+            return Err(VolumeError::Sealed(volume.name));
+        }
         if volume.driver != DRIVER {
             let inner = self.0.clone();
             return blocking(move || inner.mount_plugged(&volume)).await;
@@ -361,15 +387,20 @@ impl Inner {
             match fs::rename(&path, &tmp) {
                 // Somebody has deleted its directory.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    volumes.remove(name);
+                    self.forget(&mut volumes, name);
                     return Ok(());
                 }
                 moved => moved.map_err(|e| storage("remove", &path, e))?,
             }
-            volumes.remove(name);
+            self.forget(&mut volumes, name);
         }
         sync(&self.root)?;
         remove_tree(&tmp).map_err(|e| storage("remove", &tmp, e))
+    }
+
+    fn forget(&self, volumes: &mut BTreeMap<String, Volume>, name: &str) {
+        volumes.remove(name);
+        self.seals().remove(name);
     }
 
     fn tmp(&self) -> PathBuf {
@@ -385,6 +416,9 @@ fn read_all(root: &Path) -> Result<BTreeMap<String, Volume>, VolumeError> {
         let Ok(name) = entry.file_name().into_string() else { continue };
         if name.starts_with(TMP_PREFIX) {
             remove_tree(&entry.path()).map_err(|e| storage("remove", &entry.path(), e))?;
+            continue;
+        }
+        if name == moves::REPLICAS {
             continue;
         }
         let plugged = entry.path().join(PLUGGED);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use crate::config::{ENCRYPTED_PORT, IMAGES_PORT, LinkNames};
+use crate::config::{ENCRYPTED_PORT, LinkNames, PEERS_PORT};
 
 /// Our chains. Each one is called from one of the host's chains.
 const FORWARD: &str = "SKEP-FORWARD";
@@ -139,7 +139,7 @@ impl Filter {
         }
         if let Some(position) = self.position("INPUT") {
             let from = names.wireguard();
-            let ports = [("udp", ENCRYPTED_PORT), ("tcp", IMAGES_PORT)];
+            let ports = [("udp", ENCRYPTED_PORT), ("tcp", PEERS_PORT)];
             let rules = ports.map(|(kind, port)| format!("-i {from} -p {kind} -m {kind} --dport {port} -j ACCEPT"));
             skep_rules.chains.insert(INPUT.into(), rules.into());
             skep_rules.jumps.insert(INPUT.into(), vec![position]);

@@ -17,7 +17,7 @@ use skep_proto::model::view::{NetworkView, OverlayNetwork, Peer};
 
 use super::node::NodeFacts;
 use crate::config::{
-    Config, ENCRYPTED_PORT, IMAGES_PORT, IPV6_HEADER_MORE, NodeAddresses, NodeIdentity, Underlay, VXLAN_OVERHEAD,
+    Config, ENCRYPTED_PORT, IPV6_HEADER_MORE, NodeAddresses, NodeIdentity, PEERS_PORT, Underlay, VXLAN_OVERHEAD,
     WIREGUARD_OVERHEAD, node_addresses, wireguard_range,
 };
 use crate::nft::rule::{Rule, TCP, UDP};
@@ -205,8 +205,8 @@ pub const FROM_TUNNEL: &str = "from-tunnel";
 pub fn from_tunnel(ip: Ip) -> Vec<Rule> {
     vec![
         Rule::of(ip).destination_port(UDP, ENCRYPTED_PORT).accept(),
-        Rule::of(ip).destination_port(TCP, IMAGES_PORT).accept(),
-        Rule::of(ip).source_port(TCP, IMAGES_PORT).tcp_flags(ACK).accept(),
+        Rule::of(ip).destination_port(TCP, PEERS_PORT).accept(),
+        Rule::of(ip).source_port(TCP, PEERS_PORT).tcp_flags(ACK).accept(),
         Rule::of(ip).protocol(ip.icmp()).accept(),
         Rule::new().drop(),
     ]

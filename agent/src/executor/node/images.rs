@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
 use skep_engine::images::{CollectPolicy, ImagePeers, ImageRef, Images, PullPolicy};
-use skep_proto::model::ContainerSpec;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
+use skep_proto::model::transfer::TaskImage;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -75,27 +75,28 @@ async fn fetch_from_peers(images: &Images, peers: &dyn ImagePeers, image: &str) 
 }
 
 impl NodeExecutor {
-    pub(super) async fn resolve_image(&self, spec: &ContainerSpec) -> Result<ImageRef, ExecutorError> {
-        let policy = match spec.pod.as_ref().and_then(|pod| pod.pull) {
+    pub(super) async fn resolve_image(&self, image: TaskImage) -> Result<ImageRef, ExecutorError> {
+        let TaskImage { reference, auth, pull } = image;
+        let policy = match pull {
             Some(Pull::Never) => PullPolicy::Never,
             Some(Pull::IfNotPresent) => PullPolicy::IfNotPresent,
-            Some(Pull::Always) | None => self.tag_checks.policy(&spec.image),
+            Some(Pull::Always) | None => self.tag_checks.policy(&reference),
         };
-        let (images, auth) = (&self.runner.images, spec.registry_auth.as_ref());
+        let (images, auth) = (&self.runner.images, auth.as_ref());
         if policy == PullPolicy::Never {
-            return Ok(images.resolve(&spec.image, policy, auth).await.map_err(RunError::from)?);
+            return Ok(images.resolve(&reference, policy, auth).await.map_err(RunError::from)?);
         }
         // A digest stands for the same content everywhere, and other nodes are nearer than a registry.
-        if spec.image.contains('@') {
-            if images.get(&spec.image).is_err() {
-                self.fetches.join(&spec.image, || self.fetch(&spec.image, spec.registry_auth.clone())).await;
+        if reference.contains('@') {
+            if images.get(&reference).is_err() {
+                self.fetches.join(&reference, || self.fetch(&reference, auth.cloned())).await;
             }
-            return Ok(images.resolve(&spec.image, policy, auth).await.map_err(RunError::from)?);
+            return Ok(images.resolve(&reference, policy, auth).await.map_err(RunError::from)?);
         }
-        match images.resolve(&spec.image, policy, auth).await {
+        match images.resolve(&reference, policy, auth).await {
             Ok(image) => Ok(image),
-            Err(_) if fetch_from_peers(images, &*self.peers, &spec.image).await => {
-                Ok(images.resolve(&spec.image, PullPolicy::IfNotPresent, auth).await.map_err(RunError::from)?)
+            Err(_) if fetch_from_peers(images, &*self.peers, &reference).await => {
+                Ok(images.resolve(&reference, PullPolicy::IfNotPresent, auth).await.map_err(RunError::from)?)
             }
             Err(error) => Err(RunError::from(error).into()),
         }

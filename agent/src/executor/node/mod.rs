@@ -20,6 +20,7 @@ use futures_util::future::try_join_all;
 use skep_engine::containers::ContainerFile;
 use skep_engine::images::{ImagePeers, ImageRef};
 use skep_proto::model::engine::Container;
+use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId};
 use tokio::sync::Semaphore;
 
@@ -147,7 +148,7 @@ impl Executor for NodeExecutor {
             .into_iter()
             .map(|spec| files::of_container(&spec, &context, &contents).map(|files| (spec, files)))
             .collect::<Result<_, _>>()?;
-        let images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec))).await?;
+        let images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec.into()))).await?;
         let mut open = Vec::new();
         for attachment in &unit.task.attachments {
             if !self.runner.network.is_internal(attachment.network).await.map_err(RunError::from)? {
@@ -158,6 +159,10 @@ impl Executor for NodeExecutor {
         let connection = self.runner.connect(connection).await.map_err(RunError::from)?;
         self.prepared().insert(unit.task.id, Prepared { images, connection, containers });
         Ok(())
+    }
+
+    async fn fetch_image(&self, image: &TaskImage) -> Result<(), ExecutorError> {
+        self.resolve_image(image.clone()).await.map(drop)
     }
 
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {

@@ -17,7 +17,7 @@ pub struct Reason {
 
 /// `error` is the scheduler's text: counts of the nodes that each filter refused (`manager/src/scheduler/filter.rs`).
 pub fn explain(overview: &Overview, service: &ServiceOverview, error: &str) -> Reason {
-    if let Some(reason) = super::volumes::explain(overview, service, error) {
+    if let Some(reason) = super::volumes::explain(overview, error) {
         return reason;
     }
     let cause = format!("Scheduler: {error}.");

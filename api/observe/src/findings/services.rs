@@ -8,7 +8,7 @@ use skep_proto::model::action::Action;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Finding, Subject};
 use skep_proto::model::service::{FailureAction, UpdateState};
-use skep_proto::model::{Availability, Task, TaskState, Timestamp};
+use skep_proto::model::{Availability, Task, TaskState, Timestamp, transfer};
 
 use super::failure::{error_of, is_stuck, missing_image, reason};
 use super::{Outputs, placement};
@@ -50,7 +50,7 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         .iter()
         .filter(|slot| slot.condition == Condition::Waiting)
         .map(|slot| &overview.tasks[slot.task])
-        .filter(|task| !task.status.error.is_empty())
+        .filter(|task| !task.status.error.is_empty() && !transfer::is_moving(&task.status.error))
         .collect();
     let first = waiting.first()?;
     let reason = placement::explain(overview, service, &first.status.error);

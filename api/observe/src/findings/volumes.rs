@@ -6,10 +6,10 @@ use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
 
 use super::placement::Reason;
-use crate::overview::{Overview, ServiceOverview};
+use crate::overview::Overview;
 
 /// `None` unless `error` is the scheduler's text about a volume (`manager/src/volumes/location.rs`).
-pub fn explain(overview: &Overview, service: &ServiceOverview, error: &str) -> Option<Reason> {
+pub fn explain(overview: &Overview, error: &str) -> Option<Reason> {
     let (volume, rest) = error.strip_prefix("the volume ")?.split_once(' ')?;
     let (why, _) = rest.split_once("; `skep volume use")?;
     let (place, refused) = why.split_once(": ").unwrap_or((why, ""));
@@ -26,8 +26,7 @@ pub fn explain(overview: &Overview, service: &ServiceOverview, error: &str) -> O
         Some(node) if node.node.spec.availability != Availability::Active => {
             let action = Action::SetAvailability { node: node.name().to_owned(), availability: Availability::Active };
             advice.push(Advice::action("Let the node take the task again", action));
-            let stop = Action::Scale { service: service.name().to_owned(), replicas: 0 };
-            advice.push(Advice::command("Or stop the service, before you copy its data", stop.command()));
+            advice.push(Advice::command("Or move the volume", format!("skep volume move {} NODE", quote(volume))));
             if node.node.spec.availability == Availability::Drain { ", which is drained" } else { ", which is paused" }
         }
         Some(_) => ", which cannot take it",
@@ -55,11 +54,10 @@ mod tests {
     fn the_finding_names_the_drain_and_offers_first_what_keeps_the_data() {
         let mut world = World::new(&["m1", "w1"]);
         world.node("w1").spec.availability = Availability::Drain;
-        world.add_service("db", 1);
         let overview = world.overview();
         let reason = |why: &str| {
             let error = format!("the volume data {why}; `skep volume use data NODE` chooses another copy");
-            explain(&overview, &overview.services[0], &error).unwrap()
+            explain(&overview, &error).unwrap()
         };
         let drained = reason("is on node w1: no suitable node (1 node not available for new tasks)");
         assert_eq!(drained.short, "its volume data is on node w1, which is drained");

@@ -8,7 +8,7 @@ use skep_docker_json::types::service::{
     Spread, TaskSpec,
 };
 use skep_proto::labels::VOLUME_POLICY_LABEL;
-use skep_proto::model::volume::{MOVE, STAY};
+use skep_proto::model::volume::POLICIES;
 
 use super::health::HealthFlags;
 use super::lists::{ListChanges, Lists, attachments, change};
@@ -95,9 +95,9 @@ struct Common {
     /// Endpoint mode: vip or dnsrr
     #[arg(long)]
     endpoint_mode: Option<String>,
-    /// When the node with the tasks' local volumes is unavailable: stay (wait for it) or move (start on another node
-    /// with empty volumes)
-    #[arg(long, value_parser = [STAY, MOVE])]
+    /// When a task must leave the node with its volumes: follow (move the data; the default), stay (wait for the
+    /// node), or empty (start elsewhere without the data; move is an older name for this)
+    #[arg(long, value_parser = POLICIES)]
     volume_policy: Option<String>,
 }
 

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::Control;
 use crate::store::State;
+use crate::volumes::moves;
 
 pub use finder::Finder;
 use finder::Found;
@@ -73,7 +74,9 @@ impl Inner {
     async fn find_for(&self, node: NodeId, reference: &str, shares_pulls: bool) -> Result<(Found, Arc<State>), Status> {
         let Control { parts, images, .. } = &*self.control;
         let state = parts.store.view();
-        if !needs(&state, node, reference) {
+        // The target of a move fetches the images before its tasks exist.
+        let expected = || moves::assignments::of_node(&state, node).into_iter().flat_map(|volume| volume.images);
+        if !needs(&state, node, reference) && !expected().any(|image| image.reference == reference) {
             return Err(Status::permission_denied(format!("no task of this node has the image {reference}")));
         }
         let found = images.find(&*parts.remote, &state, reference, shares_pulls.then_some(node)).await;

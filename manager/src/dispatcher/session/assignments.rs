@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use skep_proto::model::session::{AssignmentChange, Assignments, SpecKey};
+use skep_proto::model::transfer::AssignedVolume;
 use skep_proto::model::{NetworkId, NodeId, NodeState, ServiceId, TaskId, TaskState};
 use skep_proto::wire::session as wire;
 
@@ -44,6 +45,7 @@ pub struct AssignmentSet {
     /// Networks that each own task uses, by position.
     used: HashMap<u32, Vec<NetworkId>>,
     files: SentFiles,
+    volumes: Vec<AssignedVolume>,
     /// Own tasks that the node was sent as running, by position.
     live: HashMap<u32, TaskId>,
     /// Tasks of all nodes that accept no new connections.
@@ -78,6 +80,7 @@ impl AssignmentSet {
             down: BTreeSet::new(),
             used: HashMap::new(),
             files: SentFiles::default(),
+            volumes: Vec::new(),
             live: HashMap::new(),
             unready: Arc::default(),
         }
@@ -140,6 +143,7 @@ impl AssignmentSet {
         self.diff_endpoints(view, dirty, subscriptions, &networks, &services, &mut out);
         self.diff_tasks(view, dirty, &networks, drains, &mut out);
         self.files.diff(view, &mut out);
+        self.diff_volumes(view, dirty, &mut out);
 
         let complete = !self.begun;
         if out.is_empty() && !complete {
@@ -206,6 +210,18 @@ impl AssignmentSet {
         for id in keys {
             let put = nodes.get(&id).and_then(|node| derive::peer(node)).map(AssignmentChange::PutPeer);
             send(&self.hasher, &mut self.peers, id, put, || AssignmentChange::RemovePeer(id), out);
+        }
+    }
+
+    /// They also depend on the node's release.
+    fn diff_volumes(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
+        if !(dirty.all || dirty.volumes || dirty.nodes.contains(&self.node)) {
+            return;
+        }
+        let volumes = view.volumes_of(self.node);
+        if volumes != self.volumes {
+            self.volumes.clone_from(&volumes);
+            out.push(AssignmentChange::SetVolumes(volumes));
         }
     }
 

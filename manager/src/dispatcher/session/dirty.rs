@@ -25,12 +25,13 @@ pub struct DirtyKeys {
     pub nodes: BTreeSet<NodeId>,
     /// The cluster's own record.
     pub cluster: bool,
+    pub volumes: bool,
 }
 
 impl DirtyKeys {
     fn urgency(&self) -> Urgency {
-        let Self { all, own, endpoints, services, knows_service, networks, nodes, cluster } = self;
-        if *all || *cluster || *knows_service || !(own.is_empty() && endpoints.is_empty()) {
+        let Self { all, own, endpoints, services, knows_service, networks, nodes, cluster, volumes } = self;
+        if *all || *cluster || *volumes || *knows_service || !(own.is_empty() && endpoints.is_empty()) {
             Urgency::Now
         } else if services.is_empty() && networks.is_empty() && nodes.is_empty() {
             Urgency::Clean
@@ -202,13 +203,14 @@ impl ChangeRouter {
             }
         }
         let has_objects = !(touched.services.is_empty() && touched.networks.is_empty() && touched.nodes.is_empty());
-        if has_objects || touched.cluster {
+        if has_objects || touched.cluster || touched.volumes {
             for cell in self.cells.values() {
                 cell.mark(|dirty| {
                     dirty.services.extend(&touched.services);
                     dirty.networks.extend(&touched.networks);
                     dirty.nodes.extend(&touched.nodes);
                     dirty.cluster |= touched.cluster;
+                    dirty.volumes |= touched.volumes;
                 });
             }
         }

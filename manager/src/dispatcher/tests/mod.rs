@@ -143,6 +143,7 @@ impl AgentState {
                 AssignmentChange::RemoveEndpoint(id) => assert!(self.view.endpoints.remove(&id).is_some()),
                 AssignmentChange::PutFile(file) => drop(self.files.insert(file.id, file.content)),
                 AssignmentChange::RemoveFile(id) => assert!(self.files.remove(&id).is_some()),
+                AssignmentChange::SetVolumes(_) => unreachable!("the fake store has no volumes"),
             }
         }
         if set.prune_specs {

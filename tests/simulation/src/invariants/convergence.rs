@@ -22,8 +22,11 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     let state = world.state.as_deref().context("there is no cluster")?;
     managers(world, state)?;
     let tasks: Vec<&Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
-    world.members().try_for_each(|(machine, node)| member(machine, node, state, &tasks))?;
+    world.members().try_for_each(|(machine, node)| member(world, machine, node, state, &tasks))?;
     state.services().values().try_for_each(|one| service(world, state, one))?;
+    for record in state.volumes().values() {
+        ensure!(record.moving.is_none() && record.leftovers.is_empty(), "a move has not ended: {record:?}");
+    }
     manifests(state)
 }
 
@@ -50,10 +53,12 @@ pub fn managers(world: &World, state: &Observed) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn member(machine: &Machine, id: NodeId, state: &Observed, running: &[&Task]) -> anyhow::Result<()> {
+fn member(world: &World, machine: &Machine, id: NodeId, state: &Observed, running: &[&Task]) -> anyhow::Result<()> {
     let name = &machine.name;
     let node = state.nodes().get(id).with_context(|| format!("{name} has no record"))?;
     ensure!(node.state == NodeState::Ready, "{name} is {:?}: {}", node.state, node.message);
+    ensure!(node.description.transfers.is_empty(), "{name} reports {:?}", node.description.transfers);
+    ensure!(world.has_left(name) || !machine.containers.disk.has_sealed(), "{name} has a sealed volume");
     ensure!(node.description.problems().is_empty(), "{name} has {:?}", node.description.problems());
     ensure!((node.spec.role == NodeRole::Manager) == machine.manager().is_some(), "{name} is no {:?}", node.spec.role);
     let own: Vec<&Task> = running.iter().copied().filter(|task| task.node == Some(id)).collect();

@@ -1,4 +1,4 @@
-//! A healthy task is stopped only for a reason: managers need one from the spec or the task's node, and an agent needs
+//! A healthy task is stopped only for a reason: managers need one from the spec, the task's node or its volume, and an agent needs
 //! the managers' decision.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use skep_proto::model::{Availability, NodeState, ServiceMode, Task, TaskId, Task
 
 use super::Invariant;
 use crate::machine::Machine;
-use crate::machine::containers::Deed;
+use crate::machine::containers::{Deed, volumes_of};
 use crate::observed::Observed;
 use crate::sys;
 use crate::world::World;
@@ -82,5 +82,9 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
     };
     task.spec_version != service.spec_version
         || must_leave
+        || state
+            .volumes()
+            .values()
+            .any(|record| record.moving.is_some() && volumes_of(&task.spec).any(|v| v == record.name()))
         || matches!(service.spec.mode, ServiceMode::Replicated { replicas } if is_surplus(replicas))
 }

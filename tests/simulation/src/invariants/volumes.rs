@@ -1,4 +1,4 @@
-//! A volume has one writer, and no task starts on an empty or older copy.
+//! A volume has one writer, and no task starts on an empty, older or torn copy.
 //!
 //! Data counts once the managers know of it: a node that is lost in the second before it reports a new volume
 //! takes that volume with it.
@@ -12,6 +12,7 @@ use skep_proto::model::{TaskId, TaskState};
 use super::Invariant;
 use crate::machine::Machine;
 use crate::machine::containers::{Deed, volumes_of};
+use crate::machine::volumes::Content;
 use crate::observed::Observed;
 use crate::world::World;
 
@@ -19,6 +20,8 @@ use crate::world::World;
 pub struct Volumes {
     /// The machine with the data of each volume.
     homes: BTreeMap<String, String>,
+    /// The task that started last with each volume on each machine.
+    writers: BTreeMap<(String, String), TaskId>,
     /// Tasks of a time when some manager was of a release that knows nothing of volumes.
     unprotected: BTreeSet<TaskId>,
 }
@@ -45,15 +48,32 @@ impl Invariant for Volumes {
         Ok(())
     }
 
-    fn on_deed(&mut self, _: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
+    fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         let Deed::Started(unit) = deed else { return Ok(()) };
-        for volume in volumes_of(&unit.spec.task).filter(|_| !self.unprotected.contains(&unit.task.id)) {
-            let (here, task) = (&machine.name, unit.task.id);
-            let home = self.homes.get(volume).unwrap_or(here);
-            ensure!(home == here, "task {task} started on {here}, but the data of {volume} is on {home}");
-            for other in machine.containers.running().iter().filter(|other| other.task.id != task) {
-                let is_writer = volumes_of(&other.spec.task).any(|name| name == volume);
-                ensure!(!is_writer, "tasks {task} and {} both write to {volume} on {here}", other.task.id);
+        let (here, task) = (&machine.name, unit.task.id);
+        for volume in volumes_of(&unit.spec.task) {
+            let home = self.homes.get(volume).unwrap_or(here).clone();
+            let latest = self.writers.get(&(volume.clone(), home.clone())).copied();
+            self.writers.insert((volume.clone(), here.clone()), task);
+            if self.unprotected.contains(&task) {
+                continue;
+            }
+            if let Some(known) = self.homes.get_mut(volume) {
+                let (found, wanted) = (machine.containers.disk.found_by(task, volume), latest.map(Content::WrittenBy));
+                let is_current = wanted.map_or(home == *here, |wanted| wanted == found);
+                ensure!(is_current, "task {task} found {found:?} in {volume} on {here}, but {home} has {wanted:?}");
+                known.clone_from(here);
+            }
+            for host in world.machines.iter().filter(|host| [here, &home].contains(&&host.name)) {
+                for other in host.containers.running().iter().filter(|other| other.task.id != task) {
+                    let is_writer = volumes_of(&other.spec.task).any(|name| name == volume);
+                    ensure!(
+                        !is_writer,
+                        "tasks {task} on {here} and {} on {} write to {volume}",
+                        other.task.id,
+                        host.name
+                    );
+                }
             }
         }
         Ok(())

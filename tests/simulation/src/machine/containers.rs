@@ -1,6 +1,6 @@
-//! A machine's containers and volumes: the agent's fake node, with programs that behave as their image's name says.
+//! A machine's containers: the agent's fake node, with programs that behave as their image's name says.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -12,10 +12,12 @@ use skep_agent::executor::fake::FakeNode;
 use skep_agent::executor::files::Files;
 use skep_agent::executor::{Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
 use skep_proto::model::session::FileId;
+use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{HealthStatus, TaskId, TaskSpec};
 
 use super::lock;
 use super::routes::Routes;
+use super::volumes::Volumes;
 use crate::sys;
 
 /// How long a program runs until it ends or is healthy.
@@ -89,6 +91,7 @@ impl fmt::Display for Deed {
 pub struct Runtime {
     node: Arc<FakeNode>,
     routes: Arc<Routes>,
+    pub disk: Volumes,
     inner: Mutex<Inner>,
 }
 
@@ -96,7 +99,6 @@ pub struct Runtime {
 struct Inner {
     /// Containers that run, with the time of their start.
     running: BTreeMap<TaskId, (TaskUnit, Duration)>,
-    volumes: BTreeSet<String>,
     deeds: Vec<Deed>,
     /// Those of the present daemon.
     files: Files,
@@ -104,7 +106,8 @@ struct Inner {
 
 impl Runtime {
     pub fn new(slowness: Duration, mesh: IpAddr, routes: Arc<Routes>) -> Self {
-        Self { node: FakeNode::with_mesh(slowness, Some(mesh)), routes, inner: Mutex::default() }
+        let node = FakeNode::with_mesh(slowness, Some(mesh));
+        Self { disk: Volumes::new(Arc::clone(&node)), node, routes, inner: Mutex::default() }
     }
 
     pub fn node(&self) -> &FakeNode {
@@ -120,7 +123,7 @@ impl Runtime {
     }
 
     pub fn volumes(&self) -> Vec<String> {
-        lock(&self.inner).volumes.iter().cloned().collect()
+        self.disk.names()
     }
 
     pub fn running(&self) -> Vec<TaskUnit> {
@@ -184,6 +187,7 @@ impl Runtime {
         let (mut inner, id) = (lock(&self.inner), unit.task.id);
         if self.node.is_running(id.0) && !inner.running.contains_key(&id) {
             inner.running.insert(id, (unit.clone(), sys::elapsed()));
+            volumes_of(&unit.spec.task).for_each(|name| self.disk.write(name, id));
             inner.deeds.push(Deed::Started(unit.clone()));
             if Program::of(&unit.spec.task).has_health_check() {
                 self.node.set_health(id, HealthStatus::Starting);
@@ -237,15 +241,22 @@ impl Executor for Runtime {
         self.node.prepare(unit).await
     }
 
+    async fn fetch_image(&self, image: &TaskImage) -> Result<(), ExecutorError> {
+        let is_missing = image.reference.starts_with(Program::Missing.image());
+        if is_missing { Err(ExecutorError::Permanent("no such image".into())) } else { Ok(()) }
+    }
+
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
-        if unit.task.recorded_volumes.iter().any(|name| !lock(&self.inner).volumes.contains(name)) {
+        if unit.task.recorded_volumes.iter().any(|name| !self.volumes().contains(name)) {
             return Err(ExecutorError::Permanent("a volume is missing".into()));
         }
-        lock(&self.inner).volumes.extend(volumes_of(&unit.spec.task).cloned());
+        volumes_of(&unit.spec.task).for_each(|name| self.disk.create(name, unit.task.id));
         self.node.create(unit).await
     }
 
     async fn start(&self, unit: &TaskUnit) -> Result<Running, ExecutorError> {
+        let mounted = self.disk.mount(volumes_of(&unit.spec.task)).await;
+        let _mounted = mounted.ok_or_else(|| ExecutorError::Temporary("a volume is sealed".into()))?;
         let running = self.node.start(unit).await?;
         self.adopt(unit);
         Ok(Running { health: self.health(unit.task.id).flatten(), ..running })

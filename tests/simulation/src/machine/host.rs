@@ -112,6 +112,7 @@ impl Host for Boot {
             executor: self.machine.containers.clone(),
             network: self.machine.routes.clone(),
             streams: Arc::new(Absent),
+            volumes: Arc::new(self.machine.containers.disk.clone()),
             instance: self.instance,
             commits: disk::WORKERS,
         }

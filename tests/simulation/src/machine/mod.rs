@@ -7,6 +7,7 @@ mod host;
 mod net;
 pub mod process;
 pub mod routes;
+pub mod volumes;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -5,6 +5,7 @@ mod objects;
 mod phases;
 pub mod specs;
 mod stacks;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -46,6 +47,8 @@ pub enum Operation {
     Manifest,
     /// `skep apply` of a Compose file.
     Apply,
+    /// Asks for a move, and sometimes cancels it.
+    MoveVolume,
     /// Drains, pauses or activates a node.
     Availability,
     /// Promotes or demotes a node.
@@ -69,6 +72,8 @@ pub struct Ledger {
     /// Whether the set of managers was asked to change.
     pub changes_roles: bool,
     pub apply: Option<Applied>,
+    /// The managers may have forgotten moves of volumes.
+    is_rewound: bool,
 }
 
 impl Ledger {
@@ -76,6 +81,7 @@ impl Ledger {
     pub fn rewind(&mut self, writes: &Writes) {
         self.writes.rewind(writes);
         self.apply = None;
+        self.is_rewound = true;
     }
 }
 
@@ -130,6 +136,7 @@ impl Client {
             Operation::Rebalance => self.rebalance().await,
             Operation::ReplaceSecret => self.replace_secret().await,
             Operation::Manifest => self.apply_manifest().await,
+            Operation::MoveVolume => self.move_volume().await,
             Operation::Availability => self.set_availability().await,
             Operation::Role => self.change_role().await,
             Operation::RotateRoot => self.rotate_root().await,

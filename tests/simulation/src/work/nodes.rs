@@ -116,7 +116,7 @@ impl Client {
         self.control.update_cluster(cluster.meta.version, spec, Rotations::default()).await
     }
 
-    async fn any_node(&mut self) -> Result<Arc<Node>, ControlError> {
+    pub(super) async fn any_node(&mut self) -> Result<Arc<Node>, ControlError> {
         let nodes = self.control.current_state().await?.nodes();
         Ok(Arc::clone(nodes.choose(&mut self.rng).expect("a cluster has a node")))
     }

@@ -1,6 +1,6 @@
 //! What an operator does before and after the storm. Each phase is repeated until it succeeds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use skep_proto::model::{Availability, NetworkSpec, NodeId, NodeRole, NodeSpec, S
 use tokio::sync::oneshot;
 
 use super::specs::{self, NETWORKS, named};
-use super::{Client, report};
+use super::{Client, report, volumes};
 use crate::invariants::acknowledged;
 use crate::machine::containers::Program;
 use crate::world::World;
@@ -39,13 +39,14 @@ impl Phase {
     pub fn begin(self, world: &World, rng: StdRng) -> oneshot::Receiver<()> {
         let (done, receiver) = oneshot::channel();
         let (ledger, members) = (Arc::clone(&world.ledger), world.members().map(|(_, node)| node).collect());
+        let homes = volumes::homes(world);
         let Some(leader) = world.leader() else { return receiver };
         leader.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
             let mut client = Client { control, ledger, node: swarm.status().node, rng, label: format!("{self:?}") };
             let outcome = match self {
                 Self::Deploy => client.deploy().await,
-                Self::Recover => client.recover(&members).await,
+                Self::Recover => client.recover(&members, &homes).await,
                 Self::Churn => client.churn().await,
                 Self::Clear => client.clear().await,
             };
@@ -74,7 +75,11 @@ impl Client {
         Ok(())
     }
 
-    async fn recover(&mut self, members: &BTreeSet<NodeId>) -> Result<(), ControlError> {
+    async fn recover(
+        &mut self,
+        members: &BTreeSet<NodeId>,
+        homes: &BTreeMap<String, NodeId>,
+    ) -> Result<(), ControlError> {
         acknowledged::read(&*self.control, &self.ledger).await?;
         self.await_apply().await?;
         let state = self.control.current_state().await?;
@@ -89,6 +94,7 @@ impl Client {
             }
             self.control.remove_node(&id.to_string(), true).await?;
         }
+        self.choose_copies(homes).await?;
         for service in &state.services() {
             // An update that is under way may still pause, or return to a bad image.
             let is_settled = service

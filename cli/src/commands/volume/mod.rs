@@ -1,5 +1,7 @@
 //! `skep volume`.
 
+pub mod moves;
+
 use clap::{Args, Subcommand};
 use skep_docker_json::types::Empty;
 use skep_docker_json::types::volume::{Volume, VolumeCreate, VolumeList};
@@ -38,6 +40,11 @@ enum Action {
         #[arg(long)]
         cluster: bool,
     },
+    /// Move a volume with its data and its tasks to another node
+    ///
+    /// The data is copied while the tasks run. Then they stop, the rest is copied, and they start on that node. Volumes
+    /// that the same tasks use move too.
+    Move(moves::MoveArgs),
     /// Make the copy on a node the current one: tasks that use the volume run there from now on
     Use {
         /// The volume
@@ -77,6 +84,7 @@ pub async fn run(command: VolumeCommand, client: &Client) -> anyhow::Result<()> 
             let request = VolumeCreate { name, ..VolumeCreate::default() };
             println!("{}", parse::<Volume>(&client.post("/volumes/create", &request).await?)?.name);
         }
+        Action::Move(args) => moves::run(args, client).await?,
         Action::Use { volume, node, empty, instead_of } => {
             let choice = VolumeChoice { node, empty, instead_of };
             client.post(&format!("/skep/volumes/{}/use", encode(&volume)), &choice).await?;
@@ -112,9 +120,10 @@ async fn list_copies(client: &Client, format: Option<&str>, quiet: bool) -> anyh
         copies.iter().for_each(|copy| println!("{}", copy.name));
         return Ok(());
     }
-    let mut table = Table::new(&["VOLUME NAME", "NODE", "STATE", "SERVICES"]);
-    for VolumeCopy { name, state, node, services } in copies {
-        table.row([name, node, state.as_str().to_owned(), services.join(", ")]);
+    let mut table = Table::new(&["VOLUME NAME", "NODE", "STATE", "SERVICES", "MOVE"]);
+    for copy in copies {
+        let moving = moves::describe(&copy);
+        table.row([copy.name, copy.node, copy.state.as_str().to_owned(), copy.services.join(", "), moving]);
     }
     table.print_as(format.map(Format::parse).transpose()?.as_ref())
 }

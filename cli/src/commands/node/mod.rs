@@ -1,16 +1,14 @@
 //! `skep node`.
 
-use std::time::Duration;
+mod drain;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::Value;
-use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::{Node, NodeSpec};
 use skep_docker_json::types::system::SystemInfo;
-use skep_docker_json::types::task::Task;
-use skep_proto::labels::ALLOW_LABEL;
+use skep_proto::labels::{ALLOW_LABEL, LEAVE_VOLUMES_LABEL};
 use skep_proto::model::node::Allowance;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
@@ -19,8 +17,6 @@ use super::{TaskFlags, capitalized, filter_pairs, filters, pairs, set};
 use crate::client::Client;
 use crate::output::format::Format;
 use crate::output::table::Table;
-
-const POLL: Duration = Duration::from_millis(200);
 
 /// Inspect and change nodes
 #[derive(Debug, Args)]
@@ -85,13 +81,16 @@ enum Action {
         #[arg(long, value_delimiter = ',')]
         deny: Vec<String>,
     },
-    /// Move the tasks of a node to other nodes, and assign it no new ones
+    /// Move the tasks of a node and their volumes to other nodes, and assign it no new ones
     Drain {
         /// The node
         node: String,
-        /// Wait until all tasks of the node have ended; fail if some stay with their volumes
+        /// Wait until all tasks have ended and their volumes have moved; fail if some stay
         #[arg(long)]
         wait: bool,
+        /// Move no volumes, as before a reboot: their tasks stay on the node
+        #[arg(long)]
+        leave_volumes: bool,
     },
     /// Assign tasks to a node again
     Activate {
@@ -156,15 +155,20 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             println!("{node}");
         }
         Action::Policy { node, allow, deny } => policy(client, &node, &allow, &deny).await?,
-        Action::Drain { node, wait } => {
-            let id = set_availability(client, &node, "drain").await?;
+        Action::Drain { node, wait, leave_volumes } => {
+            let mut found = get(client, &node).await?;
+            found.spec.availability = "drain".into();
+            found.spec.labels.remove(LEAVE_VOLUMES_LABEL);
+            found.spec.labels.extend(leave_volumes.then(|| (LEAVE_VOLUMES_LABEL.to_owned(), "true".to_owned())));
+            put(client, &found, &found.spec).await?;
             if wait {
-                wait_until_empty(client, &node, &id).await?;
+                drain::wait_until_empty(client, &found, leave_volumes).await?;
             }
             println!("{node}");
         }
         Action::Activate { node } => {
-            set_availability(client, &node, "active").await?;
+            let found = get(client, &node).await?;
+            put(client, &found, &NodeSpec { availability: "active".into(), ..found.spec.clone() }).await?;
             println!("{node}");
         }
         Action::Rm { nodes, force } => {
@@ -249,52 +253,6 @@ async fn update(
     let mut found = get(client, node).await?;
     change(&mut found.spec)?;
     put(client, &found, &found.spec).await
-}
-
-/// Returns the node's id.
-async fn set_availability(client: &Client, node: &str, availability: &str) -> anyhow::Result<String> {
-    let found = get(client, node).await?;
-    put(client, &found, &NodeSpec { availability: availability.to_owned(), ..found.spec.clone() }).await?;
-    Ok(found.id)
-}
-
-/// Waits until every task of the node has ended. Fails when only tasks are left that stay with their volumes.
-async fn wait_until_empty(client: &Client, node: &str, id: &str) -> anyhow::Result<()> {
-    let query = format!("/tasks?filters={}", filters(&[("node", [id.to_owned()])]));
-    let mut last_reported = usize::MAX;
-    loop {
-        let tasks: Vec<Task> = client.get(&query).await?;
-        let left = tasks.iter().filter(|task| !task.has_ended()).count();
-        if left == 0 {
-            return Ok(());
-        }
-        let staying = staying(client, &tasks).await?;
-        if staying.len() == left {
-            bail!(
-                "{node} still runs tasks that cannot move. Stop their services (skep service scale NAME=0), or activate \
-                 the node again:\n{}",
-                staying.join("\n")
-            );
-        }
-        if left != last_reported {
-            eprintln!("{node}: {left} tasks left");
-            last_reported = left;
-        }
-        tokio::time::sleep(POLL).await;
-    }
-}
-
-/// A line for each of these tasks that keeps running, because its replacement finds no node with its volume.
-async fn staying(client: &Client, tasks: &[Task]) -> anyhow::Result<Vec<String>> {
-    let mut lines = Vec::new();
-    for task in tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running") {
-        let why = &task.status.err;
-        if why.starts_with("the volume ") {
-            let service: Service = client.get(&format!("/services/{}", task.service_id)).await?;
-            lines.push(format!("{}.{}: {}", service.spec.name, task.slot, printable(why)));
-        }
-    }
-    Ok(lines)
 }
 
 async fn list(client: &Client, filter: &[String], format: Option<&str>, quiet: bool) -> anyhow::Result<()> {

@@ -1,4 +1,9 @@
-//! What this node asks the managers about its volumes.
+//! What this node asks the managers about its volumes, and the copying of volumes between nodes.
+
+mod download;
+mod pipe;
+pub mod server;
+pub mod store;
 
 use std::time::Duration;
 

@@ -1,0 +1,292 @@
+//! What a move does on the disk: it seals volumes, and turns them into replicas and back.
+//!
+//! These functions block. The caller runs one at a time for a name, and keeps containers from starting meanwhile.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use skep_proto::model::engine::Volume;
+use skep_proto::model::transfer::MoveProgress;
+use skep_proto::model::{Labels, Timestamp};
+
+use super::{CONTENT, DRIVER, Inner, NewVolume, VolumeError, Volumes, create_dir, options, storage, sync};
+use crate::remove::remove_tree;
+
+/// Within `volumes/`, so that a rename works where that is a file system of its own. No volume's name begins with a dot.
+pub(super) const REPLICAS: &str = ".replicas";
+const SEAL: &str = "sealed";
+
+impl Volumes {
+    /// The epoch at which the volume was sealed.
+    pub fn sealed_at(&self, name: &str) -> Option<u64> {
+        self.0.seals().get(name).copied()
+    }
+
+    /// Resolves when a move has brought or taken a volume since the last call. For one caller.
+    pub async fn moved(&self) {
+        self.0.moved.notified().await;
+    }
+
+    /// How far the replicas are that are being received, by name.
+    pub fn progress(&self) -> BTreeMap<String, MoveProgress> {
+        self.0.progress.borrow().clone()
+    }
+
+    pub fn show_progress(&self, name: &str, progress: Option<MoveProgress>) {
+        self.0.progress.send_modify(|all| {
+            all.remove(name);
+            all.extend(progress.map(|progress| (name.to_owned(), progress)));
+        });
+    }
+
+    /// The volume, if its content is an ordinary directory of this node.
+    ///
+    /// # Errors
+    /// [`VolumeError::NotFound`], [`VolumeError::Immovable`].
+    pub fn movable(&self, name: &str) -> Result<Volume, VolumeError> {
+        let volume = self.get(name)?;
+        let refuse = |why| Err(VolumeError::Immovable { name: name.to_owned(), why });
+        if volume.driver != DRIVER || !volume.options.is_empty() {
+            return refuse("it has options or is of a plugin, so its data is not kept by this node");
+        }
+        let device = fs::metadata(&self.0.root).map_err(|e| storage("read", &self.0.root, e))?.dev();
+        for path in [&self.0.root.join(name), &volume.mountpoint] {
+            let found = fs::symlink_metadata(path).map_err(|e| storage("read", path, e))?;
+            if !found.is_dir() || found.dev() != device {
+                return refuse("its directory is a link or a mount point");
+            }
+        }
+        Ok(volume)
+    }
+
+    /// From now on [`Self::mount`] fails, also after a restart.
+    ///
+    /// # Errors
+    /// [`VolumeError::NotFound`], [`VolumeError::Storage`].
+    pub fn seal(&self, name: &str, epoch: u64) -> Result<(), VolumeError> {
+        self.get(name)?;
+        write_seal(&self.0.root.join(name), epoch)?;
+        self.0.seals().insert(name.to_owned(), epoch);
+        Ok(())
+    }
+
+    /// Removes a seal of an epoch before this one.
+    ///
+    /// # Errors
+    /// [`VolumeError::Storage`].
+    pub fn unseal(&self, name: &str, epoch: u64) -> Result<(), VolumeError> {
+        if self.sealed_at(name).is_none_or(|sealed| sealed >= epoch) {
+            return Ok(());
+        }
+        let dir = self.0.root.join(name);
+        unless_missing(fs::remove_file(dir.join(SEAL))).map_err(|e| storage("remove", &dir.join(SEAL), e))?;
+        sync(&dir)?;
+        self.0.seals().remove(name);
+        Ok(())
+    }
+
+    /// Returns where the content of a replica is to be written. The replica counts as new from now on.
+    ///
+    /// # Errors
+    /// [`VolumeError::InvalidName`], [`VolumeError::Immovable`] if the node has such a volume, [`VolumeError::Storage`].
+    pub fn prepare_replica(&self, name: &str) -> Result<PathBuf, VolumeError> {
+        let dir = self.0.replica(name)?;
+        check_free(&self.0.volumes(), name)?;
+        create_dir(&dir)?;
+        self.0.touch(&dir)?;
+        Ok(dir.join(CONTENT))
+    }
+
+    /// Makes a replica a sealed volume. Its content must be complete and durable.
+    ///
+    /// # Errors
+    /// As [`Self::prepare_replica`].
+    pub fn install_replica(&self, name: &str, epoch: u64, labels: Labels) -> Result<(), VolumeError> {
+        let dir = self.0.replica(name)?;
+        write_seal(&dir, epoch)?;
+        let mut volumes = self.0.volumes();
+        check_free(&volumes, name)?;
+        self.0.save(&mut volumes, &dir, NewVolume { name: name.to_owned(), labels, ..NewVolume::default() })?;
+        self.0.seals().insert(name.to_owned(), epoch);
+        self.0.moved.notify_one();
+        Ok(())
+    }
+
+    /// Makes the volume a replica, if it is sealed at `epoch`. Containers that have ended may still name it.
+    ///
+    /// # Errors
+    /// [`VolumeError::Storage`].
+    pub fn retire(&self, name: &str, epoch: u64) -> Result<(), VolumeError> {
+        if self.sealed_at(name) != Some(epoch) {
+            return Ok(());
+        }
+        self.remove_replica(name)?;
+        let (dir, replica) = (self.0.root.join(name), self.0.replica(name)?);
+        create_dir(&self.0.root.join(REPLICAS))?;
+        self.0.touch(&dir)?;
+        let mut volumes = self.0.volumes();
+        fs::rename(&dir, &replica).map_err(|e| storage("rename", &dir, e))?;
+        self.0.forget(&mut volumes, name);
+        drop(volumes);
+        self.0.moved.notify_one();
+        sync(&self.0.root)
+    }
+
+    /// # Errors
+    /// [`VolumeError::InvalidName`], [`VolumeError::Storage`].
+    pub fn remove_replica(&self, name: &str) -> Result<(), VolumeError> {
+        let dir = self.0.replica(name)?;
+        unless_missing(remove_tree(&dir)).map(drop).map_err(|e| storage("remove", &dir, e))
+    }
+
+    /// The names of the replicas, with the time since each was last used.
+    ///
+    /// # Errors
+    /// [`VolumeError::Storage`].
+    pub fn replicas(&self) -> Result<Vec<(String, Duration)>, VolumeError> {
+        let (dir, now) = (self.0.root.join(REPLICAS), (self.0.clock)());
+        let entries = unless_missing(fs::read_dir(&dir)).map_err(|e| storage("read directory", &dir, e))?;
+        let replica = |entry: fs::DirEntry| {
+            let seconds = u64::try_from(entry.metadata().ok()?.mtime()).unwrap_or_default();
+            let name = entry.file_name().into_string().ok().filter(|name| options::check_name(name).is_ok())?;
+            Some((name, now.since(Timestamp(seconds.saturating_mul(1000)))))
+        };
+        Ok(entries.into_iter().flatten().flatten().filter_map(replica).collect())
+    }
+}
+
+impl Inner {
+    pub(super) fn seals(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        // Changed by single inserts and removals.
+        self.seals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn replica(&self, name: &str) -> Result<PathBuf, VolumeError> {
+        options::check_name(name)?;
+        Ok(self.root.join(REPLICAS).join(name))
+    }
+
+    fn touch(&self, dir: &Path) -> Result<(), VolumeError> {
+        let now = UNIX_EPOCH + Duration::from_millis((self.clock)().0);
+        fs::File::open(dir).and_then(|dir| dir.set_modified(now)).map_err(|e| storage("set the time of", dir, e))
+    }
+}
+
+/// A seal that cannot be read gets the epoch 0, which any owner opens: a crash has interrupted its writing.
+pub(super) fn read_seals<'a>(root: &Path, names: impl Iterator<Item = &'a String>) -> BTreeMap<String, u64> {
+    let read = |name: &String| {
+        let text = unless_missing(fs::read_to_string(root.join(name).join(SEAL))).transpose()?;
+        Some((name.clone(), text.ok().and_then(|text| text.strip_suffix('\n')?.parse().ok()).unwrap_or_default()))
+    };
+    names.filter_map(read).collect()
+}
+
+fn write_seal(dir: &Path, epoch: u64) -> Result<(), VolumeError> {
+    let path = dir.join(SEAL);
+    // In place: a daemon that has restarted writes the same seal again, which must not be missing in between.
+    let file = fs::File::options().write(true).create(true).truncate(false).open(&path);
+    let written = file.and_then(|mut file| {
+        let text = format!("{epoch}\n");
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)?;
+        file.sync_all()
+    });
+    written.map_err(|e| storage("write", &path, e))?;
+    sync(dir)
+}
+
+fn check_free(volumes: &BTreeMap<String, Volume>, name: &str) -> Result<(), VolumeError> {
+    let why = "the target has a volume of that name";
+    if volumes.contains_key(name) { Err(VolumeError::Immovable { name: name.to_owned(), why }) } else { Ok(()) }
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    async fn open(root: &Path, hours: u32) -> Volumes {
+        Volumes::open(root.into(), Arc::new(move || Timestamp(0).after(HOUR * hours))).await.unwrap()
+    }
+
+    async fn with_data(root: &Path) -> Volumes {
+        let volumes = open(root, 1).await;
+        let made = volumes.create(NewVolume { name: "data".into(), ..NewVolume::default() }).await.unwrap();
+        fs::write(made.mountpoint.join("file"), "kept").unwrap();
+        volumes
+    }
+
+    #[tokio::test]
+    async fn a_seal_outlasts_a_restart_and_only_a_later_epoch_removes_it() {
+        let root = tempfile::tempdir().unwrap();
+        with_data(root.path()).await.seal("data", 7).unwrap();
+        let volumes = open(root.path(), 1).await;
+        volumes.unseal("data", 7).unwrap();
+        assert!(matches!(volumes.mount("data").await, Err(VolumeError::Sealed(_))));
+        assert!(matches!(volumes.remove("data", false, &[]).await, Err(VolumeError::Sealed(_))));
+        volumes.unseal("data", 8).unwrap();
+        assert!(volumes.mount("data").await.is_ok());
+        assert!(open(root.path(), 1).await.mount("data").await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_torn_seal_holds_but_is_of_no_move() {
+        let root = tempfile::tempdir().unwrap();
+        drop(with_data(root.path()).await);
+        fs::write(root.path().join("data/sealed"), "17").unwrap();
+        assert_eq!(open(root.path(), 1).await.sealed_at("data"), Some(0));
+    }
+
+    #[tokio::test]
+    async fn only_the_copy_of_that_move_is_retired_and_it_can_come_back() {
+        let root = tempfile::tempdir().unwrap();
+        let volumes = with_data(root.path()).await;
+        volumes.retire("data", 7).unwrap();
+        volumes.seal("data", 7).unwrap();
+        volumes.retire("data", 6).unwrap();
+        assert!(matches!(volumes.prepare_replica("data"), Err(VolumeError::Immovable { .. })));
+        volumes.retire("data", 7).unwrap();
+
+        let volumes = open(root.path(), 3).await;
+        assert_eq!((volumes.list(), volumes.replicas().unwrap()), (vec![], vec![("data".into(), 2 * HOUR)]));
+        assert_eq!(fs::read(volumes.prepare_replica("data").unwrap().join("file")).unwrap(), b"kept");
+        volumes.install_replica("data", 9, [("k".into(), "v".into())].into()).unwrap();
+        let volumes = open(root.path(), 3).await;
+        assert_eq!((volumes.sealed_at("data"), volumes.replicas().unwrap()), (Some(9), vec![]));
+        assert_eq!(volumes.get("data").unwrap().labels["k"], "v");
+    }
+
+    #[tokio::test]
+    async fn names_from_the_network_stay_within_the_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let volumes = with_data(root.path()).await;
+        for name in ["../data", "..", "", "a/b"] {
+            assert!(matches!(volumes.remove_replica(name), Err(VolumeError::InvalidName(_))), "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn content_that_is_a_link_does_not_move() {
+        let root = tempfile::tempdir().unwrap();
+        let volumes = with_data(root.path()).await;
+        assert!(volumes.movable("data").is_ok());
+        fs::rename(root.path().join("data/_data"), root.path().join("data/real")).unwrap();
+        std::os::unix::fs::symlink("real", root.path().join("data/_data")).unwrap();
+        assert!(matches!(volumes.movable("data"), Err(VolumeError::Immovable { .. })));
+    }
+}

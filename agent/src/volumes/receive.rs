@@ -1,0 +1,92 @@
+//! The target's part in a move: passes until they get no shorter, then the last one.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
+use skep_proto::model::transfer::{AssignedVolume, TransferStage};
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use super::store::{Download, TransferError};
+use super::{Mover, peer};
+
+/// Passes while the tasks run, at most.
+const PASSES: usize = 5;
+/// A pass that is shorter than this leaves nothing to gain.
+const SHORT: Duration = Duration::from_millis(100);
+/// Between the passes of a volume that waits for the others of its task.
+const IDLE: Duration = Duration::from_secs(5);
+/// The pause after a connection has failed. The first one often does, when the source gets its assignment later.
+const RECONNECT: Duration = Duration::from_millis(100);
+/// How long connections may fail without a complete pass in between. The managers notice a lost node earlier.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+impl Mover {
+    pub(super) async fn receive(&self, volume: &AssignedVolume) -> Result<(), TransferError> {
+        if self.store.is_sealed(&volume.name, volume.epoch).await {
+            return Ok(());
+        }
+        let mut failing: Option<(Instant, u32)> = None;
+        loop {
+            let began = Instant::now();
+            let error = match self.download(volume, &mut failing).await {
+                Err(error @ TransferError::Connection(_)) => error,
+                ended => return ended,
+            };
+            debug!(volume = volume.name, %error, "the connection for a move has failed");
+            // A connection that lasted has copied something, which the next one keeps.
+            let known = failing.filter(|_| began.elapsed() < 2 * PATIENCE);
+            let (since, failures) = known.unwrap_or_else(|| (Instant::now(), 0));
+            if since.elapsed() >= PATIENCE {
+                return Err(error);
+            }
+            failing = Some((since, failures + 1));
+            sleep(RECONNECT * 2u32.pow(failures.min(4))).await;
+        }
+    }
+
+    async fn download(
+        &self,
+        volume: &AssignedVolume,
+        failing: &mut Option<(Instant, u32)>,
+    ) -> Result<(), TransferError> {
+        let mut download = self.store.download(&volume.name, volume.epoch, peer(volume)?).await?;
+        if self.last_pass_due(volume).now_or_never().is_none() {
+            // The images come first: the volume changes while they are fetched.
+            self.fetch_images(volume).await?;
+            catch_up(&mut *download).await?;
+            *failing = None;
+            self.report(volume, TransferStage::CaughtUp, "");
+        }
+        while tokio::time::timeout(IDLE, self.last_pass_due(volume)).await.is_err() {
+            download.pass().await?;
+        }
+        download.finish().await
+    }
+
+    async fn fetch_images(&self, volume: &AssignedVolume) -> Result<(), TransferError> {
+        let fetches = volume.images.iter().map(|image| async move {
+            self.executor.fetch_image(image).await.map_err(|error| {
+                let text = format!("cannot get the image {}: {error}", image.reference);
+                if error.is_temporary() { TransferError::Connection(text) } else { TransferError::Permanent(text) }
+            })
+        });
+        try_join_all(fetches).await.map(drop)
+    }
+}
+
+/// Repeats passes until one is not a fifth shorter than the one before.
+async fn catch_up(download: &mut dyn Download) -> Result<(), TransferError> {
+    let mut before = Duration::MAX;
+    for _ in 0..PASSES {
+        let began = Instant::now();
+        download.pass().await?;
+        let took = began.elapsed();
+        if took < SHORT || took > before / 5 * 4 {
+            break;
+        }
+        before = took;
+    }
+    Ok(())
+}

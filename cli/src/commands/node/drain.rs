@@ -1,0 +1,83 @@
+//! `skep node drain --wait`.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use skep_docker_json::types::service::Service;
+use skep_docker_json::types::swarm::Node;
+use skep_docker_json::types::task::Task;
+use skep_proto::model::transfer;
+use skep_proto::model::volume::{CopyState, VolumeCopy};
+use skep_proto::text::printable;
+
+use crate::client::Client;
+use crate::commands::filters;
+use crate::commands::volume::moves::{self, Shown};
+
+const POLL: Duration = Duration::from_millis(200);
+
+/// Waits until every task of the node has ended, and no volume is moving. Tasks that stay with their volumes are a
+/// failure, unless `may_stay` is set.
+pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> anyhow::Result<()> {
+    let name = printable(&node.description.hostname);
+    let query = format!("/tasks?filters={}", filters(&[("node", [node.id.clone()])]));
+    let (mut last_reported, mut shown) = (usize::MAX, Shown::default());
+    // A manager of an earlier release lists no volumes.
+    let has_volumes = client.get::<Vec<VolumeCopy>>("/skep/volumes").await.is_ok_and(|all| !all.is_empty());
+    loop {
+        let mut volumes = if has_volumes { moves::copies(client).await? } else { Vec::new() };
+        volumes.retain(|copy| copy.node == node.description.hostname && copy.state != CopyState::Lost);
+        let moving: Vec<&VolumeCopy> = volumes.iter().filter(|copy| copy.moving.is_some()).collect();
+        if !moving.is_empty() {
+            shown.show(&moving);
+            tokio::time::sleep(POLL).await;
+            continue;
+        }
+        let tasks: Vec<Task> = client.get(&query).await?;
+        let left = tasks.iter().filter(|task| !task.has_ended()).count();
+        let staying = staying(client, &tasks).await?;
+        if staying.len() == left {
+            return conclude(&name, &staying, &volumes, may_stay);
+        }
+        if left != last_reported {
+            eprintln!("{name}: {left} tasks left");
+            last_reported = left;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Says what is still on the node.
+fn conclude(node: &str, tasks: &[String], volumes: &[VolumeCopy], may_stay: bool) -> anyhow::Result<()> {
+    if may_stay {
+        tasks.iter().for_each(|line| eprintln!("{}", line.split_once("; ").map_or(&**line, |(short, _)| short)));
+        return Ok(());
+    }
+    if !tasks.is_empty() {
+        bail!(
+            "{node} still runs tasks that cannot move. Stop their services (skep service scale NAME=0), or activate \
+             the node again:\n{}",
+            tasks.join("\n")
+        );
+    }
+    if let Some(failed) = volumes.iter().find(|copy| !copy.move_error.is_empty()) {
+        bail!("the volume {} stays on {node}: {}", printable(&failed.name), printable(&failed.move_error));
+    }
+    for name in volumes.iter().filter(|copy| copy.state != CopyState::Outdated).map(|copy| printable(&copy.name)) {
+        eprintln!("{node} still has the volume {name}; to take it along: skep volume move {name} NODE");
+    }
+    Ok(())
+}
+
+/// A line for each of these tasks that keeps running, because its replacement finds no node with its volume.
+async fn staying(client: &Client, tasks: &[Task]) -> anyhow::Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for task in tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running") {
+        let why = &task.status.err;
+        if why.starts_with("the volume ") && !transfer::is_moving(why) {
+            let service: Service = client.get(&format!("/services/{}", task.service_id)).await?;
+            lines.push(format!("{}.{}: {}", service.spec.name, task.slot, printable(why)));
+        }
+    }
+    Ok(lines)
+}

@@ -1,0 +1,117 @@
+//! Serves `peers.proto` to other nodes.
+//!
+//! It listens on the node's address of the WireGuard link alone. So no port is open to the outside, and the network needs to
+//! let through nothing but WireGuard. Connections use the nodes' certificates as well, because programs of this host reach
+//! the address, too.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use skep_identity::{Identity, LiveIdentity};
+use skep_network::NodeNetwork;
+use skep_network::config::PEERS_PORT;
+use skep_proto::wire::peers::content_server::ContentServer;
+use skep_proto::wire::peers::transfers_server::TransfersServer;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
+
+use crate::node::NodeServices;
+use crate::{images, volumes};
+
+/// Between two looks at the node's address, which the managers assign and may change.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// For the TLS handshake.
+const HANDSHAKE: Duration = Duration::from_secs(5);
+/// Between HTTP/2 pings, and for their answers.
+const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(10));
+/// Connections of other nodes. One that is refused asks a manager.
+const CONNECTIONS: usize = 256;
+
+/// Serves this node's images and volumes until `stop`.
+pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, stop: CancellationToken) {
+    let (images, tls) = (services.images().clone(), TlsAcceptor::from(live.server_config()));
+    let connections = TaskTracker::new();
+    while !stop.is_cancelled() {
+        let address = address(services.network.layer());
+        // It fails while the WireGuard link is missing.
+        let listener = match address {
+            Some(address) => TcpListener::bind(address).await.ok(),
+            None => None,
+        };
+        if let Some(listener) = listener {
+            images.set_shared_at(address);
+            let moved = async {
+                while self::address(services.network.layer()) == address {
+                    tokio::time::sleep(INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                () = accept(&listener, &tls, &services, &connections, &stop) => {}
+                () = moved => {}
+                () = stop.cancelled() => {}
+            }
+            images.set_shared_at(None);
+        }
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+    }
+    connections.close();
+    connections.wait().await;
+}
+
+fn address(network: &NodeNetwork) -> Option<SocketAddr> {
+    network.tunnel_address().map(|ip| SocketAddr::from((ip, PEERS_PORT)))
+}
+
+async fn accept(
+    listener: &TcpListener,
+    tls: &TlsAcceptor,
+    services: &Arc<NodeServices>,
+    connections: &TaskTracker,
+    stop: &CancellationToken,
+) {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS));
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
+            // Most likely there are no file descriptors left.
+            tokio::time::sleep(INTERVAL).await;
+            continue;
+        };
+        let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
+        let (tls, services, stop) = (tls.clone(), Arc::clone(services), stop.clone());
+        connections.spawn(async move {
+            let _slot = slot;
+            let ended = stop.run_until_cancelled(connection(stream, &tls, &services)).await;
+            if let Some(Err(error)) = ended {
+                tracing::debug!(peer = %from, error, "a connection of another node ended");
+            }
+        });
+    }
+}
+
+async fn connection(stream: TcpStream, tls: &TlsAcceptor, services: &NodeServices) -> Result<(), String> {
+    stream.set_nodelay(true).map_err(|error| error.to_string())?;
+    let stream =
+        tokio::time::timeout(HANDSHAKE, tls.accept(stream)).await.map_err(|_| "the handshake took too long")?;
+    let stream = stream.map_err(|error| error.to_string())?;
+    // The handshake has verified the certificate, if there is one.
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let caller = Identity::from_certificate(certificate.ok_or("the client has no certificate of a node")?);
+    let caller = caller.map_err(|error| error.to_string())?.node;
+    let routes = Routes::new(ContentServer::new(images::server::Service(services.images().clone())))
+        .add_service(TransfersServer::new(volumes::server::Service { store: services.volume_store.clone(), caller }));
+    let service = TowerToHyperService::new(routes.prepare());
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE.0).keep_alive_timeout(KEEPALIVE.1);
+    http.serve_connection(TokioIo::new(stream), service).await.map_err(|error| error.to_string())
+}

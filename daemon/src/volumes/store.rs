@@ -1,0 +1,179 @@
+//! This node's volumes, as the agent moves them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_agent::volumes::store::{Download, TransferError, VolumeStore};
+use skep_identity::Expect;
+use skep_network::config::{PEERS_PORT, node_addresses};
+use skep_proto::chain;
+use skep_proto::model::NodeId;
+use skep_proto::model::engine::Volume;
+use skep_proto::model::transfer::TransferPeer;
+use skep_runner::{KeyLocks, Owner, Runner, is_live};
+use tokio_util::sync::CancellationToken;
+
+use super::download::NodeDownload;
+use crate::managers::Managers;
+use crate::network::ClusterNetwork;
+
+/// How long a replica is kept after its last use.
+const REPLICA_LIFE: Duration = Duration::from_secs(24 * 3600);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct NodeVolumes {
+    runner: Runner,
+    managers: Arc<Managers>,
+    network: Arc<ClusterNetwork>,
+    /// By name. The thread that works on a volume or its replica holds the lock.
+    locks: Arc<KeyLocks<String>>,
+    offers: Arc<Mutex<BTreeMap<String, Weak<Offer>>>>,
+}
+
+/// A volume that another node may read.
+pub struct Offer {
+    pub volume: Volume,
+    epoch: u64,
+    to: NodeId,
+    /// Cancelled when the volume is sealed at this epoch.
+    pub sealed: CancellationToken,
+    withdrawn: CancellationToken,
+    call: Mutex<CancellationToken>,
+}
+
+impl Offer {
+    /// Ends the call before, so that a node occupies one thread. The token is cancelled when the new call has to end.
+    pub fn next_call(&self) -> CancellationToken {
+        let call = self.withdrawn.child_token();
+        std::mem::replace(&mut *lock(&self.call), call.clone()).cancel();
+        call
+    }
+}
+
+impl NodeVolumes {
+    pub fn new(runner: Runner, managers: Arc<Managers>, network: Arc<ClusterNetwork>) -> Self {
+        Self { runner, managers, network, locks: Arc::default(), offers: Arc::default() }
+    }
+
+    /// The offer of a volume for that move and that node.
+    pub fn offered(&self, name: &str, epoch: u64, to: NodeId) -> Option<Arc<Offer>> {
+        self.offer_of(name, epoch).filter(|offer| offer.to == to)
+    }
+
+    fn offer_of(&self, name: &str, epoch: u64) -> Option<Arc<Offer>> {
+        let offer = lock(&self.offers).get(name).and_then(Weak::upgrade);
+        offer.filter(|offer| offer.epoch == epoch && !offer.withdrawn.is_cancelled())
+    }
+
+    /// Works on a volume while no container that uses it is created or started.
+    async fn exclusively<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Runner, &str) -> Result<T, TransferError> + Send + 'static,
+    ) -> Result<T, TransferError> {
+        let locks = (self.locks.lock(name.to_owned()).await, self.runner.lock_volume(name).await);
+        let (runner, name) = (self.runner.clone(), name.to_owned());
+        blocking(move || {
+            let _locks = locks;
+            work(&runner, &name)
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl VolumeStore for NodeVolumes {
+    async fn open(&self, name: &str, epoch: u64) -> Result<(), TransferError> {
+        self.exclusively(name, move |runner, name| runner.volumes.unseal(name, epoch).map_err(permanent)).await
+    }
+
+    async fn offer(&self, name: &str, epoch: u64, to: NodeId) -> Result<Box<dyn Send>, TransferError> {
+        let volume = self.exclusively(name, movable).await?;
+        let (sealed, withdrawn, call) = Default::default();
+        let offer = Arc::new(Offer { volume, epoch, to, sealed, withdrawn, call });
+        let mut offers = lock(&self.offers);
+        offers.retain(|_, other| other.strong_count() > 0);
+        offers.insert(name.to_owned(), Arc::downgrade(&offer));
+        Ok(Box::new((offer.withdrawn.clone().drop_guard(), offer)))
+    }
+
+    async fn seal(&self, name: &str, epoch: u64) -> Result<bool, TransferError> {
+        let seal = move |runner: &Runner, name: &str| {
+            movable(runner, name)?;
+            if runner.containers.with_volume(name).iter().any(|user| is_live(user.state.status)) {
+                return Ok(false);
+            }
+            runner.volumes.seal(name, epoch).map(|()| true).map_err(permanent)
+        };
+        let is_sealed = self.exclusively(name, seal).await?;
+        self.offer_of(name, epoch).filter(|_| is_sealed).inspect(|offer| offer.sealed.cancel());
+        Ok(is_sealed)
+    }
+
+    async fn is_sealed(&self, name: &str, epoch: u64) -> bool {
+        let _lock = self.locks.lock(name.to_owned()).await;
+        self.runner.volumes.sealed_at(name) == Some(epoch)
+    }
+
+    async fn download(&self, name: &str, epoch: u64, from: TransferPeer) -> Result<Box<dyn Download>, TransferError> {
+        let address = node_addresses(self.network.layer().infra(), from.index).map(|node| node.wireguard);
+        let unreachable = || TransferError::Connection("the source has no address on the WireGuard link".into());
+        let (connector, address) = self.managers.connector().zip(address).ok_or_else(unreachable)?;
+        let source = connector.channel(SocketAddr::from((address, PEERS_PORT)), Expect::Node(from.node));
+        let lock = self.locks.lock(name.to_owned()).await;
+        Ok(Box::new(NodeDownload::open(self.runner.volumes.clone(), name, epoch, source, lock).await?))
+    }
+
+    async fn retire(&self, name: &str, epoch: u64, keep: bool) -> Result<(), TransferError> {
+        let retire = move |runner: &Runner, name: &str| {
+            runner.volumes.retire(name, epoch).map_err(permanent)?;
+            if keep { Ok(()) } else { runner.volumes.remove_replica(name).map_err(permanent) }
+        };
+        self.exclusively(name, retire).await
+    }
+
+    async fn collect(&self, in_use: BTreeSet<String>) -> Result<Option<Duration>, TransferError> {
+        let volumes = self.runner.volumes.clone();
+        let mut next = None;
+        for (name, age) in blocking(move || volumes.replicas().map_err(permanent)).await? {
+            let left = if in_use.contains(&name) { REPLICA_LIFE } else { REPLICA_LIFE.saturating_sub(age) };
+            if left.is_zero() {
+                self.exclusively(&name, |runner, name| runner.volumes.remove_replica(name).map_err(permanent)).await?;
+            } else {
+                next = Some(next.map_or(left, |next: Duration| next.min(left)));
+            }
+        }
+        Ok(next)
+    }
+}
+
+/// A plain container cannot follow its volume, and would get an empty one or none.
+fn movable(runner: &Runner, name: &str) -> Result<Volume, TransferError> {
+    let users = runner.containers.with_volume(name);
+    if let Some(plain) = users.iter().find(|user| matches!(Owner::of(&user.config), Owner::Container(_))) {
+        let container = &plain.config.name;
+        return Err(TransferError::Permanent(format!(
+            "the container {container} uses the volume {name}: remove it first"
+        )));
+    }
+    runner.volumes.movable(name).map_err(permanent)
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, TransferError> + Send + 'static,
+) -> Result<T, TransferError> {
+    tokio::task::spawn_blocking(work).await.map_err(permanent)?
+}
+
+pub(super) fn permanent(error: impl std::error::Error + 'static) -> TransferError {
+    TransferError::Permanent(chain(&error))
+}
+
+/// The values are changed in single steps, so a panic leaves them consistent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

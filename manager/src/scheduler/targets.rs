@@ -1,0 +1,75 @@
+//! Chooses a node for tasks that will follow their volumes there.
+
+use skep_proto::model::{NodeId, Timestamp};
+
+use super::ServiceTasks;
+use super::columns::{Bits, Cache, Columns, Refused};
+use super::filter::Filter;
+use super::rank::Domain;
+use crate::store::{Reference, ServiceRef, SharedSpec, State};
+
+/// The free resources of nodes, less those of tasks that are on their way. A task is named by its service, whose present
+/// spec it will have.
+pub struct Targets<'a> {
+    state: &'a State,
+    now: Timestamp,
+    cache: Cache,
+    columns: Columns,
+    /// The tasks on their way, with the handles of their nodes.
+    expected: Vec<(ServiceRef, u32)>,
+}
+
+impl<'a> Targets<'a> {
+    pub fn new(state: &'a State, now: Timestamp) -> Self {
+        let mut cache = Cache::default();
+        cache.refresh(state);
+        Self { state, now, columns: Columns::of(state, &cache), cache, expected: Vec::new() }
+    }
+
+    pub fn reserve(&mut self, node: NodeId, tasks: &[ServiceRef]) {
+        let Some(node) = self.state.nodes().reference(node) else { return };
+        for (service, _, spec) in specs(self.state, tasks) {
+            self.columns.take(node.handle(), spec);
+            self.expected.push((service, node.handle()));
+        }
+    }
+
+    /// The one of `nodes` that the scheduler prefers among those with room for all `tasks`.
+    ///
+    /// # Errors
+    /// The explanation why none has.
+    pub fn best(&mut self, nodes: &[NodeId], tasks: &[ServiceRef]) -> Result<NodeId, String> {
+        let state = self.state;
+        let mut fitting = Bits::default();
+        nodes.iter().filter_map(|node| state.nodes().reference(*node)).for_each(|n| fitting.set(n.handle(), true));
+        let (mut columns, mut own) = (self.columns.clone(), ServiceTasks::default());
+        let (mut best, mut counted) = (fitting.iter().next(), None);
+        for (service, version, spec) in specs(state, tasks) {
+            if counted.replace(service) != Some(service) {
+                own.count(state, service, version, self.now);
+                self.expected.iter().filter(|(other, _)| *other == service).for_each(|(_, node)| own.take(*node));
+            }
+            let mut refused = Refused::default();
+            fitting = columns.fitting(state, &mut self.cache, spec, &mut refused, Some(&fitting));
+            refused.add(Filter::MaxReplicas, fitting.retain(|node| own.allows(node, spec)));
+            let keys = fitting.iter().map(|node| own.key(node, &columns)).collect();
+            best =
+                Domain::of(keys, &self.cache.preferences(state, &spec.task.placement.preferences)).place(&mut |_| None);
+            if best.is_none() {
+                return Err(refused.explain(&spec.task));
+            }
+            for node in fitting.iter() {
+                columns.take(node, spec);
+                own.take(node);
+            }
+        }
+        best.and_then(|node| state.nodes().at(node)).map(|node| node.id).ok_or_else(|| "no suitable node".into())
+    }
+}
+
+fn specs<'a>(state: &'a State, tasks: &[ServiceRef]) -> impl Iterator<Item = (ServiceRef, u64, &'a SharedSpec)> {
+    tasks.iter().filter_map(|service| {
+        let version = state.services().lookup(*service)?.spec_version;
+        Some((*service, version, state.spec(*service, version)?))
+    })
+}

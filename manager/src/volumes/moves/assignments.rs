@@ -1,0 +1,48 @@
+//! What each node has to do about volumes.
+
+use std::collections::BTreeMap;
+
+use skep_proto::model::transfer::{AssignedVolume, MovePhase, TransferPeer, VolumeRole};
+use skep_proto::model::{ClusterVolume, NodeId};
+
+use super::group::VolumeGroup;
+use super::is_stopping;
+use crate::store::{MOVES_VERSION, State};
+
+/// By name. A node is sent nothing about a volume that has never been moved or chosen.
+pub fn of_node(state: &State, node: NodeId) -> Vec<AssignedVolume> {
+    if state.nodes().get(node).is_none_or(|node| node.description.cluster_version < MOVES_VERSION) {
+        return Vec::new();
+    }
+    let mut all: BTreeMap<&str, AssignedVolume> = BTreeMap::new();
+    for record in state.volumes().values().filter(|record| record.epoch > 0) {
+        // Where replicas have a record each, owning a copy comes before cleaning up after another.
+        let new = of_record(state, record, node);
+        let first = new.filter(|new| all.get(record.name()).is_none_or(|known| new.role < known.role));
+        all.extend(first.map(|new| (record.name(), new)));
+    }
+    all.into_values().collect()
+}
+
+fn of_record(state: &State, record: &ClusterVolume, node: NodeId) -> Option<AssignedVolume> {
+    let plain = |role, epoch| {
+        let name = record.name().to_owned();
+        AssignedVolume { name, epoch, role, peer: None, is_last: false, images: Vec::new() }
+    };
+    let with_peer = |role, peer: NodeId| {
+        let peer = Some(TransferPeer { node: peer, index: state.nodes().get(peer)?.index });
+        Some(AssignedVolume { peer, is_last: is_stopping(record), ..plain(role, record.epoch) })
+    };
+    match record.moving.as_ref().filter(|moving| moving.phase != MovePhase::Waiting) {
+        Some(moving) if record.owner == node => with_peer(VolumeRole::Send, moving.to),
+        Some(moving) if moving.to == node => {
+            let images = VolumeGroup { state, records: vec![record] }.images();
+            Some(AssignedVolume { images, ..with_peer(VolumeRole::Receive, record.owner)? })
+        }
+        None if record.owner == node => Some(plain(VolumeRole::Own, record.epoch)),
+        Some(_) | None => {
+            let left = record.leftovers.iter().find(|left| left.node == node)?;
+            Some(plain(if left.keep { VolumeRole::Retire } else { VolumeRole::Discard }, left.epoch))
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! One move in progress: what happens next, and what that changes in its records.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skep_proto::model::transfer::{Leftover, MoveFailure, MovePhase, TransferReport, TransferStage, VolumeMove};
+use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp};
+use skep_proto::text::clip;
+
+use super::group::VolumeGroup;
+use crate::scheduler::targets::Targets;
+use crate::store::{Group, State};
+
+/// How long a requested move waits for a node that is down.
+const WAITING_LIMIT: Duration = Duration::from_secs(3600);
+/// How long the tasks may take to stop, and the last pass to end.
+const STOPPING_LIMIT: Duration = Duration::from_secs(15 * 60);
+
+pub(super) struct Attempt<'a> {
+    pub group: VolumeGroup<'a>,
+    pub moving: &'a VolumeMove,
+    epoch: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Copy,
+    Stop,
+    Commit,
+    /// Until both nodes are ready again.
+    Wait,
+    /// The volumes no longer have to leave.
+    Withdraw,
+    Fail(String),
+}
+
+impl<'a> Attempt<'a> {
+    /// The oldest first.
+    pub fn all(state: &'a State) -> Vec<Self> {
+        let mut all: BTreeMap<(u64, NodeId), Self> = BTreeMap::new();
+        for record in state.volumes().values() {
+            let Some(moving) = &record.moving else { continue };
+            let new = || Self { group: VolumeGroup { state, records: Vec::new() }, moving, epoch: record.epoch };
+            all.entry((record.epoch, record.owner)).or_insert_with(new).group.records.push(record);
+        }
+        all.into_values().collect()
+    }
+
+    pub fn nodes(&self) -> [NodeId; 2] {
+        [self.group.owner(), self.moving.to]
+    }
+
+    /// The next step; or else the time limit, if there is one.
+    pub fn judge(&self, now: Timestamp) -> Result<Step, Option<Timestamp>> {
+        let state = self.group.state;
+        let VolumeMove { phase, since, requested, .. } = *self.moving;
+        let [Some(source), Some(target)] = self.nodes().map(|node| state.nodes().get(node)) else {
+            return match state.nodes().get(self.moving.to) {
+                Some(target) if self.is_complete(target) => Ok(Step::Commit),
+                Some(_) | None => Ok(Step::Fail("one of the nodes was removed from the cluster".into())),
+            };
+        };
+        if self.is_complete(target) {
+            return Ok(Step::Commit);
+        }
+        if !requested && phase != MovePhase::Stopping && !self.group.is_unwanted() {
+            return Ok(Step::Withdraw);
+        }
+        let failure = [source, target].into_iter().find_map(|node| {
+            let report = self.reports(node).flatten().find(|report| report.stage == TransferStage::Failed)?;
+            Some(format!("node {}: {}", node.description.hostname, clip(&report.error)))
+        });
+        // A target may still complete its copy after the source is lost, and then it has the only one.
+        let may_complete = phase == MovePhase::Stopping && failure.is_none();
+        let lost = [target].into_iter().chain((!may_complete).then_some(source)).find(|node| is_lost(node));
+        let within = |limit: Duration, reason: String| match since.after(limit) {
+            deadline if deadline > now => Err(Some(deadline)),
+            _ => Ok(Step::Fail(reason)),
+        };
+        if let Some(lost) = lost {
+            let reason = format!("node {} is down", lost.description.hostname);
+            return match phase {
+                _ if !requested => Ok(Step::Fail(reason)),
+                MovePhase::Waiting => within(WAITING_LIMIT, reason),
+                MovePhase::Copying | MovePhase::Stopping => Ok(Step::Wait),
+            };
+        }
+        if let Some(reason) = failure {
+            return Ok(Step::Fail(reason));
+        }
+        let has_leftover = |record: &&ClusterVolume| record.leftovers.iter().any(|left| left.node == target.id);
+        match phase {
+            MovePhase::Waiting if !self.group.records.iter().any(has_leftover) => Ok(Step::Copy),
+            MovePhase::Copying if self.reports(target).all(|report| report.is_some()) => Ok(self.stop_if_fit(now)),
+            MovePhase::Waiting | MovePhase::Copying => Err(None),
+            MovePhase::Stopping => within(
+                STOPPING_LIMIT,
+                format!("the last pass did not end in {} minutes", STOPPING_LIMIT.as_secs() / 60),
+            ),
+        }
+    }
+
+    fn reports(&self, node: &'a Node) -> impl Iterator<Item = Option<&'a TransferReport>> {
+        self.group.records.iter().map(move |record| node.description.transfer(record.name(), self.epoch))
+    }
+
+    /// A task that the source has not started yet must be stopped too: it would find no volume afterwards.
+    fn is_complete(&self, target: &'a Node) -> bool {
+        self.moving.phase == MovePhase::Stopping
+            && self.reports(target).all(|report| report.is_some_and(|report| report.stage == TransferStage::Received))
+            && self.group.records.iter().all(|record| !target.description.lacks_volume(record.name()))
+            && self.group.live_tasks().next().is_none()
+    }
+
+    /// Services and nodes may have changed while the data was copied.
+    fn stop_if_fit(&self, now: Timestamp) -> Step {
+        let VolumeGroup { state, records } = &self.group;
+        let needed = VolumeGroup::of(state, records[0]).records;
+        if let Some(new) = needed.iter().find(|record| record.epoch != self.epoch) {
+            return Step::Fail(format!("a task has begun to use the volume {} too", new.name()));
+        }
+        let fits = self.group.check_source().map_err(|error| error.to_string());
+        let fits = fits.and_then(|()| Targets::new(state, now).best(&[self.moving.to], &self.group.tasks()));
+        fits.map_or_else(Step::Fail, |_| Step::Stop)
+    }
+
+    /// The changes of a step. `epoch` is a new one.
+    pub fn take(&self, step: &Step, epoch: u64, now: Timestamp) -> Group {
+        let VolumeMove { to, phase, requested, .. } = *self.moving;
+        let enter = |phase| Some(VolumeMove { to, phase, since: now, requested });
+        // Without the source, what the target has received may be all that is left.
+        let source = self.group.state.nodes().get(self.group.owner());
+        let is_gone = |name: &str| source.is_none_or(|node| is_lost(node) || node.description.lacks_volume(name));
+        let abort = |record: &mut ClusterVolume, keep: bool, next: Option<VolumeMove>| {
+            // A target may have a replica of an attempt before, also while this one waits.
+            if !record.leftovers.iter().any(|left| left.node == to) {
+                let keep = keep || is_gone(record.name());
+                record.leftovers.push(Leftover { node: to, epoch: self.epoch, keep });
+            }
+            record.interrupted |= phase == MovePhase::Stopping;
+            (record.epoch, record.moving) = (epoch, next);
+        };
+        self.group.change(|record| match step {
+            Step::Copy => (record.epoch, record.moving) = (epoch, enter(MovePhase::Copying)),
+            Step::Stop => record.moving = enter(MovePhase::Stopping),
+            Step::Commit => self.commit(record, epoch),
+            Step::Wait => abort(record, true, enter(MovePhase::Waiting)),
+            Step::Withdraw => abort(record, false, None),
+            Step::Fail(reason) => {
+                abort(record, false, None);
+                let attempts = if requested { 0 } else { record.failure.as_ref().map_or(0, |f| f.attempts) + 1 };
+                record.failure =
+                    Some(MoveFailure { reason: reason.clone(), at: now, to: Some(to), attempts, requested });
+            }
+        })
+    }
+
+    fn commit(&self, record: &mut ClusterVolume, epoch: u64) {
+        let to = self.moving.to;
+        record.leftovers.push(Leftover { node: record.owner, epoch: self.epoch, keep: true });
+        record.path = ClusterVolume::path(record.name(), to);
+        record.owner = to;
+        record.owner_name =
+            self.group.state.nodes().get(to).map(|node| node.description.hostname.clone()).unwrap_or_default();
+        (record.epoch, record.moving, record.failure, record.interrupted) = (epoch, None, None, false);
+    }
+}
+
+fn is_lost(node: &Node) -> bool {
+    matches!(node.state, NodeState::Down | NodeState::Disconnected)
+}

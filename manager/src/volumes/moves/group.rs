@@ -1,0 +1,204 @@
+//! Volumes that move together, and the nodes that can take them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::model::transfer::{MovePhase, TaskImage, VolumeMove};
+use skep_proto::model::volume::STAY;
+use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
+
+use super::request::MoveError;
+use crate::scheduler::filter::satisfies_placement;
+use crate::scheduler::targets::Targets;
+use crate::store::{Change, Group, MOVES_VERSION, ServiceRef, State, TaskRow};
+use crate::volumes::{location, mounts};
+
+/// The volumes of a task, the tasks of those volumes, and so on, on one node.
+pub(super) struct VolumeGroup<'a> {
+    pub state: &'a State,
+    /// At least one.
+    pub records: Vec<&'a ClusterVolume>,
+}
+
+/// A slot whose task needs a volume.
+#[derive(Clone, Copy)]
+struct User<'a> {
+    service: &'a Service,
+    slot: u32,
+}
+
+/// By the present specs of the services.
+fn users<'a>(state: &'a State, record: &'a ClusterVolume) -> impl Iterator<Item = User<'a>> {
+    let known = record.users.iter().filter_map(|user| {
+        let service = state.services().named(&user.service).filter(|service| !service.pending_delete)?;
+        Some(User { service, slot: user.slot })
+    });
+    known.filter(|user| user.volumes().any(|name| name == record.name()))
+}
+
+impl User<'_> {
+    fn volumes(&self) -> impl Iterator<Item = String> {
+        let volumes = mounts::of_slot(&self.service.spec.task, self.service, self.slot).into_iter();
+        volumes.filter(|volume| volume.binds(self.service)).map(|volume| volume.name)
+    }
+
+    fn is_unwanted_on(&self, state: &State, node: &Node) -> bool {
+        let is_refused = match node.spec.availability {
+            Availability::Active => false,
+            // `kubectl drain` pauses a node and stops its tasks one by one.
+            Availability::Pause => self.waits_for_node(state),
+            Availability::Drain => true,
+        };
+        (is_refused && !node.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL))
+            || !satisfies_placement(node, &self.service.spec.task.placement)
+    }
+
+    /// Whether the slot has a task, but none on a node.
+    fn waits_for_node(&self, state: &State) -> bool {
+        let service = state.services().reference(self.service.id);
+        let rows = service.into_iter().flat_map(|service| state.rows_in_slot(service, self.slot));
+        let mut live = rows.filter(|(_, row)| row.is_live()).peekable();
+        live.peek().is_some() && live.all(|(_, row)| row.node.is_none())
+    }
+}
+
+impl<'a> VolumeGroup<'a> {
+    pub fn of(state: &'a State, first: &'a ClusterVolume) -> Self {
+        let (mut records, mut known) = (vec![first], BTreeSet::from([first.name().to_owned()]));
+        let mut next = 0;
+        while let Some(record) = records.get(next).copied() {
+            next += 1;
+            let names = users(state, record).flat_map(|user| Vec::from_iter(user.volumes()));
+            let new = names.filter(|name| known.insert(name.clone()));
+            records.extend(new.filter_map(|name| state.volume_on(&name, first.owner)).map(|record| &**record));
+        }
+        Self { state, records }
+    }
+
+    /// The group of a record, if it has to leave a node that can send it.
+    pub fn leaving(state: &'a State, record: &'a ClusterVolume) -> Option<Self> {
+        let node = state.nodes().get(record.owner).filter(|node| node.state == NodeState::Ready)?;
+        let is_candidate = users(state, record).any(|user| user.is_unwanted_on(state, node));
+        let group = is_candidate.then(|| Self::of(state, record))?;
+        (group.is_unwanted() && group.records.iter().all(|record| record.moving.is_none())).then_some(group)
+    }
+
+    pub fn owner(&self) -> NodeId {
+        self.records[0].owner
+    }
+
+    fn users(&self) -> impl Iterator<Item = User<'a>> {
+        self.records.iter().flat_map(|record| users(self.state, record))
+    }
+
+    /// Whether a task cannot stay on the node, and all services let their volumes follow.
+    pub fn is_unwanted(&self) -> bool {
+        self.state
+            .nodes()
+            .get(self.owner())
+            .is_some_and(|node| self.users().any(|user| user.is_unwanted_on(self.state, node)))
+            && self.users().all(|user| mounts::policy(user.service) != STAY)
+    }
+
+    /// The tasks that need room on the target: those that exist, and at least one of each service.
+    pub fn tasks(&self) -> Vec<ServiceRef> {
+        let mut slots: BTreeMap<ServiceRef, BTreeSet<u32>> = BTreeMap::new();
+        for User { service, slot } in self.users() {
+            let Some(service) = self.state.services().reference(service.id) else { continue };
+            let is_live = self.state.rows_in_slot(service, slot).any(|(_, row)| row.is_live());
+            slots.entry(service).or_default().extend(is_live.then_some(slot));
+        }
+        slots.into_iter().flat_map(|(service, slots)| std::iter::repeat_n(service, slots.len().max(1))).collect()
+    }
+
+    pub fn images(&self) -> Vec<TaskImage> {
+        let containers = self.users().flat_map(|user| &user.service.spec.task.containers);
+        let images: BTreeMap<&str, TaskImage> = containers.map(|spec| (&*spec.image, spec.into())).collect();
+        images.into_values().collect()
+    }
+
+    /// The tasks on the owner that mount one of the volumes, and are not being stopped.
+    pub fn live_tasks(&self) -> impl Iterator<Item = &'a TaskRow> {
+        let state = self.state;
+        let rows = state.nodes().reference(self.owner()).into_iter().flat_map(|node| state.rows_on_node(node));
+        let is_member = |name: &str| self.records.iter().any(|record| record.name() == name);
+        rows.map(|(_, row)| row)
+            .filter(move |row| row.is_live() && mounts::of_task(state, row).iter().any(|v| is_member(&v.name)))
+    }
+
+    /// Whether the owner can give the volumes away.
+    pub fn check_source(&self) -> Result<(), MoveError> {
+        for record in &self.records {
+            let volume = record.name().to_owned();
+            location::owner(self.state, record).map_err(|why| MoveError::Lost { volume: volume.clone(), why })?;
+        }
+        self.state.nodes().get(self.owner()).map_or(Ok(()), |node| check_node(node))?;
+        match self.live_tasks().find(|row| row.slot == 0).and_then(|row| self.state.spec_of(row)) {
+            Some(spec) => Err(MoveError::Global(spec.service.spec.annotations.name.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// The best of these nodes for the volumes and their tasks.
+    pub fn choose_target(
+        &self,
+        targets: &mut Targets<'_>,
+        nodes: impl Iterator<Item = &'a Node>,
+    ) -> Result<NodeId, MoveError> {
+        let (mut able, mut refusal) = (Vec::new(), None);
+        for node in nodes {
+            match self.check_target(node) {
+                Ok(()) => able.push(node.id),
+                Err(error) => refusal = refusal.or(Some(error)),
+            }
+        }
+        if able.is_empty() {
+            return Err(refusal.unwrap_or(MoveError::NoOtherNode));
+        }
+        targets.best(&able, &self.tasks()).map_err(MoveError::Unfit)
+    }
+
+    fn check_target(&self, node: &Node) -> Result<(), MoveError> {
+        check_node(node)?;
+        let is_concerned = |other: &ClusterVolume| {
+            other.owner == node.id
+                || other.leftovers.iter().any(|left| left.node == node.id)
+                || other.moving.as_ref().is_some_and(|moving| moving.to == node.id)
+        };
+        let is_taken = |name: &&str| {
+            node.description.has_volume(name) || self.state.volumes_named(name).iter().any(|other| is_concerned(other))
+        };
+        match self.records.iter().map(|record| record.name()).find(is_taken) {
+            Some(name) => Err(MoveError::Taken { volume: name.to_owned(), node: node.description.hostname.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    pub fn begin(&self, to: NodeId, requested: bool, epoch: u64, now: Timestamp) -> Group {
+        self.change(|record| {
+            record.epoch = epoch;
+            record.moving = Some(VolumeMove { to, phase: MovePhase::Waiting, since: now, requested });
+            // The attempts before count until one succeeds, or an operator steps in.
+            record.failure.take_if(|failure| requested || failure.attempts == 0);
+        })
+    }
+
+    /// Changes all records together.
+    pub fn change(&self, change: impl Fn(&mut ClusterVolume)) -> Group {
+        let changed = |record: &&ClusterVolume| {
+            let mut record = (*record).clone();
+            change(&mut record);
+            if record.meta.version.0 == 0 { Change::create(&record) } else { Change::update(&record) }
+        };
+        self.records.iter().map(changed).collect::<Vec<_>>().into()
+    }
+}
+
+fn check_node(node: &Node) -> Result<(), MoveError> {
+    let name = node.description.hostname.clone();
+    match node.state {
+        NodeState::Ready if node.description.cluster_version < MOVES_VERSION => Err(MoveError::OldNode(name)),
+        NodeState::Ready => Ok(()),
+        NodeState::Unknown | NodeState::Down | NodeState::Disconnected => Err(MoveError::NotReady(name)),
+    }
+}

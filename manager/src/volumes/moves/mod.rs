@@ -1,0 +1,241 @@
+//! Moves volumes to another node, at an operator's request or because their tasks must leave.
+//!
+//! | from | when | to |
+//! |---|---|---|
+//! | at rest | an operator asks ([`request`]), or its tasks can no longer run on the node | waiting |
+//! | waiting | both nodes are ready, and not busy with other moves | copying, with a new epoch |
+//! | copying | the target has caught up, and has room for the tasks | stopping |
+//! | stopping | the target has sealed a complete copy | at rest on the target, with a new epoch |
+//! | copying, stopping | a node is lost, and an operator asked for the move | waiting, with a new epoch |
+//! | any | a failure, a time limit, a cancellation | at rest, with a new epoch |
+//!
+//! The orchestrator stops the tasks ([`must_stop`]), and the scheduler places none until the move has ended. Nodes act
+//! on [`assignments`]; [`skep_proto::model::transfer`] says why only one of them writes.
+
+pub mod assignments;
+mod attempt;
+mod group;
+pub mod request;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use skep_proto::model::transfer::{MoveFailure, MovePhase, TransferStage};
+use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, Timestamp};
+
+use self::attempt::{Attempt, Step};
+use self::group::VolumeGroup;
+use super::mounts;
+use crate::reconcile::{Env, Plan, Planner};
+use crate::scheduler::targets::Targets;
+use crate::store::{Change, Group, Kind, MOVES_VERSION, State, TaskRow, Touched};
+
+/// Moves that a node sends or receives at a time. More would only make each of them, and its downtime, longer.
+const PARALLEL: usize = 2;
+/// The pause after a failed move that nobody asked for. It triples each time.
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+/// Attempts of such a move. Each may interrupt the service, so after these an operator has to look.
+const ATTEMPTS: u32 = 5;
+/// How long the failure of a requested move is shown.
+const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
+
+/// The planner. It has one key, because moves compete for their targets.
+#[derive(Debug, Default)]
+pub struct Moves {
+    /// A move waits for tasks to stop, or a volume is on a paused node.
+    watches_tasks: bool,
+}
+
+impl Planner for Moves {
+    type Key = ();
+    const NAME: &'static str = "volume moves";
+
+    fn keys(&self, _: &State) -> Vec<()> {
+        vec![()]
+    }
+
+    fn touched(&self, touched: &Touched, state: &State) -> Vec<()> {
+        let is_due = touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Service | Kind::ClusterVolume))
+            || self.watches_tasks;
+        Vec::from_iter((is_due && state.volumes().handles() > 0).then_some(()))
+    }
+
+    fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
+        let is_paused = |id| state.nodes().get(id).is_some_and(|node| node.spec.availability == Availability::Pause);
+        self.watches_tasks = state.volumes().values().any(|record| is_stopping(record) || is_paused(record.owner));
+        plan(state, env.now)
+    }
+}
+
+/// Advances the moves in progress, and begins those that are due.
+pub fn plan(state: &State, now: Timestamp) -> Plan {
+    if state.cluster_version() < MOVES_VERSION {
+        return Plan::default();
+    }
+    let attempts = Attempt::all(state);
+    let mut round =
+        Round { state, now, epochs: Epochs::of(state), busy: BTreeMap::new(), targets: None, plan: Plan::default() };
+    for attempt in attempts.iter().filter(|attempt| attempt.moving.phase != MovePhase::Waiting) {
+        round.occupy(attempt);
+    }
+    for attempt in &attempts {
+        round.advance(attempt);
+    }
+    let mut seen = BTreeSet::new();
+    for record in state.volumes().values() {
+        if let Some(tidied) = tidy(state, record, now, &mut round.plan) {
+            round.plan.groups.push(Group::of(Change::update(&tidied)));
+        } else if record.moving.is_none()
+            && !seen.contains(record.name())
+            && let Some(group) = VolumeGroup::leaving(state, record)
+        {
+            let before = round.plan.groups.len();
+            round.follow(&group, &attempts);
+            // Another copy of these names waits for the next round, which sees this one's target.
+            seen.extend(group.records.iter().map(|record| record.name()).filter(|_| round.plan.groups.len() > before));
+        }
+    }
+    round.plan
+}
+
+/// Whether the volume has to leave its node, and the planner has yet to begin its move or to say why not.
+pub fn is_due(state: &State, record: &ClusterVolume) -> bool {
+    record.failure.as_ref().is_none_or(|failure| failure.requested)
+        && state.cluster_version() >= MOVES_VERSION
+        && VolumeGroup::leaving(state, record).is_some()
+}
+
+pub fn is_stopping(record: &ClusterVolume) -> bool {
+    record.moving.as_ref().is_some_and(|moving| moving.phase == MovePhase::Stopping)
+}
+
+/// Whether a task must stop, because one of its volumes is about to leave its node.
+pub fn must_stop(state: &State, row: &TaskRow, node: &Node) -> bool {
+    any_record(state, row, node, is_stopping)
+}
+
+/// Whether a task may start on a node that is not active, because a failed move has stopped the task before it.
+pub fn may_return(state: &State, row: &TaskRow, node: &Node) -> bool {
+    any_record(state, row, node, |record| record.interrupted)
+}
+
+fn any_record(state: &State, row: &TaskRow, node: &Node, holds: fn(&ClusterVolume) -> bool) -> bool {
+    let holds =
+        |volume: &mounts::TaskVolume| state.volume_on(&volume.name, node.id).is_some_and(|record| holds(record));
+    row.slot > 0 && state.volumes().handles() > 0 && mounts::of_task(state, row).iter().any(holds)
+}
+
+/// Issues epochs. They start from the time in milliseconds, so that they also grow for a record that was deleted and
+/// created again, and after the managers were restored from a backup.
+pub(super) struct Epochs(u64);
+
+impl Epochs {
+    pub(super) fn of(state: &State) -> Self {
+        Self(state.volumes().values().map(|record| record.epoch).fold(state.now().0, u64::max))
+    }
+
+    pub(super) fn next(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+/// The state of one planning round.
+struct Round<'a> {
+    state: &'a State,
+    now: Timestamp,
+    epochs: Epochs,
+    /// The moves that each node sends or receives.
+    busy: BTreeMap<NodeId, usize>,
+    /// Built when a move needs a target.
+    targets: Option<Targets<'a>>,
+    plan: Plan,
+}
+
+impl<'a> Round<'a> {
+    fn occupy(&mut self, attempt: &Attempt<'_>) {
+        for node in attempt.nodes() {
+            *self.busy.entry(node).or_default() += 1;
+        }
+    }
+
+    fn advance(&mut self, attempt: &Attempt<'_>) {
+        let step = match attempt.judge(self.now) {
+            Ok(step) => step,
+            Err(deadline) => return deadline.into_iter().for_each(|at| self.plan.recheck(at)),
+        };
+        if step == Step::Copy {
+            if attempt.nodes().iter().any(|node| self.busy.get(node).is_some_and(|moves| *moves >= PARALLEL)) {
+                return;
+            }
+            self.occupy(attempt);
+        }
+        self.plan.groups.push(attempt.take(&step, self.epochs.next(), self.now));
+    }
+
+    /// Begins the move of volumes that have to leave, or records why that is not possible.
+    fn follow(&mut self, group: &VolumeGroup<'a>, attempts: &[Attempt<'a>]) {
+        let (state, now) = (self.state, self.now);
+        let failure = group.records.iter().find_map(|record| record.failure.as_ref());
+        if let Some(MoveFailure { attempts: failed @ 1.., at, .. }) = failure {
+            if *failed >= ATTEMPTS {
+                return;
+            }
+            let due = at.after(FIRST_PAUSE * 3u32.pow(failed - 1));
+            if due > now {
+                return self.plan.recheck(due);
+            }
+        }
+        let targets = self.targets.get_or_insert_with(|| {
+            let mut targets = Targets::new(state, now);
+            attempts.iter().for_each(|attempt| targets.reserve(attempt.moving.to, &attempt.group.tasks()));
+            targets
+        });
+        let mut among = |avoided: Option<NodeId>| {
+            group.check_source()?;
+            let others = state.nodes().values().filter(|node| node.id != group.owner() && Some(node.id) != avoided);
+            group.choose_target(targets, others.map(|node| &**node))
+        };
+        let avoided = failure.and_then(|failure| failure.to);
+        match among(avoided).or_else(|_| among(None)) {
+            Ok(to) => {
+                targets.reserve(to, &group.tasks());
+                self.plan.groups.push(group.begin(to, false, self.epochs.next(), now));
+            }
+            Err(error) => {
+                let reason = error.to_string();
+                let first = MoveFailure { reason: String::new(), at: now, to: None, attempts: 0, requested: false };
+                let before = failure.filter(|failure| !failure.requested).cloned().unwrap_or(first);
+                let failure = Some(MoveFailure { reason, ..before });
+                if group.records.iter().any(|record| record.failure != failure) {
+                    self.plan.groups.push(group.change(|record| record.failure.clone_from(&failure)));
+                }
+            }
+        }
+    }
+}
+
+/// The record without what is over; `None` if nothing is.
+fn tidy(state: &State, record: &ClusterVolume, now: Timestamp, plan: &mut Plan) -> Option<ClusterVolume> {
+    if record.leftovers.is_empty() && record.failure.is_none() && !record.interrupted {
+        return None;
+    }
+    let mut tidied = record.clone();
+    tidied.leftovers.retain(|left| {
+        let Some(node) = state.nodes().get(left.node) else { return false };
+        let report = node.description.transfer(record.name(), left.epoch);
+        report.is_none_or(|report| report.stage != TransferStage::Retired)
+            && state.volume_on(record.name(), left.node).is_none()
+    });
+    tidied.interrupted &= state.nodes().get(record.owner).is_some_and(|n| n.spec.availability != Availability::Active);
+    tidied.failure.take_if(|failure| {
+        if !failure.requested {
+            return !VolumeGroup::of(state, record).is_unwanted();
+        }
+        plan.recheck(failure.at.after(FAILURE_SHOWN));
+        failure.at.after(FAILURE_SHOWN) <= now
+    });
+    (tidied != *record).then_some(tidied)
+}

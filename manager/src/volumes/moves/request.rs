@@ -1,0 +1,135 @@
+//! An operator's request to move a volume, or to cancel that.
+
+use std::sync::Arc;
+
+use rand::RngCore;
+use skep_proto::model::transfer::MoveRoute;
+use skep_proto::model::{ClusterVolume, Node, VolumeId};
+
+use super::Epochs;
+use super::attempt::{Attempt, Step};
+use super::group::VolumeGroup;
+use crate::scheduler::targets::Targets;
+use crate::store::{Group, MOVES_VERSION, State};
+use crate::volumes::recorder::new_record;
+
+/// Why a volume is not moved.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MoveError {
+    #[error("a manager runs a release that cannot move volumes: upgrade all managers first")]
+    OldManagers,
+    #[error("node {0} runs a release that cannot move volumes: upgrade it first")]
+    OldNode(String),
+    #[error(
+        "no node has a local volume {0}: `skep volume ls --cluster` lists them; those with options or of a plugin do not move"
+    )]
+    Unknown(String),
+    #[error("{nodes} have a copy of {volume} each: name the one to move with --from NODE")]
+    SeveralCopies { volume: String, nodes: String },
+    #[error("node {node} has no current copy of {volume}")]
+    NotThere { volume: String, node: String },
+    #[error("the volume {volume} {why}")]
+    Lost { volume: String, why: String },
+    #[error("node {0} is not ready")]
+    NotReady(String),
+    #[error("the global service {0} uses the volume, and its task cannot leave its node")]
+    Global(String),
+    #[error("node {node} has a volume {volume} already: remove it there first")]
+    Taken { volume: String, node: String },
+    #[error("the cluster has no other node")]
+    NoOtherNode,
+    /// With the scheduler's explanation.
+    #[error("{0}")]
+    Unfit(String),
+    #[error("the volume {0} is moving to another node: end that with `skep volume move {0} --cancel`")]
+    Moving(String),
+    #[error("the volume {0} is not being moved")]
+    AtRest(String),
+    #[error(
+        "the volume {volume} moves because its tasks must leave node {node}: activate the node, drain it with --leave-volumes, or undo the constraint"
+    )]
+    Follows { volume: String, node: String },
+}
+
+/// What a request comes to.
+#[derive(Debug)]
+pub struct Accepted {
+    pub route: MoveRoute,
+    /// `None` if the volume is on that node, or on its way there.
+    pub changes: Option<Group>,
+}
+
+/// Begins to move a volume, and those that its tasks use too.
+///
+/// # Errors
+/// [`MoveError`].
+pub fn begin(
+    state: &State,
+    name: &str,
+    from: Option<&Node>,
+    to: &Node,
+    rng: &mut dyn RngCore,
+) -> Result<Accepted, MoveError> {
+    if state.cluster_version() < MOVES_VERSION {
+        return Err(MoveError::OldManagers);
+    }
+    let mut copies = state.volumes_named(name);
+    if copies.is_empty() {
+        // No service has run on it.
+        let holders = state.nodes().values().filter(|node| node.description.has_volume(name));
+        copies.extend(holders.map(|node| Arc::new(new_record(VolumeId::random(rng), name, node))));
+    }
+    let record = select(copies, name, from)?;
+    let route = MoveRoute { from: record.owner_name.clone(), to: to.description.hostname.clone() };
+    if record.moving.as_ref().map_or(record.owner, |moving| moving.to) == to.id {
+        return Ok(Accepted { route, changes: None });
+    }
+    let group = VolumeGroup::of(state, &record);
+    if let Some(other) = group.records.iter().find(|record| record.moving.is_some()) {
+        return Err(MoveError::Moving(other.name().to_owned()));
+    }
+    group.check_source()?;
+    group.choose_target(&mut Targets::new(state, state.now()), [to].into_iter())?;
+    Ok(Accepted { route, changes: Some(group.begin(to.id, true, Epochs::of(state).next(), state.now())) })
+}
+
+/// Ends the move of a volume. Its tasks continue, or start again, on its node.
+///
+/// # Errors
+/// [`MoveError::AtRest`], [`MoveError::SeveralCopies`], [`MoveError::Follows`].
+pub fn cancel(state: &State, name: &str, from: Option<&Node>) -> Result<Accepted, MoveError> {
+    let mut moving = state.volumes_named(name);
+    moving.retain(|record| record.moving.is_some() && from.is_none_or(|node| node.id == record.owner));
+    let at_rest = || MoveError::AtRest(name.to_owned());
+    let record = if moving.is_empty() { Err(at_rest()) } else { select(moving, name, None) }?;
+    let mut attempts = Attempt::all(state).into_iter();
+    let attempt = attempts.find(|one| one.group.records.iter().any(|r| r.id == record.id)).ok_or_else(at_rest)?;
+    if !attempt.moving.requested && attempt.group.is_unwanted() {
+        return Err(MoveError::Follows { volume: name.to_owned(), node: record.owner_name.clone() });
+    }
+    let to = state.nodes().get(attempt.moving.to).map(|node| node.description.hostname.clone()).unwrap_or_default();
+    let changes = attempt.take(&Step::Fail("it was cancelled".into()), Epochs::of(state).next(), state.now());
+    Ok(Accepted { route: MoveRoute { from: record.owner_name.clone(), to }, changes: Some(changes) })
+}
+
+fn select(
+    mut copies: Vec<Arc<ClusterVolume>>,
+    name: &str,
+    from: Option<&Node>,
+) -> Result<Arc<ClusterVolume>, MoveError> {
+    let volume = name.to_owned();
+    if copies.is_empty() {
+        return Err(MoveError::Unknown(volume));
+    }
+    copies.retain(|copy| from.is_none_or(|node| node.id == copy.owner));
+    match copies.as_slice() {
+        [only] => Ok(Arc::clone(only)),
+        [] => {
+            Err(MoveError::NotThere { volume, node: from.map(|n| n.description.hostname.clone()).unwrap_or_default() })
+        }
+        several => {
+            let nodes: Vec<&str> = several.iter().map(|copy| &*copy.owner_name).collect();
+            Err(MoveError::SeveralCopies { volume, nodes: nodes.join(", ") })
+        }
+    }
+}

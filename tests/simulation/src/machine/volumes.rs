@@ -1,0 +1,201 @@
+//! A machine's volumes. Their content is the task that wrote last, so that a copy that is old, or was made while that
+//! task ran, can be told from a good one. Copies go from memory to memory, and fail at random.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_agent::executor::fake::FakeNode;
+use skep_agent::volumes::store::{Download, TransferError, VolumeStore};
+use skep_proto::model::transfer::TransferPeer;
+use skep_proto::model::{NodeId, TaskId};
+use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::time::sleep;
+
+use super::lock;
+
+/// The offers of all machines, by name and epoch. A process runs one seed.
+static OFFERS: Mutex<BTreeMap<(String, u64), Weak<Disk>>> = Mutex::new(BTreeMap::new());
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Content {
+    #[default]
+    Empty,
+    WrittenBy(TaskId),
+    Torn,
+}
+
+#[derive(Clone)]
+pub struct Volumes(Arc<Disk>);
+
+struct Disk {
+    node: Arc<FakeNode>,
+    /// Shared while a container starts.
+    starts: RwLock<()>,
+    volumes: Mutex<BTreeMap<String, Volume>>,
+    /// What each task found at its start.
+    found: Mutex<BTreeMap<(TaskId, String), Content>>,
+}
+
+#[derive(Clone, Default)]
+struct Volume {
+    content: Content,
+    sealed: Option<u64>,
+    /// The tasks whose containers were created with it.
+    users: Vec<TaskId>,
+}
+
+impl Volumes {
+    pub fn new(node: Arc<FakeNode>) -> Self {
+        Self(Arc::new(Disk { node, starts: RwLock::default(), volumes: Mutex::default(), found: Mutex::default() }))
+    }
+
+    pub fn names(&self) -> Vec<String> {
+        lock(&self.0.volumes).keys().cloned().collect()
+    }
+
+    pub fn has_sealed(&self) -> bool {
+        lock(&self.0.volumes).values().any(|volume| volume.sealed.is_some())
+    }
+
+    pub fn create(&self, name: &str, user: TaskId) {
+        lock(&self.0.volumes).entry(name.to_owned()).or_default().users.push(user);
+    }
+
+    /// `None` if one of the volumes is sealed or missing. Nothing is sealed until the guard is dropped.
+    pub async fn mount(&self, mut names: impl Iterator<Item = &String>) -> Option<RwLockReadGuard<'_, ()>> {
+        let guard = self.0.starts.read().await;
+        let volumes = lock(&self.0.volumes);
+        names.all(|name| volumes.get(name).is_some_and(|volume| volume.sealed.is_none())).then_some(guard)
+    }
+
+    pub fn write(&self, name: &str, task: TaskId) {
+        let mut volumes = lock(&self.0.volumes);
+        let before =
+            volumes.get_mut(name).map(|volume| std::mem::replace(&mut volume.content, Content::WrittenBy(task)));
+        lock(&self.0.found).insert((task, name.to_owned()), before.unwrap_or_default());
+    }
+
+    pub fn found_by(&self, task: TaskId, name: &str) -> Content {
+        lock(&self.0.found).get(&(task, name.to_owned())).copied().unwrap_or_default()
+    }
+}
+
+impl Disk {
+    fn is_written(&self, volume: &Volume) -> bool {
+        volume.users.iter().any(|task| self.node.is_running(task.0))
+    }
+
+    fn sealed_at(&self, name: &str) -> Option<u64> {
+        lock(&self.volumes).get(name)?.sealed
+    }
+}
+
+fn missing() -> TransferError {
+    TransferError::Permanent("no such volume".into())
+}
+
+/// Takes up to that time.
+async fn work(milliseconds: u64) {
+    sleep(Duration::from_millis(rand::random_range(0..milliseconds))).await;
+}
+
+/// Ends an offer, also when its daemon is killed.
+struct Offer((String, u64));
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        lock(&OFFERS).remove(&self.0);
+    }
+}
+
+#[async_trait]
+impl VolumeStore for Volumes {
+    async fn open(&self, name: &str, epoch: u64) -> Result<(), TransferError> {
+        work(200).await;
+        lock(&self.0.volumes).get_mut(name).and_then(|volume| volume.sealed.take_if(|sealed| *sealed < epoch));
+        Ok(())
+    }
+
+    async fn offer(&self, name: &str, epoch: u64, _: NodeId) -> Result<Box<dyn Send>, TransferError> {
+        lock(&self.0.volumes).get(name).ok_or_else(missing)?;
+        lock(&OFFERS).insert((name.to_owned(), epoch), Arc::downgrade(&self.0));
+        Ok(Box::new(Offer((name.to_owned(), epoch))))
+    }
+
+    async fn seal(&self, name: &str, epoch: u64) -> Result<bool, TransferError> {
+        work(200).await;
+        let _starts = self.0.starts.write().await;
+        let mut volumes = lock(&self.0.volumes);
+        let volume = volumes.get_mut(name).ok_or_else(missing)?;
+        let is_unused = !self.0.is_written(volume);
+        volume.sealed = if is_unused { Some(epoch) } else { volume.sealed };
+        Ok(is_unused)
+    }
+
+    async fn is_sealed(&self, name: &str, epoch: u64) -> bool {
+        self.0.sealed_at(name) == Some(epoch)
+    }
+
+    async fn download(&self, name: &str, epoch: u64, _: TransferPeer) -> Result<Box<dyn Download>, TransferError> {
+        let download = Copying { target: Arc::clone(&self.0), key: (name.to_owned(), epoch) };
+        download.source()?;
+        Ok(Box::new(download))
+    }
+
+    async fn retire(&self, name: &str, epoch: u64, _: bool) -> Result<(), TransferError> {
+        work(200).await;
+        lock(&self.0.volumes).retain(|known, volume| known != name || volume.sealed != Some(epoch));
+        Ok(())
+    }
+
+    async fn collect(&self, _: BTreeSet<String>) -> Result<Option<Duration>, TransferError> {
+        Ok(None)
+    }
+}
+
+struct Copying {
+    target: Arc<Disk>,
+    key: (String, u64),
+}
+
+impl Copying {
+    fn source(&self) -> Result<Arc<Disk>, TransferError> {
+        lock(&OFFERS).get(&self.key).and_then(Weak::upgrade).ok_or_else(|| TransferError::Connection("no offer".into()))
+    }
+
+    async fn transmit(&self) -> Result<Arc<Disk>, TransferError> {
+        work(1500).await;
+        match rand::random_range(0..24) {
+            0 => Err(TransferError::Permanent("the disk is full".into())),
+            1 | 2 => Err(TransferError::Connection("the connection was reset".into())),
+            _ => self.source(),
+        }
+    }
+}
+
+#[async_trait]
+impl Download for Copying {
+    async fn pass(&mut self) -> Result<(), TransferError> {
+        self.transmit().await.map(drop)
+    }
+
+    async fn finish(self: Box<Self>) -> Result<(), TransferError> {
+        let (name, epoch) = &self.key;
+        while self.source()?.sealed_at(name) != Some(*epoch) {
+            sleep(Duration::from_millis(100)).await;
+        }
+        let source = self.transmit().await?;
+        let original = lock(&source.volumes).get(name).cloned().ok_or_else(missing)?;
+        let content = if source.is_written(&original) { Content::Torn } else { original.content };
+        // The flush, in which the managers may end the move.
+        work(1500).await;
+        let mut volumes = lock(&self.target.volumes);
+        if volumes.contains_key(name) {
+            return Err(TransferError::Permanent("the target has a volume of that name".into()));
+        }
+        volumes.insert(name.clone(), Volume { content, sealed: Some(*epoch), users: Vec::new() });
+        Ok(())
+    }
+}

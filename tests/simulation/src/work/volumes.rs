@@ -1,0 +1,54 @@
+//! Operations on volumes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rand::Rng;
+use rand::seq::IndexedRandom;
+use skep_backend::ControlError;
+use skep_proto::model::NodeId;
+use skep_proto::model::transfer::MoveRequest;
+use skep_proto::model::volume::VolumeChoice;
+
+use super::Client;
+use crate::machine::lock;
+use crate::world::World;
+
+/// The node of each volume that only one has, which an operator can find out.
+pub(super) fn homes(world: &World) -> BTreeMap<String, NodeId> {
+    let mut nodes: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
+    for (machine, node) in world.members() {
+        machine.containers.volumes().into_iter().for_each(|name| nodes.entry(name).or_default().push(node));
+    }
+    nodes.into_iter().filter(|(_, nodes)| nodes.len() == 1).map(|(name, nodes)| (name, nodes[0])).collect()
+}
+
+impl Client {
+    pub(super) async fn move_volume(&mut self) -> Result<(), ControlError> {
+        let volumes = self.control.state().volumes();
+        let Some(name) = volumes.choose(&mut self.rng).map(|record| record.name()) else { return Ok(()) };
+        let node = self.any_node().await?;
+        self.announce(format_args!("{name} to {}", node.description.hostname));
+        self.control.move_volume(name, MoveRequest { node: node.id.to_string(), ..MoveRequest::default() }).await?;
+        if self.rng.random_ratio(1, 3) {
+            tokio::time::sleep(Duration::from_millis(self.rng.random_range(0..6000))).await;
+            self.announce("cancel");
+            self.control.move_volume(name, MoveRequest { cancel: true, ..MoveRequest::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Tells managers that were restored where the volumes have moved since the backup.
+    pub(super) async fn choose_copies(&self, homes: &BTreeMap<String, NodeId>) -> Result<(), ControlError> {
+        if !lock(&self.ledger).is_rewound {
+            return Ok(());
+        }
+        for record in self.control.current_state().await?.volumes() {
+            if let Some(home) = homes.get(record.name()).filter(|home| **home != record.owner) {
+                let choice = VolumeChoice { node: home.to_string(), ..VolumeChoice::default() };
+                self.control.use_volume(record.name(), choice).await?;
+            }
+        }
+        Ok(())
+    }
+}
