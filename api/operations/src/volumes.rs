@@ -105,6 +105,7 @@ fn with_progress(state: &dyn ClusterState, incoming: &Incoming) -> Vec<VolumeCop
             services: Vec::new(),
             moving: None,
             move_error: String::new(),
+            must_move: false,
         }));
     }
     copies.sort();
@@ -129,5 +130,6 @@ fn of_record(state: &dyn ClusterState, record: &ClusterVolume, incoming: &Incomi
             progress: incoming.get(&moving.to).and_then(|all| all.get(record.name())).copied(),
         }),
         move_error: record.failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
+        must_move: record.failure.as_ref().is_some_and(|failure| !failure.requested),
     }
 }

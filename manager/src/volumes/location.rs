@@ -64,7 +64,7 @@ pub fn explain(state: &State, volume: &TaskVolume, nodes: &[NodeRef], refused: &
         [only] => state.nodes().lookup(*only).and_then(|node| state.volume_on(&volume.name, node.id)),
         _ => None,
     };
-    match record.map(|record| (record, &record.failure)) {
+    match record.map(|record| (record, record.failure.as_ref().filter(|failure| !failure.requested))) {
         Some((record, _)) if record.moving.is_some() || moves::is_due(state, record) => moving(state, record),
         Some((record, Some(failure))) => waiting(
             volume,
@@ -75,6 +75,13 @@ pub fn explain(state: &State, volume: &TaskVolume, nodes: &[NodeRef], refused: &
 }
 
 fn moving(state: &State, record: &ClusterVolume) -> String {
+    if state.nodes().get(record.owner).is_some_and(|node| node.state == NodeState::Down) {
+        return format!(
+            "the volume {} is on node {}, which went down during its move",
+            record.name(),
+            record.owner_name
+        );
+    }
     let target = record.moving.as_ref().and_then(|moving| state.nodes().get(moving.to));
     explain_moving(record.name(), &record.owner_name, target.map(|node| &*node.description.hostname))
 }

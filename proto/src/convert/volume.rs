@@ -23,7 +23,7 @@ record!(ClusterVolume {
     leftovers,
 });
 record!(VolumeUser { service, slot });
-record!(VolumeMove { to, phase, since, requested });
+record!(VolumeMove { group, to, phase, since, requested });
 choice!(MovePhase { Waiting, Copying, Stopping });
 record!(MoveFailure { reason, at, to, attempts, requested });
 record!(Leftover { node, epoch, keep });

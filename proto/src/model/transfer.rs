@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::container::RegistryAuth;
 use super::pod::Pull;
-use super::{ContainerSpec, NodeId, Timestamp};
+use super::{ContainerSpec, NodeId, Timestamp, VolumeId};
 
 /// A move in progress. Volumes that a task uses together have the same one, and the same epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeMove {
+    /// The id of one of its records. Two requests at the same moment may get the same epoch.
+    pub group: VolumeId,
     pub to: NodeId,
     pub phase: MovePhase,
     /// The beginning of the phase.

@@ -96,6 +96,9 @@ pub struct VolumeCopy {
     /// Why the last move did not succeed; empty if it did.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub move_error: String,
+    /// That move followed a drain or a constraint, so the volume still has to leave its node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_move: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -60,11 +60,11 @@ fn conclude(node: &str, tasks: &[String], volumes: &[VolumeCopy], may_stay: bool
             tasks.join("\n")
         );
     }
-    if let Some(failed) = volumes.iter().find(|copy| !copy.move_error.is_empty()) {
-        bail!("the volume {} stays on {node}: {}", printable(&failed.name), printable(&failed.move_error));
-    }
     for name in volumes.iter().filter(|copy| copy.state != CopyState::Outdated).map(|copy| printable(&copy.name)) {
         eprintln!("{node} still has the volume {name}; to take it along: skep volume move {name} NODE");
+    }
+    if let Some(failed) = volumes.iter().find(|copy| copy.must_move) {
+        bail!("the volume {} stays on {node}: {}", printable(&failed.name), printable(&failed.move_error));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_proto::model::transfer::{Leftover, MoveFailure, MovePhase, TransferReport, TransferStage, VolumeMove};
-use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp};
+use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp, VolumeId};
 use skep_proto::text::clip;
 
 use super::group::VolumeGroup;
@@ -37,11 +37,11 @@ pub(super) enum Step {
 impl<'a> Attempt<'a> {
     /// The oldest first.
     pub fn all(state: &'a State) -> Vec<Self> {
-        let mut all: BTreeMap<(u64, NodeId), Self> = BTreeMap::new();
+        let mut all: BTreeMap<(u64, VolumeId), Self> = BTreeMap::new();
         for record in state.volumes().values() {
             let Some(moving) = &record.moving else { continue };
             let new = || Self { group: VolumeGroup { state, records: Vec::new() }, moving, epoch: record.epoch };
-            all.entry((record.epoch, record.owner)).or_insert_with(new).group.records.push(record);
+            all.entry((record.epoch, moving.group)).or_insert_with(new).group.records.push(record);
         }
         all.into_values().collect()
     }
@@ -60,6 +60,10 @@ impl<'a> Attempt<'a> {
                 Some(_) | None => Ok(Step::Fail("one of the nodes was removed from the cluster".into())),
             };
         };
+        // Another replica's copy has arrived there first.
+        if let Err(error) = self.group.check_not_owned(target) {
+            return Ok(Step::Fail(error.to_string()));
+        }
         if self.is_complete(target) {
             return Ok(Step::Commit);
         }
@@ -116,7 +120,7 @@ impl<'a> Attempt<'a> {
     fn stop_if_fit(&self, now: Timestamp) -> Step {
         let VolumeGroup { state, records } = &self.group;
         let needed = VolumeGroup::of(state, records[0]).records;
-        if let Some(new) = needed.iter().find(|record| record.epoch != self.epoch) {
+        if let Some(new) = needed.iter().find(|record| record.moving.as_ref() != Some(self.moving)) {
             return Step::Fail(format!("a task has begun to use the volume {} too", new.name()));
         }
         let fits = self.group.check_source().map_err(|error| error.to_string());
@@ -127,7 +131,7 @@ impl<'a> Attempt<'a> {
     /// The changes of a step. `epoch` is a new one.
     pub fn take(&self, step: &Step, epoch: u64, now: Timestamp) -> Group {
         let VolumeMove { to, phase, requested, .. } = *self.moving;
-        let enter = |phase| Some(VolumeMove { to, phase, since: now, requested });
+        let enter = |phase| Some(VolumeMove { phase, since: now, ..self.moving.clone() });
         // Without the source, what the target has received may be all that is left.
         let source = self.group.state.nodes().get(self.group.owner());
         let is_gone = |name: &str| source.is_none_or(|node| is_lost(node) || node.description.lacks_volume(name));

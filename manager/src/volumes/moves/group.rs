@@ -161,15 +161,23 @@ impl<'a> VolumeGroup<'a> {
     fn check_target(&self, node: &Node) -> Result<(), MoveError> {
         check_node(node)?;
         let is_concerned = |other: &ClusterVolume| {
-            other.owner == node.id
-                || other.leftovers.iter().any(|left| left.node == node.id)
+            other.leftovers.iter().any(|left| left.node == node.id)
                 || other.moving.as_ref().is_some_and(|moving| moving.to == node.id)
         };
         let is_taken = |name: &&str| {
             node.description.has_volume(name) || self.state.volumes_named(name).iter().any(|other| is_concerned(other))
         };
+        self.check_not_owned(node)?;
         match self.records.iter().map(|record| record.name()).find(is_taken) {
             Some(name) => Err(MoveError::Taken { volume: name.to_owned(), node: node.description.hostname.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// A node has one volume of a name.
+    pub fn check_not_owned(&self, target: &Node) -> Result<(), MoveError> {
+        match self.records.iter().find_map(|record| self.state.volume_on(record.name(), target.id)) {
+            Some(own) => Err(MoveError::Owned { volume: own.name().to_owned(), node: own.owner_name.clone() }),
             None => Ok(()),
         }
     }
@@ -177,7 +185,8 @@ impl<'a> VolumeGroup<'a> {
     pub fn begin(&self, to: NodeId, requested: bool, epoch: u64, now: Timestamp) -> Group {
         self.change(|record| {
             record.epoch = epoch;
-            record.moving = Some(VolumeMove { to, phase: MovePhase::Waiting, since: now, requested });
+            let group = self.records[0].id;
+            record.moving = Some(VolumeMove { group, to, phase: MovePhase::Waiting, since: now, requested });
             // The attempts before count until one succeeds, or an operator steps in.
             record.failure.take_if(|failure| requested || failure.attempts == 0);
         })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rand::RngCore;
 use skep_proto::model::transfer::MoveRoute;
+use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Node, VolumeId};
 
 use super::Epochs;
@@ -11,6 +12,7 @@ use super::attempt::{Attempt, Step};
 use super::group::VolumeGroup;
 use crate::scheduler::targets::Targets;
 use crate::store::{Group, MOVES_VERSION, State};
+use crate::volumes::mounts;
 use crate::volumes::recorder::new_record;
 
 /// Why a volume is not moved.
@@ -36,6 +38,8 @@ pub enum MoveError {
     Global(String),
     #[error("node {node} has a volume {volume} already: remove it there first")]
     Taken { volume: String, node: String },
+    #[error("node {node} has another current copy of {volume}, and can only have one")]
+    Owned { volume: String, node: String },
     #[error("the cluster has no other node")]
     NoOtherNode,
     /// With the scheduler's explanation.
@@ -79,7 +83,7 @@ pub fn begin(
         let holders = state.nodes().values().filter(|node| node.description.has_volume(name));
         copies.extend(holders.map(|node| Arc::new(new_record(VolumeId::random(rng), name, node))));
     }
-    let record = select(copies, name, from)?;
+    let record = with_all_users(state, &*select(copies, name, from)?);
     let route = MoveRoute { from: record.owner_name.clone(), to: to.description.hostname.clone() };
     if record.moving.as_ref().map_or(record.owner, |moving| moving.to) == to.id {
         return Ok(Accepted { route, changes: None });
@@ -110,6 +114,21 @@ pub fn cancel(state: &State, name: &str, from: Option<&Node>) -> Result<Accepted
     let to = state.nodes().get(attempt.moving.to).map(|node| node.description.hostname.clone()).unwrap_or_default();
     let changes = attempt.take(&Step::Fail("it was cancelled".into()), Epochs::of(state).next(), state.now());
     Ok(Accepted { route: MoveRoute { from: record.owner_name.clone(), to }, changes: Some(changes) })
+}
+
+/// A task that ends as soon as it starts is not recorded, but has to follow the volume too.
+fn with_all_users(state: &State, record: &ClusterVolume) -> ClusterVolume {
+    let mut record = record.clone();
+    for (_, row) in state.nodes().reference(record.owner).into_iter().flat_map(|node| state.rows_on_node(node)) {
+        let Some(spec) = state.spec_of(row).filter(|_| row.slot > 0) else { continue };
+        let user = VolumeUser { service: spec.service.spec.annotations.name.clone(), slot: row.slot };
+        let has_copy = |other: &ClusterVolume| other.users.contains(&user);
+        let is_new = !has_copy(&record) && !state.volumes_named(record.name()).iter().any(|other| has_copy(other));
+        if is_new && mounts::of_task(state, row).iter().any(|volume| volume.name == record.name()) {
+            record.users.push(user);
+        }
+    }
+    record
 }
 
 fn select(

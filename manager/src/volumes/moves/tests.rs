@@ -321,6 +321,49 @@ fn requests_that_cannot_work_are_refused_with_the_reason() {
 }
 
 #[test]
+fn requests_that_were_decided_on_one_state_stay_apart() {
+    let mut world = world();
+    ["a", "b"].into_iter().for_each(|name| world.create_volume(world.named("n1"), name));
+    let state = world.view();
+    let begin = |(name, to)| {
+        let to = state.nodes().get(world.named(to)).unwrap();
+        request::begin(&state, name, None, to, &mut rand::rng()).unwrap().changes.unwrap()
+    };
+    let requests = [("a", "n2"), ("b", "n3")].map(begin);
+    world.propose(requests.into());
+    world.settle();
+    world.finish_moves();
+    assert_eq!(["a", "b"].map(|name| world.view().volumes_named(name)[0].owner_name.clone()), ["n2", "n3"]);
+}
+
+#[test]
+fn of_two_copies_that_were_sent_to_one_node_at_once_one_stays() {
+    let mut world = world();
+    let id = world.deploy("db", 2, mount("data", None));
+    let state = world.view();
+    let node = |name| &**state.nodes().get(world.named(name)).unwrap();
+    let begin = |from| request::begin(&state, "data", Some(node(from)), node("n3"), &mut rand::rng());
+    let requests = ["n1", "n2"].map(|from| begin(from).unwrap().changes.unwrap());
+    world.propose(requests.into());
+    world.settle();
+    world.finish_moves();
+    assert_eq!(world.spread(id).into_values().collect::<Vec<_>>(), [1, 1]);
+    assert!(world.homes(id).contains(&"n3".into()) && world.view().volumes().values().all(|v| v.moving.is_none()));
+}
+
+#[test]
+fn the_constraints_of_a_service_count_before_its_volume_is_recorded() {
+    let mut world = world();
+    world.add_service("db", ServiceMode::Replicated { replicas: 1 }, |spec| {
+        mount("data", None)(spec);
+        spec.task.placement.constraints = vec!["node.hostname==n1".into()];
+    });
+    world.settle();
+    world.create_volume(world.named("n1"), "data");
+    assert!(matches!(world.ask("data", "n2"), Err(MoveError::Unfit(_))));
+}
+
+#[test]
 fn a_volume_without_a_service_moves_on_request() {
     let mut world = world();
     world.create_volume(world.named("n1"), "data");
