@@ -86,7 +86,7 @@ impl NodeDownload {
         Ok(this)
     }
 
-    /// Runs `work` on a thread, and shows the progress meanwhile.
+    /// Runs `work` on a thread, and publishes its progress.
     async fn run(
         &mut self,
         work: impl FnOnce(&mut Receiver) -> Result<(), TransferError> + Send + 'static,

@@ -44,7 +44,7 @@ impl Control {
             let to = nodes::find_present(state, &request.node)?;
             Ok(moves::request::begin(state, name, from.as_deref(), &to, &mut rand::rng()))
         };
-        // Nodes may not have reported yet that a volume was created, removed or moved away.
+        // Nodes may not have reported yet that a volume was created or removed.
         self.wait_while(|state| matches!(change(state), Ok(Err(MoveError::Unknown(_) | MoveError::Taken { .. }))))
             .await;
         let route = change(&*self.read().await?)?.map_err(refused)?.route;

@@ -1,6 +1,6 @@
 //! What a move does on the disk: it seals volumes, and turns them into replicas and back.
 //!
-//! These functions block. The caller runs one at a time for a name, and keeps containers from starting meanwhile.
+//! These functions block. The caller runs one at a time for a name, and lets no container start during a call.
 
 use std::collections::BTreeMap;
 use std::fs;

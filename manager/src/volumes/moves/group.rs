@@ -160,16 +160,19 @@ impl<'a> VolumeGroup<'a> {
 
     fn check_target(&self, node: &Node) -> Result<(), MoveError> {
         check_node(node)?;
-        let is_concerned = |other: &ClusterVolume| {
-            other.leftovers.iter().any(|left| left.node == node.id)
-                || other.moving.as_ref().is_some_and(|moving| moving.to == node.id)
-        };
-        let is_taken = |name: &&str| {
-            node.description.has_volume(name) || self.state.volumes_named(name).iter().any(|other| is_concerned(other))
-        };
         self.check_not_owned(node)?;
-        match self.records.iter().map(|record| record.name()).find(is_taken) {
-            Some(name) => Err(MoveError::Taken { volume: name.to_owned(), node: node.description.hostname.clone() }),
+        let has_leftover = |record: &ClusterVolume| record.leftovers.iter().any(|left| left.node == node.id);
+        let is_concerned =
+            |other: &ClusterVolume| has_leftover(other) || other.moving.as_ref().is_some_and(|m| m.to == node.id);
+        let is_taken = |record: &&&ClusterVolume| {
+            node.description.has_volume(record.name())
+                || self.state.volumes_named(record.name()).iter().any(|other| is_concerned(other))
+        };
+        // A move waits until the node has cleaned up after an earlier one of the same copy.
+        match self.records.iter().filter(|record| !has_leftover(record)).find(is_taken) {
+            Some(taken) => {
+                Err(MoveError::Taken { volume: taken.name().to_owned(), node: node.description.hostname.clone() })
+            }
             None => Ok(()),
         }
     }

@@ -27,6 +27,7 @@ use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, Timestamp};
 
 use self::attempt::{Attempt, Step};
 use self::group::VolumeGroup;
+use super::location::REPORTED_WITHIN;
 use super::mounts;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::scheduler::targets::Targets;
@@ -226,7 +227,13 @@ fn tidy(state: &State, record: &ClusterVolume, now: Timestamp, plan: &mut Plan) 
     tidied.leftovers.retain(|left| {
         let Some(node) = state.nodes().get(left.node) else { return false };
         let report = node.description.transfer(record.name(), left.epoch);
-        report.is_none_or(|report| report.stage != TransferStage::Retired)
+        // The node's list of volumes may be older than its report.
+        let listed_until = record.meta.updated_at.after(REPORTED_WITHIN);
+        let is_listed = node.description.has_volume(record.name()) && listed_until > now;
+        if is_listed {
+            plan.recheck(listed_until);
+        }
+        (is_listed || report.is_none_or(|report| report.stage != TransferStage::Retired))
             && state.volume_on(record.name(), left.node).is_none()
     });
     tidied.interrupted &= state.nodes().get(record.owner).is_some_and(|n| n.spec.availability != Availability::Active);

@@ -238,10 +238,10 @@ fn a_copy_that_is_completed_after_its_move_was_cancelled_is_never_used() {
         node.description.local_volumes = vec!["data".into()];
     });
     world.settle();
-    assert!(matches!(world.ask("data", "n2"), Err(MoveError::Taken { .. })));
     assert_eq!((world.homes(id), world.cancel()), (vec!["n1".into()], Err(MoveError::AtRest("data".into()))));
-    world.nodes_report(None);
     world.ask("data", "n2").unwrap();
+    assert_eq!((world.phase(), &world.roles()[1]), (Some(MovePhase::Waiting), &vec![VolumeRole::Discard]));
+    world.nodes_report(None);
     assert_eq!(world.phase(), Some(MovePhase::Copying));
 }
 

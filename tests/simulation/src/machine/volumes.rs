@@ -1,5 +1,5 @@
 //! A machine's volumes. Their content is the task that wrote last, so that a copy that is old, or was made while that
-//! task ran, can be told from a good one. Copies go from memory to memory, and fail at random.
+//! task ran, differs from a good one. Copies go from memory to memory, and fail at random.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
