@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use skep_manager::store::VOLUMES_VERSION;
 use skep_proto::model::{TaskId, TaskState};
 
@@ -55,14 +55,17 @@ impl Invariant for Volumes {
             let home = self.homes.get(volume).unwrap_or(here).clone();
             let latest = self.writers.get(&(volume.clone(), home.clone())).copied();
             self.writers.insert((volume.clone(), here.clone()), task);
-            if self.unprotected.contains(&task) {
-                continue;
-            }
+            let is_protected = !self.unprotected.contains(&task);
             if let Some(known) = self.homes.get_mut(volume) {
                 let (found, wanted) = (machine.containers.disk.found_by(task, volume), latest.map(Content::WrittenBy));
-                let is_current = wanted.map_or(home == *here, |wanted| wanted == found);
-                ensure!(is_current, "task {task} found {found:?} in {volume} on {here}, but {home} has {wanted:?}");
-                known.clone_from(here);
+                if wanted.map_or(home == *here, |wanted| wanted == found) {
+                    known.clone_from(here);
+                } else if is_protected {
+                    bail!("task {task} found {found:?} in {volume} on {here}, but {home} has {wanted:?}");
+                }
+            }
+            if !is_protected {
+                continue;
             }
             for host in world.machines.iter().filter(|host| [here, &home].contains(&&host.name)) {
                 for other in host.containers.running().iter().filter(|other| other.task.id != task) {
