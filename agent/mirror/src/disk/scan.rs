@@ -84,7 +84,7 @@ fn list(root: &Root, path: &[u8], buffer: &mut Vec<u8>) -> io::Result<(OwnedFd, 
             name => names.push(name.to_vec()),
         }
     }
-    // A name that is removed and created again meanwhile can be listed twice.
+    // A name that is removed and created again during the scan can be listed twice.
     names.sort_unstable();
     names.dedup();
     Ok((folder, names))

@@ -129,7 +129,7 @@ impl Sender<'_> {
 
     /// Checks that nothing has changed since the scan, and returns the digest.
     fn conclude(&mut self, entries: &[Entry], targets: &[Target]) -> Result<Digest, Error> {
-        // The replica works meanwhile.
+        // The replica applies the records during this check.
         self.out.flush()?;
         let Source { root, table, .. } = &*self.source;
         if let Some(entry) = find_change(root, entries, self.progress)? {
