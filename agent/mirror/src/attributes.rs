@@ -21,6 +21,11 @@ impl Attributes {
         self.xattrs.contains_key(&b"system.posix_acl_access"[..])
     }
 
+    /// As [`MAX_XATTR_BYTES`] counts them.
+    pub fn xattr_bytes(&self) -> usize {
+        self.xattrs.iter().map(|(name, value)| name.len() + value.len() + 2 * size_of::<u32>()).sum()
+    }
+
     /// The first part that differs, in words.
     pub fn difference(&self, other: &Self) -> Option<&'static str> {
         let parts = [

@@ -1,4 +1,6 @@
 use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// Each message is complete, so no variant has a `source`. Paths are escaped for a terminal.
 #[derive(Debug, thiserror::Error)]
@@ -33,5 +35,9 @@ impl Error {
     /// Whether the stream failed, so that another try with both sides opened again may succeed.
     pub fn is_connection(&self) -> bool {
         matches!(self, Self::Connection(_))
+    }
+
+    pub(crate) fn disk(action: &'static str, path: &Path, cause: io::Error) -> Self {
+        Self::Disk { action, path: crate::path::shown(path.as_os_str().as_bytes()), cause }
     }
 }

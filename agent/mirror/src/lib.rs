@@ -6,6 +6,9 @@
 //! Source::pass  ---- Last ---->   Replica::apply     compares digests; the copy is then equal and durable
 //! ```
 //!
+//! [`LocalCopy`] runs the same passes on one node. [`Standby`] receives them in rounds, for a group of folders that is
+//! only ever seen complete; its sender holds each last pass in a [`Spool`].
+//!
 //! All calls block. The streams and the content of both folders are untrusted: nothing outside a root is read or
 //! written. `README.md` has the format, and the rules by which a pass skips a file.
 
@@ -15,19 +18,27 @@ mod disk;
 mod error;
 pub mod fuzz;
 mod hash;
+mod local;
 mod path;
 mod progress;
 mod replica;
 mod source;
+mod spool;
+mod standby;
+mod stored;
 mod table;
 #[cfg(test)]
 mod tests;
 mod wire;
+mod write;
 
 pub use error::Error;
+pub use local::LocalCopy;
 pub use progress::Progress;
 pub use replica::Replica;
 pub use source::Source;
+pub use spool::Spool;
+pub use standby::{Generation, Standby};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pass {

@@ -1,7 +1,7 @@
 //! What the copy holds. Each side keeps a table and changes it with every record, so a pass needs no answers.
 
 use std::collections::BTreeMap;
-use std::ops::{Index, IndexMut};
+use std::ops::{Bound, Index, IndexMut};
 
 use crate::Error;
 use crate::hash::{BLOCK, Hash};
@@ -45,7 +45,7 @@ pub struct Inode {
     pub size: u64,
     /// The blocks that are not holes, in ascending order.
     pub blocks: Box<[Block]>,
-    /// Bytes on the replica's disk. Only the replica knows them.
+    /// Bytes on the copy's disk. The source only has an estimate, which is the size on its own.
     pub allocated: u64,
     /// The inode that this one was last compared with. Only the source knows it.
     pub origin: Option<Identity>,
@@ -89,6 +89,18 @@ impl Table {
 
     pub fn inodes(&self) -> impl Iterator<Item = (InodeId, &Inode)> {
         (0..).map(InodeId).zip(&self.inodes).filter(|(_, inode)| inode.links > 0)
+    }
+
+    /// Whether any name is below `folder`, which is not the root.
+    pub fn has_content(&self, folder: &[u8]) -> bool {
+        let prefix = [folder, b"/"].concat();
+        let mut following = self.names.range::<[u8], _>((Bound::Included(&*prefix), Bound::Unbounded));
+        following.next().is_some_and(|(path, _)| path.starts_with(&prefix))
+    }
+
+    /// Bytes that the copy takes on its disk.
+    pub fn allocated(&self) -> u64 {
+        self.inodes().map(|(_, inode)| inode.allocated).fold(0, u64::saturating_add)
     }
 
     /// An upper bound for [`InodeId::index`].

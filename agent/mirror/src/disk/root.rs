@@ -1,8 +1,10 @@
 //! The folder that is copied, accessed only through its descriptor.
 
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, ResolveFlags};
@@ -38,6 +40,13 @@ impl Root {
         };
         let location = location.as_os_str().as_bytes();
         Ok(Self { fd: open(location)?, location: location.to_vec(), descriptors: open(DESCRIPTORS.as_bytes())? })
+    }
+
+    /// Creates the folder and its parents where they are missing, closed to other users.
+    pub fn create_all(location: &Path) -> Result<Self, Error> {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(location);
+        created.map_err(|cause| Error::disk("create", location, cause))?;
+        Self::open(location)
     }
 
     /// The full path, for a message.
@@ -88,6 +97,16 @@ impl Root {
         Ok(self.open_inode(path, OFlags::WRONLY)?.0)
     }
 
+    /// A file for reading and writing that vanishes when it is closed.
+    pub fn create_unnamed(&self) -> io::Result<File> {
+        Ok(self.resolve(b"", OFlags::RDWR | OFlags::TMPFILE, Mode::RUSR | Mode::WUSR)?.into())
+    }
+
+    /// Makes the names in a folder durable.
+    pub fn sync(&self, folder: &[u8]) -> Result<(), Error> {
+        self.open_folder(folder).and_then(|fd| Ok(fs::fsync(fd)?)).context("sync", self, folder)
+    }
+
     pub fn make_folder(&self, path: &[u8]) -> io::Result<()> {
         self.in_parent(path, |fd, name| fs::mkdirat(fd, name, Mode::RWXU))
     }
@@ -107,8 +126,13 @@ impl Root {
     }
 
     pub fn link(&self, from: &[u8], to: &[u8]) -> io::Result<()> {
+        self.link_from(self, from, to)
+    }
+
+    /// `from` is below `other`.
+    pub fn link_from(&self, other: &Self, from: &[u8], to: &[u8]) -> io::Result<()> {
         let (parent, from) = path::split(from);
-        let parent = self.open_folder(parent)?;
+        let parent = other.open_folder(parent)?;
         self.in_parent(to, |fd, name| fs::linkat(&parent, from, fd, name, AtFlags::empty()))
     }
 

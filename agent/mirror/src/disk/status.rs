@@ -59,15 +59,18 @@ impl Status {
         self.0.stx_blocks.saturating_mul(512)
     }
 
+    pub fn device(&self) -> (u32, u32) {
+        (self.0.stx_dev_major, self.0.stx_dev_minor)
+    }
+
     pub fn raw(&self) -> &Statx {
         &self.0
     }
 
     /// Whether a folder is on another device than `root`, like a subvolume of btrfs, or anything is mounted here.
     pub fn is_mount_point(&self, root: &Self) -> bool {
-        let device = |status: &Self| (status.0.stx_dev_major, status.0.stx_dev_minor);
         self.0.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
-            || (self.file_type() == FileType::Directory && device(self) != device(root))
+            || (self.file_type() == FileType::Directory && self.device() != root.device())
     }
 
     pub fn is_immutable(&self) -> bool {

@@ -7,17 +7,16 @@ use super::edit::Edit;
 use crate::digest::{Digest, digest};
 use crate::disk::Context;
 use crate::table::Shape;
-use crate::wire::{FrameReader, Record};
+use crate::wire::{FrameReader, OUT_OF_ORDER, Record};
+use crate::write::check_space;
 use crate::{Error, Pass, PassSummary, Progress};
-
-const OUT_OF_ORDER: Error = Error::Invalid("the records of the pass are out of order");
 
 pub fn apply(replica: &mut Replica, input: &mut dyn Read, progress: &Progress) -> Result<PassSummary, Error> {
     let mut frames = FrameReader::new(input);
     let mut records = frames.next()?;
     let Record::Begin { kind, files, size } = records.read()? else { return Err(OUT_OF_ORDER) };
     progress.set_size(size);
-    replica.check_space(size)?;
+    check_space(&replica.root, &replica.table, size)?;
     let (mut open, mut sent) = (None::<Edit>, 0);
     loop {
         progress.check()?;
@@ -54,18 +53,7 @@ pub fn apply(replica: &mut Replica, input: &mut dyn Read, progress: &Progress) -
 }
 
 impl Replica {
-    fn check_space(&self, size: u64) -> Result<(), Error> {
-        let disk = rustix::fs::fstatvfs(&self.root).context("read the free space of", &self.root, b"")?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let held = self.table.inodes().map(|(_, inode)| inode.allocated).fold(0, u64::saturating_add);
-        // A file system without a limit reports no blocks at all.
-        if disk.f_blocks > 0 && size > free.saturating_add(held) {
-            return Err(Error::NoSpace { path: self.root.shown(b""), size, free, held });
-        }
-        Ok(())
-    }
-
-    fn check_digest(&self, kind: Pass, expected: Option<Digest>) -> Result<(), Error> {
+    pub(crate) fn check_digest(&self, kind: Pass, expected: Option<Digest>) -> Result<(), Error> {
         let names = self.table.names().map(|(path, id)| (&**path, id));
         match (kind, expected) {
             (Pass::Live, None) => Ok(()),

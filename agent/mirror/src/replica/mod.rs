@@ -1,29 +1,28 @@
 //! The receiving side. It assumes that nothing else writes to its folder.
 
 mod apply;
+mod blocks;
 mod edit;
 mod survey;
-mod unsynced;
 
-use std::fs::DirBuilder;
 use std::io::{Read, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use self::unsynced::Unsynced;
+pub use self::blocks::BlockList;
+pub use self::survey::survey;
 use crate::disk::Root;
 use crate::hash::{Hasher, Key};
 use crate::table::Table;
 use crate::wire::inventory;
-use crate::{Error, PassSummary, Progress, path};
+use crate::write::Unsynced;
+use crate::{Error, PassSummary, Progress};
 
 /// The receiving side of a copy.
 pub struct Replica {
-    root: Root,
+    pub(crate) root: Root,
     key: Key,
-    hasher: Hasher,
-    table: Table,
+    pub(crate) hasher: Hasher,
+    pub(crate) table: Table,
     unsynced: Unsynced,
     is_interrupted: bool,
 }
@@ -34,11 +33,9 @@ impl Replica {
     /// The other node can create set-id programs and devices in `root`, so its parent should be closed to other users.
     pub fn open(root: &Path, progress: &Progress) -> Result<Self, Error> {
         progress.check()?;
-        let failed = |cause| Error::Disk { action: "create", path: path::shown(root.as_os_str().as_bytes()), cause };
-        DirBuilder::new().recursive(true).mode(0o700).create(root).map_err(failed)?;
-        let (root, key) = (Root::open(root)?, Key::generate()?);
+        let (root, key) = (Root::create_all(root)?, Key::generate()?);
         let mut hasher = Hasher::new(&key);
-        let table = survey::survey(&root, &mut hasher, progress)?;
+        let table = survey(&root, &mut hasher, true, progress)?;
         // An interrupted copy may have left data that are only in the page cache.
         Ok(Self { root, key, hasher, table, unsynced: Unsynced::Everything, is_interrupted: false })
     }

@@ -10,7 +10,8 @@ use crate::table::{Block, Identity, Inode, Shape, Table};
 use crate::wire::hash_attributes;
 use crate::{Error, Pass, Progress};
 
-pub fn survey(root: &Root, hasher: &mut Hasher, progress: &Progress) -> Result<Table, Error> {
+/// Unless `reads_content`, the table has no blocks.
+pub fn survey(root: &Root, hasher: &mut Hasher, reads_content: bool, progress: &Progress) -> Result<Table, Error> {
     let mut table = Table::default();
     let entries = scan(root, &table, Pass::Live, progress)?;
     // The first name of each inode that has several, and how many of them are in the tree.
@@ -29,7 +30,7 @@ pub fn survey(root: &Root, hasher: &mut Hasher, progress: &Progress) -> Result<T
             table.create(entry.path.clone(), Shape::Foreign)?;
         } else {
             let id = table.create(entry.path.clone(), entry.shape.clone())?;
-            read(root, entry, &mut table[id], hasher, &mut buffer, progress)?;
+            read(root, entry, &mut table[id], hasher, reads_content.then_some(&mut buffer), progress)?;
         }
     }
     Ok(table)
@@ -40,7 +41,7 @@ fn read(
     entry: &Entry,
     inode: &mut Inode,
     hasher: &mut Hasher,
-    buffer: &mut [u8],
+    buffer: Option<&mut [u8]>,
     progress: &Progress,
 ) -> Result<(), Error> {
     let path = &*entry.path;
@@ -49,6 +50,7 @@ fn read(
     inode.attributes = Some(hash_attributes(hasher, &attributes));
     inode.size = status.stamp().size;
     inode.allocated = status.allocated();
+    let Some(buffer) = buffer else { return Ok(()) };
     let mut blocks = Vec::with_capacity(usize::from(inode.size > 0));
     let mut chunks = Chunks::new(handle.file(), inode.size);
     while let Some((first, chunk)) = chunks.next(buffer).context("read", root, path)? {

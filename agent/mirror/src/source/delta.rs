@@ -4,16 +4,17 @@ use std::io;
 
 use rustix::fs::OFlags;
 
+use super::Output;
 use super::pass::Sender;
 use super::settle::{Now, is_current};
 use crate::disk::{Chunks, Context, Entry, Handle, Status, is_replaced};
 use crate::hash::BLOCK;
-use crate::table::{Block, InodeId, block_count};
+use crate::table::{Block, InodeId, Shape, block_count};
 use crate::wire::{Record, hash_attributes};
 use crate::{Error, Pass};
 
-struct Delta<'a, 'b> {
-    sender: &'a mut Sender<'b>,
+struct Delta<'a, 'b, 'out> {
+    sender: &'a mut Sender<'b, 'out>,
     path: &'a [u8],
     size: u64,
     /// Whether the record that opens the inode was sent. An inode without a difference causes no record.
@@ -22,7 +23,7 @@ struct Delta<'a, 'b> {
 
 /// Makes `inode` equal to the entry, or creates it. Returns `None` if a writer has taken the entry away.
 pub fn send(
-    sender: &mut Sender<'_>,
+    sender: &mut Sender<'_, '_>,
     entry: &Entry,
     inode: Option<InodeId>,
     buffer: &mut [u8],
@@ -49,19 +50,22 @@ pub fn send(
     let differs = (source.table[id].attributes, source.table[id].size) != (hash, stamp.size);
     let old_blocks = std::mem::take(&mut source.table[id].blocks);
     let mut delta = Delta { sender, path, size: stamp.size, is_open: inode.is_none() };
-    let blocks = delta.send_content(&handle, &old_blocks, buffer)?;
+    // A file that has blocks in the table could not be cloned before.
+    let is_cloned = entry.shape == Shape::File && old_blocks.is_empty() && delta.clone_content(&handle)?;
+    let blocks = if is_cloned { Box::default() } else { delta.send_content(&handle, &old_blocks, buffer)? };
     if differs || delta.is_open {
         delta.push(&Record::Close { attributes })?;
     }
 
     let inode = &mut sender.source.table[id];
     (inode.attributes, inode.size, inode.blocks) = (hash, stamp.size, blocks);
+    inode.allocated = status.allocated();
     (inode.origin, inode.settled_at) = (Some(stamp.identity), is_settled.then_some(stamp.changed));
     Ok(Some(id))
 }
 
 /// Opens the entry if its path still leads to the inode that the scan saw.
-fn open(sender: &Sender<'_>, entry: &Entry) -> Result<Option<(Handle, Status)>, Error> {
+fn open(sender: &Sender<'_, '_>, entry: &Entry) -> Result<Option<(Handle, Status)>, Error> {
     let (root, path) = (&sender.source.root, &*entry.path);
     let opened = match root.open_inode(path, OFlags::RDONLY) {
         // `WouldBlock`: a writer holds a lease on the file.
@@ -78,7 +82,16 @@ fn open(sender: &Sender<'_>, entry: &Entry) -> Result<Option<(Handle, Status)>, 
     }
 }
 
-impl Delta<'_, '_> {
+impl Delta<'_, '_, '_> {
+    /// Returns whether the copy's file is now a clone. If that was tried in vain, the file is empty.
+    fn clone_content(&mut self, handle: &Handle) -> Result<bool, Error> {
+        let Output::Folder { writer, clones: true } = &mut self.sender.out else { return Ok(false) };
+        if !std::mem::replace(&mut self.is_open, true) {
+            writer.apply(&Record::Change { path: self.path, size: self.size })?;
+        }
+        writer.clone_content(handle.file(), self.sender.progress)
+    }
+
     /// Sends the blocks that differ from `old` and the new holes. Returns the file's blocks.
     fn send_content(&mut self, handle: &Handle, mut old: &[Block], buffer: &mut [u8]) -> Result<Box<[Block]>, Error> {
         let mut blocks = Vec::with_capacity(old.len().max(usize::from(self.size > 0)));

@@ -1,6 +1,7 @@
 //! The sending side. It only reads its folder, and never opens a path that the other node has named.
 
 mod delta;
+mod output;
 mod pass;
 mod plan;
 mod settle;
@@ -8,10 +9,11 @@ mod settle;
 use std::io::{Read, Write};
 use std::path::Path;
 
+pub use self::output::Output;
 use crate::disk::Root;
-use crate::hash::Hasher;
+use crate::hash::{Hasher, Key};
 use crate::table::Table;
-use crate::wire::inventory;
+use crate::wire::{FrameWriter, inventory};
 use crate::{Error, Pass, PassSummary, Progress};
 
 /// The sending side of a copy. It keeps in memory what the copy has.
@@ -28,15 +30,29 @@ impl Source {
     pub fn open(root: &Path, inventory: &mut impl Read) -> Result<Self, Error> {
         let root = Root::open(root)?;
         let (key, table) = inventory::read(inventory)?;
-        Ok(Self { hasher: Hasher::new(&key), table, rules: settle::Rules::of(&root)?, root, is_interrupted: false })
+        Self::new(root, &key, table)
     }
 
-    /// Writes one pass, which delimits itself, and flushes. The replica must apply every pass, in order.
+    /// Writes one pass, which delimits itself, and flushes. The replica must apply every pass, in order. Further
+    /// passes may follow a last one.
     ///
     /// # Errors
     /// After any error, later passes fail with [`Error::Interrupted`]: open both sides again. The stream does not
     /// carry the error, so the replica only sees it end.
     pub fn pass(&mut self, kind: Pass, out: &mut impl Write, progress: &Progress) -> Result<PassSummary, Error> {
+        self.pass_to(kind, Output::Stream(FrameWriter::new(out)), progress)
+    }
+
+    pub(crate) fn new(root: Root, key: &Key, table: Table) -> Result<Self, Error> {
+        Ok(Self { hasher: Hasher::new(key), table, rules: settle::Rules::of(&root)?, root, is_interrupted: false })
+    }
+
+    /// What the copy holds.
+    pub(crate) fn table(&self) -> Result<&Table, Error> {
+        if self.is_interrupted { Err(Error::Interrupted) } else { Ok(&self.table) }
+    }
+
+    pub(crate) fn pass_to(&mut self, kind: Pass, out: Output<'_>, progress: &Progress) -> Result<PassSummary, Error> {
         progress.check()?;
         if std::mem::replace(&mut self.is_interrupted, true) {
             return Err(Error::Interrupted);

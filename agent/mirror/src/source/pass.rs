@@ -1,22 +1,22 @@
 //! One pass of the source: scan, plan, remove names, add and compare inodes, set the attributes of folders.
 
 use std::collections::{HashMap, HashSet};
-use std::io::Write;
 
 use super::plan::{Plan, Removal, Target, plan};
 use super::settle::is_current;
-use super::{Source, delta};
+use super::{Output, Source, delta};
 use crate::digest::{Digest, digest};
 use crate::disk::{CHUNK, Entry, find_change, scan};
 use crate::hash::random;
 use crate::path::{self, SharedPath};
 use crate::table::{InodeId, Shape};
-use crate::wire::{FrameWriter, Record};
+use crate::wire::Record;
+use crate::write::check_space;
 use crate::{Error, Pass, PassSummary, Progress};
 
-pub struct Sender<'a> {
+pub struct Sender<'a, 'out> {
     pub source: &'a mut Source,
-    pub out: FrameWriter<'a>,
+    pub out: Output<'out>,
     pub progress: &'a Progress,
     pub summary: PassSummary,
 }
@@ -28,7 +28,7 @@ struct Parking {
     inodes: HashSet<InodeId>,
 }
 
-pub fn send(source: &mut Source, kind: Pass, out: &mut dyn Write, progress: &Progress) -> Result<PassSummary, Error> {
+pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progress) -> Result<PassSummary, Error> {
     let mut entries = scan(&source.root, &source.table, kind, progress)?;
     entries.retain(|entry| entry.shape != Shape::Foreign);
     let Plan { mut targets, removals, anchors } = plan(&source.table, &entries);
@@ -37,8 +37,11 @@ pub fn send(source: &mut Source, kind: Pass, out: &mut dyn Write, progress: &Pro
     let inodes = (0..).zip(entries.iter().zip(&targets)).filter(|(position, (_, target))| target.first == *position);
     let size = inodes.map(|(_, (entry, _))| entry.allocated).fold(0, u64::saturating_add);
     progress.set_size(size);
+    if let Output::Folder { writer, clones: false } = &out {
+        check_space(&writer.root, &source.table, size)?;
+    }
     let summary = PassSummary { kind, files, size, read: 0, sent: 0 };
-    let mut sender = Sender { source, out: FrameWriter::new(out), progress, summary };
+    let mut sender = Sender { source, out, progress, summary };
     sender.out.push(&Record::Begin { kind, files, size })?;
     sender.out.flush()?;
     if kind == Pass::Live {
@@ -61,14 +64,14 @@ pub fn send(source: &mut Source, kind: Pass, out: &mut dyn Write, progress: &Pro
     }
     let digest = match kind {
         Pass::Live => None,
-        Pass::Last => Some(sender.conclude(&entries, &targets)?),
+        Pass::Last => sender.conclude(&entries, &targets)?,
     };
     sender.out.push(&Record::End { read: sender.summary.read, digest })?;
     sender.out.flush()?;
     Ok(sender.summary)
 }
 
-impl Sender<'_> {
+impl Sender<'_, '_> {
     fn remove_names(&mut self, removals: Vec<Removal>) -> Result<Parking, Error> {
         // Random, so that no writer can have taken the name.
         let folder = format!(".skep-renaming-{:032x}", u128::from_le_bytes(random()?));
@@ -127,17 +130,20 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Checks that nothing has changed since the scan, and returns the digest.
-    fn conclude(&mut self, entries: &[Entry], targets: &[Target]) -> Result<Digest, Error> {
+    /// Checks that nothing has changed since the scan, and returns the digest if a replica will compare it.
+    fn conclude(&mut self, entries: &[Entry], targets: &[Target]) -> Result<Option<Digest>, Error> {
         // The replica applies the records during this check.
         self.out.flush()?;
         let Source { root, table, .. } = &*self.source;
         if let Some(entry) = find_change(root, entries, self.progress)? {
             return Err(Error::Changed { path: root.shown(&entry.path) });
         }
+        if let Output::Folder { .. } = self.out {
+            return Ok(None);
+        }
         // The names are those of the scan and not of the table, so that the digest also checks the plan.
         let inode = |target: &Target| targets[target.first as usize].inode.expect("the last pass skips no entry");
-        Ok(digest(table, entries.iter().zip(targets).map(|(entry, target)| (&*entry.path, inode(target)))))
+        Ok(Some(digest(table, entries.iter().zip(targets).map(|(entry, target)| (&*entry.path, inode(target))))))
     }
 
     fn make_folder(&mut self, path: &SharedPath) -> Result<InodeId, Error> {

@@ -46,7 +46,8 @@ impl<'a> FrameWriter<'a> {
     fn send(&mut self) -> Result<(), Error> {
         let length = (self.frame.len() - PREFIX) as u32;
         self.frame[..PREFIX].copy_from_slice(&length.to_le_bytes());
-        self.out.write_all(&self.frame).map_err(Error::Connection)?;
+        // A spool is no connection, and puts the error of its disk into the one that `Write` allows.
+        self.out.write_all(&self.frame).map_err(|error| error.downcast().unwrap_or_else(Error::Connection))?;
         self.frame.truncate(PREFIX);
         Ok(())
     }

@@ -6,5 +6,6 @@ mod record;
 mod value;
 
 pub use frame::{FrameReader, FrameWriter};
-pub use record::Record;
-pub use value::{Encode, hash_attributes};
+pub use record::{OUT_OF_ORDER, Record, read_records};
+pub(crate) use value::fields;
+pub use value::{Encode, Input, hash_attributes};

@@ -1,10 +1,15 @@
 //! The records of a pass.
 
+use std::io::Read;
+
+use super::frame::FrameReader;
 use super::value::{Decode, Encode, Input, fields};
 use crate::attributes::Attributes;
 use crate::digest::Digest;
 use crate::table::Shape;
 use crate::{Error, Pass};
+
+pub const OUT_OF_ORDER: Error = Error::Invalid("the records of the pass are out of order");
 
 /// `Create` and `Change` open an inode. `Write` and `Punch` follow in ascending order, and `Close` ends it.
 #[derive(Debug, Clone, PartialEq)]
@@ -20,6 +25,21 @@ pub enum Record<'a> {
     Punch { block: u64, count: u64 },
     Close { attributes: Attributes },
     End { read: u64, digest: Option<Digest> },
+}
+
+/// Calls `visit` for each record up to and including `End`, and reads nothing after that.
+pub fn read_records(input: &mut dyn Read, mut visit: impl FnMut(Record<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    let mut frames = FrameReader::new(input);
+    let mut records = frames.next()?;
+    loop {
+        if records.is_empty() {
+            records = frames.next()?;
+        }
+        match records.read()? {
+            end @ Record::End { .. } => return records.finish().and_then(|()| visit(end)),
+            record => visit(record)?,
+        }
+    }
 }
 
 impl Encode for Record<'_> {

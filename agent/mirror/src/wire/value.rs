@@ -60,7 +60,7 @@ pub fn hash_attributes(hasher: &mut Hasher, attributes: &Attributes) -> Hash {
 macro_rules! fields {
     ($out:expr, $($field:expr),+) => {{ $($field.encode($out);)+ }};
 }
-pub(super) use fields;
+pub(crate) use fields;
 
 macro_rules! little_endian {
     ($($number:ty),+) => {$(

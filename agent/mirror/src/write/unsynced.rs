@@ -20,6 +20,10 @@ pub enum Unsynced {
 }
 
 impl Unsynced {
+    pub fn nothing() -> Self {
+        Self::Paths(BTreeSet::new())
+    }
+
     pub fn add(&mut self, path: &[u8], shape: &Shape) {
         match self {
             // Other shapes cannot be opened for fsync(2).
@@ -46,7 +50,11 @@ impl Unsynced {
         for (path, _) in table.names().filter(|(_, id)| table[*id].attributes.is_none()) {
             self.add(path, &Shape::Folder);
         }
-        match std::mem::replace(self, Self::Paths(BTreeSet::new())) {
+        self.sync_added(root, progress)
+    }
+
+    pub fn sync_added(&mut self, root: &Root, progress: &Progress) -> Result<(), Error> {
+        match std::mem::replace(self, Self::nothing()) {
             Self::Everything => fs::syncfs(root).context("sync", root, b""),
             Self::Paths(paths) => paths.iter().try_for_each(|path| {
                 progress.check()?;

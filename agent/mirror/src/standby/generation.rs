@@ -1,0 +1,47 @@
+//! The record of a complete round.
+
+use std::collections::HashSet;
+
+use crate::disk::Root;
+use crate::wire::{Encode, Input, fields};
+use crate::{Error, path, stored};
+
+/// A complete round of a standby.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Generation {
+    pub names: Vec<String>,
+    /// As given to [`Standby::receive`](crate::Standby::receive).
+    pub note: Vec<u8>,
+}
+
+impl Generation {
+    pub(super) fn read(dir: &Root, file: &[u8]) -> Result<Option<Self>, Error> {
+        stored::read(dir, file)?.map(|body| Self::decode(&body).map_err(|_| stored::damaged(dir, file))).transpose()
+    }
+
+    pub(super) fn write(&self, dir: &Root, file: &[u8]) -> Result<(), Error> {
+        let mut body = Vec::new();
+        fields!(&mut body, self.note, self.names.len() as u32);
+        self.names.iter().for_each(|name| name.as_bytes().encode(&mut body));
+        stored::write(dir, file, &body)
+    }
+
+    pub(crate) fn decode(body: &[u8]) -> Result<Self, Error> {
+        const MALFORMED: Error = Error::Invalid("the name of a volume is malformed");
+        let mut input = Input::new(body);
+        let (note, mut names) = (input.read::<&[u8]>()?.to_vec(), Vec::new());
+        for _ in 0..input.read::<u32>()? {
+            names.push(str::from_utf8(input.read()?).map_err(|_| MALFORMED)?.to_owned());
+        }
+        input.finish()?;
+        if find_invalid(&names).is_some() { Err(MALFORMED) } else { Ok(Self { names, note }) }
+    }
+}
+
+/// The first name that occurs twice or cannot be that of a folder.
+pub fn find_invalid(names: &[String]) -> Option<&String> {
+    let mut seen = HashSet::new();
+    names
+        .iter()
+        .find(|name| name.is_empty() || name.contains('/') || !path::is_valid(name.as_bytes()) || !seen.insert(*name))
+}

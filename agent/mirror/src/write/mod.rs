@@ -1,0 +1,11 @@
+//! Changes a copy on the disk. Nothing here knows a table, so the caller has checked the records or made them.
+
+mod folder;
+mod inode;
+mod space;
+mod unsynced;
+
+pub use folder::Writer;
+pub use inode::{OpenInode, Stored};
+pub use space::{check_growth, check_space};
+pub use unsynced::Unsynced;
