@@ -1,4 +1,4 @@
-//! The entry point for fuzzing both parsers.
+//! The entry point for fuzzing the parsers.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -6,27 +6,36 @@ use std::path::Path;
 
 use crate::attributes::Attributes;
 use crate::hash::{Algorithm, Key};
+use crate::local::state;
+use crate::standby::journal;
+use crate::standby::stage::Stage;
 use crate::table::{Block, Shape, Table};
 use crate::wire::{FrameWriter, Record, inventory};
-use crate::{Error, Pass, Progress, Replica, Source};
+use crate::{Error, Generation, Pass, Progress, Replica, Source};
 
-/// Uses `input` as the content of a frame, both of an inventory and of a pass. `scratch` is an empty folder.
+/// Uses `input` as the content of a frame, both of an inventory and of a pass, and as the body of a kept state and of
+/// a generation. `scratch` is an empty folder.
 ///
 /// # Panics
-/// If anything outside the root has changed.
+/// If anything outside the root has changed, or a standby accepts a pass that it cannot apply.
 pub fn check(input: &[u8], scratch: &Path) {
+    _ = (state::decode(input), Generation::decode(input));
     check_stream(&[&(input.len() as u32).to_le_bytes(), input].concat(), scratch);
 }
 
 pub(crate) fn check_stream(stream: &[u8], scratch: &Path) {
     let (root, outside) = (scratch.join("root"), scratch.join("outside"));
+    let (copy, standby) = (scratch.join("copy"), scratch.join("standby"));
     let victim = outside.join("file");
     let prepare = || {
-        fs::create_dir(&root)?;
+        fs::create_dir(&standby)?;
         fs::create_dir(&outside)?;
         fs::write(&victim, "outside")?;
-        fs::write(root.join("file"), "inside")?;
-        symlink("../outside", root.join("out"))
+        [&root, &copy].into_iter().try_for_each(|root| {
+            fs::create_dir(root)?;
+            fs::write(root.join("file"), "inside")?;
+            symlink("../outside", root.join("out"))
+        })
     };
     prepare().expect("the scratch folder can be written");
     let state = || {
@@ -43,7 +52,21 @@ pub(crate) fn check_stream(stream: &[u8], scratch: &Path) {
         _ = source.pass(Pass::Last, &mut std::io::sink(), &progress);
     }
     _ = Replica::open(&root, &progress).expect("the root can be read").apply(&mut &*stream, &progress);
+    check_standby(stream, &copy, &standby);
     assert_eq!(state(), before, "something outside the root has changed");
+}
+
+fn check_standby(mut stream: &[u8], copy: &Path, folder: &Path) {
+    let progress = Progress::default();
+    let mut replica = Replica::open(copy, &progress).expect("the root can be read");
+    let mut stage = Stage::create(folder).expect("the scratch folder can be written");
+    if stage.receive(&mut replica, &mut stream, &progress).and_then(|_| stage.seal(&progress)).is_ok() {
+        match journal::replay(folder, copy, &mut || Ok(())) {
+            // Only root can open an inode of any mode.
+            Err(Error::Disk { cause, .. }) if cause.kind() == std::io::ErrorKind::PermissionDenied => {}
+            result => result.expect("a journal that was accepted can be applied"),
+        }
+    }
 }
 
 /// An inventory and a pass with every kind of record.

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::journal::{Journal, Section};
 use super::names::Names;
-use crate::attributes::Attributes;
+use crate::attributes::{Attributes, MAX_XATTR_BYTES};
 use crate::disk::{Context, Root};
 use crate::hash::BLOCK;
 use crate::replica::BlockList;
@@ -210,19 +210,26 @@ impl Receiver<'_> {
 
     fn close(&mut self, edit: Edit, attributes: Attributes, kind: Pass) -> Result<(), Error> {
         let (changes, inode) = (&mut *self.changes, &mut self.replica.table[edit.id]);
-        if attributes.xattr_bytes() > crate::attributes::MAX_XATTR_BYTES {
+        if attributes.xattr_bytes() > MAX_XATTR_BYTES {
             return Err(Error::Invalid("an inode has more than 512 KiB of extended attributes"));
         }
+        // A name in the stage means nothing to the operator.
+        let name_original = |mut error| {
+            if let Error::Disk { path, .. } | Error::NotStored { path, .. } = &mut error {
+                *path = self.replica.root.shown(&edit.path);
+            }
+            error
+        };
         let stored = match edit.new {
             Some(mut new) => {
-                let stored = new.close(&changes.root, &attributes, kind)?;
+                let stored = new.close(&changes.root, &attributes, kind).map_err(name_original)?;
                 changes.unsynced.add(new.path(), &stored.shape);
                 new.write_rest(&changes.root, &changes.unsynced)?;
                 inode.shape = stored.shape;
                 stored.attributes
             }
             None => {
-                let stored = changes.probe(&inode.shape, edit.size, &attributes, kind)?;
+                let stored = changes.probe(&inode.shape, edit.size, &attributes, kind).map_err(name_original)?;
                 if inode.shape == Shape::Folder {
                     changes.names.set_folder(edit.path, attributes);
                 } else {

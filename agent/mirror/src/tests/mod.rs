@@ -1,9 +1,13 @@
 //! Tests of both sides together, on real folders. What is expected comes from the kernel, by a walk of their own.
 
+mod disk;
 mod failures;
 mod fidelity;
+mod local;
 mod passes;
 mod random;
+mod spool;
+mod standby;
 mod sys;
 mod untrusted;
 mod walk;

@@ -18,7 +18,7 @@ const NAMES: [&str; 9] = ["a", "a.b", "b", "c", "a/a", "a/b", "b/a", "a/a/a", "a
 const SPAN: u64 = 6 * BLOCK;
 
 #[derive(Debug, Clone)]
-enum Change {
+pub enum Change {
     Write { offset: u64, length: u64, seed: u8 },
     Truncate(u64),
     Punch { offset: u64, length: u64 },
@@ -43,12 +43,12 @@ enum Ending {
 }
 
 /// Applies changes. Mappings stay open, so that stores hit pages that are dirty already.
-struct Writer<'a> {
+pub struct Writer<'a> {
     root: &'a Path,
     mappings: Vec<Mapping>,
 }
 
-fn changes(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<(&'static str, Change)>> {
+pub fn changes(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<(&'static str, Change)>> {
     let name = || prop::sample::select(&NAMES[..]);
     let offset = || prop_oneof![0..SPAN, (0..12u64).prop_map(|half| half * BLOCK / 2)];
     let change = prop_oneof![
@@ -69,7 +69,15 @@ fn changes(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<(&'static
     prop::collection::vec((name(), change), count)
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    pub fn new(root: &'a Path) -> Self {
+        Self { root, mappings: Vec::new() }
+    }
+
+    pub fn apply_all(&mut self, changes: &[(&str, Change)]) {
+        changes.iter().for_each(|(name, change)| _ = self.apply(name, change));
+    }
+
     /// Fails where the tree does not suit the change.
     fn apply(&mut self, name: &str, change: &Change) -> io::Result<()> {
         let path = self.root.join(name);
@@ -102,7 +110,7 @@ impl Writer<'_> {
     }
 }
 
-fn populated() -> Folders {
+pub fn populated() -> Folders {
     let folders = Folders::copy_in_memory();
     for (seed, name) in (0..).zip(["a/a/a", "a/b", "b", "c"]) {
         folders.write(name, content(seed, 3 * BLOCK + 9));
@@ -111,7 +119,7 @@ fn populated() -> Folders {
 }
 
 /// Puts each record into a frame of its own, so that a cut can fall between any two.
-fn reframe(mut stream: &[u8]) -> Vec<u8> {
+pub fn reframe(mut stream: &[u8]) -> Vec<u8> {
     let (mut frames, mut pieces) = (crate::wire::FrameReader::new(&mut stream), Vec::new());
     let mut out = crate::wire::FrameWriter::new(&mut pieces);
     while let Ok(mut records) = frames.next() {
@@ -132,9 +140,9 @@ proptest! {
     #[test]
     fn the_copy_equals_the_tree_after_any_changes_and_cuts(rounds in prop::collection::vec((changes(0..12), ending()), 1..7)) {
         let folders = populated();
-        let (mut pair, mut writer) = (folders.open(), Writer { root: &folders.from, mappings: Vec::new() });
+        let (mut pair, mut writer) = (folders.open(), Writer::new(&folders.from));
         for (changes, ending) in rounds {
-            changes.iter().for_each(|(name, change)| _ = writer.apply(name, change));
+            writer.apply_all(&changes);
             match ending {
                 Ending::Live => {
                     pair.settle();
@@ -170,7 +178,7 @@ fn live_passes_succeed_beside_a_writer_and_the_last_pass_makes_the_copy_equal() 
         let (is_stopped, applied) = (AtomicBool::new(false), AtomicUsize::new(0));
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
-                let mut writer = Writer { root: &folders.from, mappings: Vec::new() };
+                let mut writer = Writer::new(&folders.from);
                 for (name, change) in changes.iter().cycle().take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
                     _ = writer.apply(name, change);
                     applied.fetch_add(1, Ordering::Relaxed);

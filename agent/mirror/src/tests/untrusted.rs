@@ -12,7 +12,7 @@ use crate::table::Shape;
 use crate::wire::{FrameWriter, Record};
 
 /// A live pass of `records`.
-fn stream(records: &[Record<'_>]) -> Vec<u8> {
+pub fn stream(records: &[Record<'_>]) -> Vec<u8> {
     let (begin, end) = (Record::Begin { kind: Pass::Live, files: 0, size: 0 }, Record::End { read: 0, digest: None });
     let mut stream = Vec::new();
     let mut out = FrameWriter::new(&mut stream);
@@ -21,7 +21,7 @@ fn stream(records: &[Record<'_>]) -> Vec<u8> {
     stream
 }
 
-fn close(mode: u32) -> Record<'static> {
+pub fn close(mode: u32) -> Record<'static> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     Record::Close { attributes: Attributes { uid, gid, mode, ..Attributes::default() } }
 }
