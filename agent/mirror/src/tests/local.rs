@@ -10,6 +10,8 @@ use super::random::{Writer, changes, populated};
 use super::*;
 use crate::LocalCopy;
 
+type Changes = Vec<(&'static str, random::Change)>;
+
 impl Folders {
     fn open_local(&self) -> LocalCopy {
         let mut copy = LocalCopy::open(&self.from, &self.to, &Progress::default()).unwrap();
@@ -40,7 +42,7 @@ fn ctime(path: &Path) -> (i64, i64) {
 }
 
 /// Changes the tree before each pass, and opens the copy again for each round.
-fn run_rounds(folders: &Folders, rounds: Vec<([Vec<(&'static str, random::Change)>; 2], bool)>) {
+fn run_rounds(folders: &Folders, rounds: Vec<([Changes; 2], bool)>) {
     let (mut writer, progress) = (Writer::new(&folders.from), Progress::default());
     for (batches, keep_state) in rounds {
         let mut copy = folders.open_local();

@@ -52,8 +52,16 @@ impl Folders {
         Self::with_copy_in(memory_folder())
     }
 
+    /// No file of the source is ever settled there.
+    fn in_memory() -> Self {
+        Self::within(memory_folder(), memory_folder())
+    }
+
     fn with_copy_in(second: TempDir) -> Self {
-        let first = tempfile::tempdir().unwrap();
+        Self::within(tempfile::tempdir().unwrap(), second)
+    }
+
+    fn within(first: TempDir, second: TempDir) -> Self {
         let (from, to) = (first.path().join("from"), second.path().join("to"));
         fs::create_dir(&from).unwrap();
         Self { from, to, _scratch: [first, second] }

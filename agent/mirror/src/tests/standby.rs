@@ -45,7 +45,7 @@ impl Group {
     }
 
     fn in_memory() -> Self {
-        Self::new(Folders::copy_in_memory())
+        Self::new(Folders::in_memory())
     }
 
     fn open(&self) -> Session {
@@ -213,7 +213,7 @@ fn a_group_recovers_from_a_power_failure() {
         let disk = Disk::new(kind);
         let new = || {
             let to = tempfile::tempdir_in(&disk.path).unwrap().keep();
-            Group::new(Folders { to, ..Folders::copy_in_memory() })
+            Group::new(Folders { to, ..Folders::in_memory() })
         };
         interrupt_everywhere(new, 3, |steps| disk.lose_power(steps % 2 == 1));
     }
@@ -281,7 +281,7 @@ fn what_could_not_be_applied_is_refused_before_the_commit() {
 
 #[test]
 fn idle_files_are_not_read_in_later_rounds() {
-    let group = Group::in_memory();
+    let group = Group::new(Folders::copy_in_memory());
     let mut session = group.open();
     group.round(&mut session, b"");
     let round = group.send(&mut session, || drop(group.folders.write("one/b", "busy")));
