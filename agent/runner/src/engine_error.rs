@@ -77,6 +77,7 @@ pub fn volume(error: VolumeError) -> EngineError {
         VolumeError::InUse { .. }
         | VolumeError::OtherDriver { .. }
         | VolumeError::Sealed(_)
+        | VolumeError::NoLease(_)
         | VolumeError::Immovable { .. } => EngineError::Conflict(error.to_string()),
         // The client needs the kernel's reason to correct its request.
         VolumeError::Mount { .. } => {

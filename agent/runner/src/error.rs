@@ -38,6 +38,7 @@ impl RunError {
                 VolumeError::Mount { .. }
                 | VolumeError::Plugin { .. }
                 | VolumeError::Storage { .. }
+                | VolumeError::NoLease(_)
                 | VolumeError::Sealed(_) => true,
                 VolumeError::NotFound(_)
                 | VolumeError::InvalidName(_)

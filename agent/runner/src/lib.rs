@@ -19,6 +19,7 @@ mod defaults;
 pub mod engine_error;
 mod error;
 pub mod etc;
+mod freeze;
 pub mod links;
 mod locks;
 mod mounts;
@@ -27,6 +28,7 @@ mod owner;
 mod release;
 pub mod sandbox_socket;
 mod start;
+mod volume_lease;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -38,9 +40,12 @@ use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ContainerStatus;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 
+pub use skep_engine::containers::boot_time;
+
 pub use self::connection::Connection;
 pub use self::defaults::ContainerDefaults;
 pub use self::error::RunError;
+pub use self::freeze::Frozen;
 pub use self::locks::KeyLocks;
 pub use self::network::NetworkLayer;
 pub use self::owner::Owner;
@@ -66,6 +71,8 @@ pub struct Runner {
     /// By name. Shared while a container that uses the volume is created or started; locked to unmount or remove the
     /// volume.
     volume_locks: Arc<KeyLocks<String>>,
+    /// By volume. Locked while it is changed whether the volume requires a lease.
+    lease_locks: Arc<KeyLocks<String>>,
     leases: Arc<Mutex<BTreeMap<ContainerId, Lease>>>,
     defaults: Arc<ContainerDefaults>,
 }
@@ -85,6 +92,7 @@ impl Runner {
     /// Holds the images of all containers that exist. Unused images may be removed only after this.
     pub fn new(parts: RunnerParts) -> Self {
         let RunnerParts { images, containers, volumes, network } = parts;
+        containers.enforce_leases(volumes.leases().clone());
         let leases =
             containers.list(true).iter().map(|found| (found.config.id, release::lease_of(&images, found))).collect();
         Self {
@@ -94,6 +102,7 @@ impl Runner {
             network,
             owners: Arc::default(),
             volume_locks: Arc::default(),
+            lease_locks: Arc::default(),
             leases: Arc::new(Mutex::new(leases)),
             defaults: Arc::default(),
         }

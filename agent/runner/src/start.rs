@@ -10,7 +10,6 @@ use skep_proto::model::engine::Container;
 
 use super::etc::{self, NodeEtc};
 use super::links::Linked;
-use super::release::volumes_of;
 use super::{Connection, Owner, RunError, Runner, mounts};
 
 /// A start of a container that exists. All else is in its configuration.
@@ -53,7 +52,7 @@ impl Runner {
     /// then.
     pub async fn start(&self, guard: impl Send + 'static, start: Start) -> Result<bool, RunError> {
         let container = self.containers.inspect(start.container)?;
-        let volumes = self.share_volumes(volumes_of(&container).map(str::to_owned).collect()).await;
+        let volumes = self.share_leased_volumes(&container).await?;
         self.mount_volumes(&container).await?;
         let etc = self.etc(&container, &start).await?;
         let Start { container: id, connection, files, again, ipc_of, linked, .. } = start;

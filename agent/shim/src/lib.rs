@@ -1,16 +1,18 @@
 //! The parent and reaper of one container, and the program of the built-in image. [`main`] is the program `skep-shim`;
-//! the daemon uses only [`protocol`] and [`cgroup`].
+//! the daemon uses only [`protocol`], [`cgroup`] and [`clock`].
 //!
 //! ```text
 //! skep-shim run DIR          the shim of the container whose run directory is DIR
 //! skep-shim init -- WORD…    pid 1 of a container with `--init`: starts the command, reaps orphans
 //! skep-shim compress         compresses standard input, a rotated log file, to standard output
+//! skep-shim guard            kills a leased container when its shim dies
 //! skep-shim whoami [...]     an HTTP server that reports its own identity and its client
 //! sh -c 'whoami ...'         the same, in the built-in image
 //! ```
 
 mod apparmor;
 pub mod cgroup;
+pub mod clock;
 mod devices;
 mod init;
 mod launch;
@@ -38,6 +40,7 @@ pub fn main() -> ExitCode {
     let outcome = match words.split_first() {
         Some((mode, [dir])) if mode == "run" => run::run(Path::new(dir)).map_err(|e| e.to_string()),
         Some((mode, [])) if mode == "compress" => run::compress().map_err(|e| e.to_string()),
+        Some((mode, [])) if mode == "guard" => run::guard().map_err(|e| e.to_string()),
         Some((mode, words)) if mode == "init" => return init::main(words),
         Some((mode, options)) if mode == "whoami" => return whoami::main(options),
         _ => {

@@ -5,9 +5,13 @@
 //! and [`CloseStdin`], and the shim sends [`Output`] and finally [`Exited`]. [`Watch`] turns the connection into a list
 //! of events. Every request has the protocol's version, because a shim may be older than the daemon.
 
+mod freeze;
+
 use std::io;
 
 use prost::Message;
+
+pub use self::freeze::{Freeze, FrozenFor, FrozenSince, Leases, Pause, Thaw, UNSUPPORTED};
 
 /// Version of this protocol. A daemon also supports the versions of the two previous releases.
 pub const VERSION: u32 = 1;
@@ -149,7 +153,7 @@ pub struct Request {
     /// [`VERSION`].
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    #[prost(oneof = "Op", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Op", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub op: Option<Op>,
 }
 
@@ -182,6 +186,22 @@ pub enum Op {
     /// Bytes for standard input; only on a stream, without an answer.
     #[prost(message, tag = "10")]
     Stdin(Stdin),
+    /// Pauses or unpauses the container. Answer: [`Done`], for a pause when it is frozen.
+    #[prost(message, tag = "11")]
+    Pause(Pause),
+    /// Freezes the container until [`Thaw`], the end of this connection or the time limit. Answer: [`Done`], when it is
+    /// frozen.
+    #[prost(message, tag = "12")]
+    Freeze(Freeze),
+    /// Ends this connection's freeze. Answer: [`Done`], only if the container has not run since.
+    #[prost(message, tag = "13")]
+    Thaw(Thaw),
+    /// Sets the leases without which the container is frozen. Answer: [`Done`].
+    #[prost(message, tag = "14")]
+    Leases(Leases),
+    /// Asks how long freezes and expired leases have stopped the container. Answer: [`FrozenFor`].
+    #[prost(message, tag = "15")]
+    FrozenSince(FrozenSince),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -197,6 +217,9 @@ pub struct Kill {
     pub exec: String,
     #[prost(int32, tag = "2")]
     pub signal: i32,
+    /// The signal is meant to end the container: it ends freezes, and becomes SIGKILL while a lease is expired.
+    #[prost(bool, tag = "3")]
+    pub is_stop: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -289,7 +312,7 @@ pub struct Stdin {
 /// A message from the shim.
 #[derive(Clone, PartialEq, Message)]
 pub struct Reply {
-    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub answer: Option<Answer>,
 }
 
@@ -309,6 +332,8 @@ pub enum Answer {
     /// A process has ended.
     #[prost(message, tag = "6")]
     Exited(Exited),
+    #[prost(message, tag = "7")]
+    FrozenFor(FrozenFor),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -409,7 +434,7 @@ mod tests {
 
     #[test]
     fn a_frame_is_removed_only_when_it_is_complete() {
-        let request = Request::new(Op::Kill(Kill { exec: String::new(), signal: 15 }));
+        let request = Request::new(Op::Kill(Kill { exec: String::new(), signal: 15, is_stop: true }));
         let mut bytes = Vec::new();
         put_frame(&mut bytes, &request);
         let whole = bytes.clone();

@@ -1,4 +1,4 @@
-//! System calls without a safe wrapper: fork, execve, signal handling, signalfd, loading of filters and BPF programs.
+//! System calls without a safe wrapper: fork, execve, signal handling, signalfd, timerfd, loading of filters and BPF programs.
 #![allow(unsafe_code)] // These calls have no safe form; each use says why it is sound here.
 
 use std::convert::Infallible;
@@ -6,6 +6,7 @@ use std::ffi::{CString, c_int};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::time::Duration;
 
 use libc::sock_filter;
 use rustix::process::Pid;
@@ -63,6 +64,41 @@ pub fn signal_fd() -> io::Result<OwnedFd> {
     }
     // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Reads `CLOCK_BOOTTIME`.
+pub fn boot_time() -> Duration {
+    let mut now = timespec(Duration::ZERO);
+    // SAFETY: the struct outlives the call. It fails only for an unknown clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut now) };
+    Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or_default())
+}
+
+/// A timer on `CLOCK_BOOTTIME`. The timeout of poll(2) would not count the time of a suspend.
+pub fn boot_timer() -> io::Result<OwnedFd> {
+    // SAFETY: the call takes no pointers.
+    let fd = unsafe { libc::timerfd_create(libc::CLOCK_BOOTTIME, libc::TFD_CLOEXEC) };
+    if fd < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is new and has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Makes a timer readable from a reading of its clock on; `None` for never.
+pub fn set_timer(timer: &OwnedFd, at: Option<Duration>) -> io::Result<()> {
+    let value = libc::itimerspec { it_interval: timespec(Duration::ZERO), it_value: timespec(at.unwrap_or_default()) };
+    let (fd, old) = (timer.as_raw_fd(), std::ptr::null_mut());
+    // SAFETY: the struct is initialised and only read; no old value is requested.
+    let rc = unsafe { libc::timerfd_settime(fd, libc::TFD_TIMER_ABSTIME, &raw const value, old) };
+    if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+fn timespec(time: Duration) -> libc::timespec {
+    libc::timespec {
+        tv_sec: libc::time_t::try_from(time.as_secs()).unwrap_or(libc::time_t::MAX),
+        tv_nsec: time.subsec_nanos().into(),
+    }
 }
 
 fn signal_set(signals: &[c_int]) -> libc::sigset_t {
@@ -133,11 +169,8 @@ impl EndSignals {
     }
 
     /// Waits for a signal; `false` on timeout.
-    pub fn wait(&self, limit: std::time::Duration) -> bool {
-        let limit = libc::timespec {
-            tv_sec: libc::time_t::try_from(limit.as_secs()).unwrap_or(libc::time_t::MAX),
-            tv_nsec: limit.subsec_nanos().into(),
-        };
+    pub fn wait(&self, limit: Duration) -> bool {
+        let limit = timespec(limit);
         // SAFETY: set and limit are initialised and only read; no signal information is requested.
         unsafe { libc::sigtimedwait(&raw const self.0, std::ptr::null_mut(), &raw const limit) > 0 }
     }

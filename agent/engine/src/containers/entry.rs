@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use skep_proto::model::engine::{Container, ContainerRestart, ContainerState, ContainerStatus, OverlayDirs};
@@ -36,6 +37,10 @@ pub struct Entry {
     /// Held by every operation that changes the container's processes.
     pub run_state: tokio::sync::Mutex<RunState>,
     pub progress: watch::Sender<Progress>,
+    /// Number of freezes of its volumes. The restart policy waits for their end.
+    pub freezes: AtomicUsize,
+    /// Held while leases are read and sent to the shim, so that they arrive in order. Locked after `run_state`.
+    pub sending_leases: tokio::sync::Mutex<()>,
     /// Results of the probes.
     pub health: watch::Sender<Option<Health>>,
     /// Its file system, open for clients that copy files.
@@ -86,6 +91,8 @@ impl Entry {
             run_state: tokio::sync::Mutex::default(),
             progress: watch::Sender::new(progress),
             health: watch::Sender::new(record.health.map(health::unprobed)),
+            freezes: AtomicUsize::new(0),
+            sending_leases: tokio::sync::Mutex::default(),
             views: Views::default(),
             root: Mutex::default(),
             record: Mutex::new(record),

@@ -16,7 +16,7 @@ use super::entry::Entry;
 use super::exec::refusal;
 use super::shim::{Connection, ShimError};
 use super::streams::StreamSelection;
-use super::{ContainerError, Containers};
+use super::{ContainerError, Containers, boot_time};
 use crate::runtime::health::{Check, Output, timed_out, unprobed};
 
 impl Containers {
@@ -44,8 +44,10 @@ impl Containers {
             // A paused container cannot answer, which does not make it unhealthy.
             if is_running(&entry) {
                 let ran = self.running_time(&entry);
+                let began = boot_time();
                 let result = self.probe_with(&entry, &check.command, check.timeout).await;
-                if is_running(&entry) {
+                let is_excused = result.exit_code != 0 && self.was_frozen_since(entry.id, began).await;
+                if is_running(&entry) && !is_excused {
                     entry.record_probe(|health| check.judge(health, ran, result));
                 }
             }
@@ -114,7 +116,11 @@ impl Containers {
             match answer {
                 Answer::Output(piece) => output.push(&piece.bytes),
                 Answer::Exited(exited) => return Ok(exited.exit.map_or(-1, |exit| exit.code)),
-                Answer::Done(_) | Answer::Refused(_) | Answer::Started(_) | Answer::Status(_) => {}
+                Answer::Done(_)
+                | Answer::Refused(_)
+                | Answer::Started(_)
+                | Answer::Status(_)
+                | Answer::FrozenFor(_) => {}
             }
         }
         Err(failed(ShimError::Disconnected(std::io::ErrorKind::UnexpectedEof.into())))

@@ -15,8 +15,10 @@ mod etc;
 mod exec;
 mod files;
 mod filesystem;
+mod freeze;
 mod health;
 mod joined;
+mod lease;
 mod lifecycle;
 mod load;
 mod log;
@@ -39,7 +41,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use skep_io::thread::blocking;
 use skep_proto::model::container::Driver;
@@ -47,8 +49,11 @@ use skep_proto::model::engine::{Container, ContainerConfig, ImageConfig, Network
 use skep_proto::model::{ContainerId, Health, Timestamp};
 use tokio::sync::{Semaphore, broadcast, watch};
 
+pub use skep_shim::clock::boot_time;
+
 use self::entry::Entry;
 pub use self::filesystem::Changed;
+pub use self::freeze::Frozen;
 use self::record::Record;
 use self::spawn::Shims;
 pub use self::stats::Reading;
@@ -58,6 +63,7 @@ use crate::runtime::cgroups::Cgroups;
 use crate::runtime::programs::Runtimes;
 use crate::runtime::rootfs::OverlayApi;
 use crate::runtime::warmup::Warmup;
+use crate::volumes::Leases;
 
 /// Events that a subscriber may lag behind.
 const EVENTS: usize = 1024;
@@ -266,6 +272,7 @@ struct Inner {
     execs: Mutex<HashMap<String, Arc<exec::Session>>>,
     watched: stats::Watched,
     loads: load::Loads,
+    leases: OnceLock<Leases>,
     /// The node's memory in bytes.
     memory: u64,
     /// Counts removals, for unique directory names.
@@ -298,6 +305,7 @@ impl Containers {
             execs: Mutex::default(),
             watched: stats::Watched::default(),
             loads: load::Loads::default(),
+            leases: OnceLock::new(),
             memory: node_memory(),
             removals: AtomicU64::default(),
             events: broadcast::channel(EVENTS).0,

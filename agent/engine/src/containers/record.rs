@@ -114,6 +114,11 @@ impl Record {
         self.mounts.iter().any(|mount| mount.kind == "volume" && mount.name == name)
     }
 
+    /// Names of the volumes that are mounted for writing.
+    pub fn written_volumes(&self) -> impl Iterator<Item = &str> {
+        self.mounts.iter().filter(|mount| mount.kind == "volume" && mount.writable).map(|mount| mount.name.as_str())
+    }
+
     /// Reads the record in `dir`.
     ///
     /// # Errors

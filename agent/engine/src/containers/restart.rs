@@ -2,6 +2,7 @@
 //! sidecars.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use skep_proto::model::ContainerId;
@@ -64,10 +65,17 @@ impl Containers {
         let containers = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
-            let mut run_state = entry.run_state.lock().await;
-            if run_state.removed || entry.state().status != ContainerStatus::Restarting {
-                return;
-            }
+            let mut run_state = loop {
+                let run_state = entry.run_state.lock().await;
+                if run_state.removed || entry.state().status != ContainerStatus::Restarting {
+                    return;
+                }
+                if entry.freezes.load(Ordering::SeqCst) == 0 && containers.has_leases(&entry) {
+                    break run_state;
+                }
+                drop(run_state);
+                tokio::time::sleep(FIRST).await;
+            };
             let options = run_state.options.clone();
             entry.update(|r| r.restart_count += 1);
             if let Err(error) = containers.start_locked(&entry, &mut run_state, options).await {

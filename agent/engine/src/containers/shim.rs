@@ -4,13 +4,17 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use prost::Message;
-use skep_shim::protocol::{Answer, MAX_FRAME, Op, Reply, Request, SOCKET, put_frame};
+use skep_shim::protocol::{Answer, MAX_FRAME, Op, Reply, Request, SOCKET, UNSUPPORTED, put_frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+
+/// How long a shim may take to answer a request about its freezer, on an overloaded node.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ShimError {
@@ -23,6 +27,13 @@ pub enum ShimError {
     /// The answer does not belong to the request.
     #[error("the container's shim gave an unexpected answer")]
     Unexpected,
+}
+
+impl ShimError {
+    /// Whether the shim is of a release that does not know the request.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Self::Refused(text) if text == UNSUPPORTED)
+    }
 }
 
 impl From<io::Error> for ShimError {

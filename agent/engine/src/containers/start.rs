@@ -134,7 +134,14 @@ impl Containers {
             connection.ask(Op::Attach(attach)).await.map_err(failed)?;
             tokio::spawn(pump(connection, client, |_| ()));
         }
-        let answer = Connection::open(&run).await.map_err(failed)?.ask(Op::Start(Start {})).await.map_err(failed)?;
+        let mut shim = Connection::open(&run).await.map_err(failed)?;
+        // Until the container is recorded as running, so that it misses no change of its leases.
+        let _sending = entry.sending_leases.lock().await;
+        let leases = self.leases_of(entry);
+        if !leases.until_nanos.is_empty() {
+            shim.ask(Op::Leases(leases)).await.map_err(failed)?;
+        }
+        let answer = shim.ask(Op::Start(Start {})).await.map_err(failed)?;
         let Answer::Started(started) = answer else { return Err(failed(ShimError::Unexpected)) };
         unmount_on_node(entry, run_state);
         self.record_running(entry, started.pid, started.at_nanos);

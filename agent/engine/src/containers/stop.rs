@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ContainerStatus;
-use skep_shim::protocol::{Kill, Op};
+use skep_shim::protocol::{Kill, Op, Pause};
 
 use super::entry::Entry;
-use super::shim::{Connection, ShimError};
+use super::shim::{ANSWER_TIMEOUT, Connection, ShimError};
 use super::{ContainerError, Containers, EventKind, blocking};
 
 /// Docker's grace period between the stop signal and SIGKILL.
@@ -57,16 +58,16 @@ impl Containers {
         let grace = grace.or(record.config.spec.stop_grace).unwrap_or(STOP_GRACE);
         if record.state.status == ContainerStatus::Paused {
             // A frozen process handles no signal until it is thawed.
-            self.pause(id, false).await?;
+            self.unpause_to_end(id).await?;
         }
         // The container may have exited already, which the wait below reports.
-        let _ = self.signal(&entry, signal).await;
+        let _ = self.signal(&entry, signal, true).await;
         let ended = async |progress: &mut tokio::sync::watch::Receiver<_>| {
             let over = |p: &super::entry::Progress| p.exits > exits || p.removed;
             progress.wait_for(over).await.map(drop)
         };
         if tokio::time::timeout(grace, ended(&mut progress)).await.is_err() {
-            let _ = self.signal(&entry, libc::SIGKILL).await;
+            let _ = self.signal(&entry, libc::SIGKILL, true).await;
             if tokio::time::timeout(KILL_TIMEOUT, ended(&mut progress)).await.is_err() {
                 let text = format!("cannot stop container: {id}: it did not end after SIGKILL");
                 return Err(ContainerError::internal("stopping a container", std::io::Error::other(text)));
@@ -95,9 +96,9 @@ impl Containers {
         if ends {
             entry.mark_stopped();
         }
-        self.signal(&entry, signal).await?;
+        self.signal(&entry, signal, ends).await?;
         if signal == libc::SIGKILL && record.state.status == ContainerStatus::Paused {
-            self.pause(id, false).await?;
+            self.unpause_to_end(id).await?;
         }
         if signal == libc::SIGKILL {
             let mut progress = entry.progress.subscribe();
@@ -107,8 +108,47 @@ impl Containers {
         Ok(())
     }
 
-    async fn signal(&self, entry: &Entry, signal: i32) -> Result<(), ContainerError> {
-        let kill = Op::Kill(Kill { exec: String::new(), signal });
+    /// Kills all containers that have the volume, frozen or not, and waits for their end.
+    ///
+    /// # Errors
+    /// When a container does not end.
+    pub async fn kill_volume_users(&self, volume: &str) -> Result<(), ContainerError> {
+        let mut users = self.entries();
+        users.retain(|entry| entry.read(|record| record.has_volume(volume)));
+        let kills = users.into_iter().map(|entry| async move {
+            tokio::time::timeout(KILL_TIMEOUT, self.kill_and_wait(&entry)).await.unwrap_or_else(|_| {
+                let text = format!("the container {} did not end after SIGKILL", entry.record().config.name);
+                Err(ContainerError::internal("killing a container", std::io::Error::other(text)))
+            })
+        });
+        join_all(kills).await.into_iter().collect()
+    }
+
+    async fn kill_and_wait(&self, entry: &Entry) -> Result<(), ContainerError> {
+        // A start in progress ends first.
+        drop(entry.run_state.lock().await);
+        let mut progress = entry.progress.subscribe();
+        let exits = progress.borrow().exits;
+        match self.kill(entry.id, libc::SIGKILL).await {
+            // It does not run, or has just ended.
+            Ok(()) | Err(ContainerError::Conflict(_) | ContainerError::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+        // The entry keeps the sender.
+        let _ = progress.wait_for(|p| !p.running || p.exits > exits).await;
+        Ok(())
+    }
+
+    /// The container may end at any moment, which is no error here.
+    async fn unpause_to_end(&self, id: ContainerId) -> Result<(), ContainerError> {
+        match self.pause(id, false).await {
+            Err(ContainerError::Conflict(_) | ContainerError::NotFound(_)) => Ok(()),
+            other => other,
+        }
+    }
+
+    async fn signal(&self, entry: &Entry, signal: i32, is_stop: bool) -> Result<(), ContainerError> {
+        let kill = Op::Kill(Kill { exec: String::new(), signal, is_stop });
         self.publish(entry.id, EventKind::Kill { signal });
         match Connection::open(&entry.paths.run()).await {
             Ok(mut shim) => match shim.ask(kill).await {
@@ -137,14 +177,33 @@ impl Containers {
         if let Some(text) = conflict {
             return Err(ContainerError::Conflict(text));
         }
-        let (cgroups, name) = (self.cgroups_of(&entry), id.to_string());
-        blocking(move || {
-            cgroups.freeze(&name, paused).map_err(|e| ContainerError::internal("freezing or thawing the container", e))
-        })
-        .await?;
+        if let Err(error) = self.set_paused(&entry, paused).await {
+            if paused {
+                // Otherwise the processes that did freeze would stay frozen.
+                let _ = self.set_paused(&entry, false).await;
+            }
+            return Err(error);
+        }
         let status = if paused { ContainerStatus::Paused } else { ContainerStatus::Running };
         entry.update(|r| r.state.status = status);
         self.publish(id, if paused { EventKind::Pause } else { EventKind::Unpause });
         Ok(())
+    }
+
+    /// Through the shim, which has other reasons to keep the container frozen.
+    pub(super) async fn set_paused(&self, entry: &Entry, is_paused: bool) -> Result<(), ContainerError> {
+        let failed = |e| ContainerError::internal("freezing or thawing the container", e);
+        let ask = async { Connection::open(&entry.paths.run()).await?.ask(Op::Pause(Pause { is_paused })).await };
+        match tokio::time::timeout(ANSWER_TIMEOUT, ask).await.map_err(|e| failed(e.into()))? {
+            Ok(_) => Ok(()),
+            Err(error) if error.is_unsupported() => {
+                let (cgroups, name) = (self.cgroups_of(entry), entry.id.to_string());
+                blocking(move || cgroups.freeze(&name, is_paused).map_err(failed)).await
+            }
+            Err(ShimError::Disconnected(_)) => {
+                Err(ContainerError::Conflict(format!("Container {} is not running", entry.id)))
+            }
+            Err(error) => Err(failed(std::io::Error::other(error))),
+        }
     }
 }

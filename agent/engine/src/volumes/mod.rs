@@ -6,11 +6,13 @@
 //! volumes/<name>/plugin.json    the same of a volume whose content a plugin has; earlier releases leave it alone
 //! volumes/<name>/mounted        where the plugin has mounted it, and since which boot
 //! volumes/<name>/sealed         the epoch of a move, while no container may use the volume
+//! volumes/<name>/leased         exists if containers may write to the volume only under a lease
 //! volumes/.replicas/<name>/     a copy that is being received, or has moved away
 //! volumes/.tmp-<random>         being created or removed; deleted at open
 //! ```
 //! rename(2) creates and removes a volume atomically, so a volume under its name is complete.
 
+mod lease;
 mod mount;
 mod moves;
 mod options;
@@ -37,6 +39,7 @@ use tokio::sync::{Notify, watch};
 
 pub use skep_proto::model::container::ANONYMOUS_VOLUME as ANONYMOUS;
 
+pub use self::lease::Leases;
 pub use crate::images::Clock;
 use crate::remove::remove_tree;
 
@@ -77,6 +80,8 @@ pub enum VolumeError {
         "the volume {0} is sealed for a move to or from another node; if `skep volume ls --cluster` shows none, `skep volume use {0} NODE` opens it, and `docker volume rm --force {0}` removes it"
     )]
     Sealed(String),
+    #[error("the volume {0} has no lease: this node reaches neither the managers nor the volume's standbys")]
+    NoLease(String),
     #[error("the volume {name} cannot move: {why}")]
     Immovable { name: String, why: &'static str },
     /// The mount that the volume's options describe failed.
@@ -123,6 +128,7 @@ struct Inner {
     plugins: plugin::Places,
     /// The epochs of sealed volumes. Locked after `volumes`.
     seals: Mutex<BTreeMap<String, u64>>,
+    leases: Leases,
     /// A move has brought or taken a volume.
     moved: Notify,
     /// Of the replicas that are being received.
@@ -152,9 +158,10 @@ impl Volumes {
             create_dir(&root)?;
             let volumes = read_all(&root)?;
             let plugins = plugin::Places::default();
+            let leases = Leases::read(&root, volumes.keys());
             let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
             let (mounting, moved, progress) = Default::default();
-            Ok(Self(Arc::new(Inner { root, clock, volumes, mounting, plugins, seals, moved, progress })))
+            Ok(Self(Arc::new(Inner { root, clock, volumes, mounting, plugins, seals, leases, moved, progress })))
         })
         .await
     }
@@ -350,6 +357,8 @@ impl Inner {
         let metadata = Metadata { format: 1, created_at: (self.clock)(), labels, options, driver };
         let text = serde_json::to_vec(&metadata).expect("maps of text are JSON");
         fs::write(&path, text).map_err(|e| storage("write", &path, e))?;
+        // A replica may have been a leased volume.
+        lease::remove_mark(tmp)?;
         for flushed in [&*path, tmp] {
             sync(flushed)?;
         }
@@ -401,6 +410,7 @@ impl Inner {
     fn forget(&self, volumes: &mut BTreeMap<String, Volume>, name: &str) {
         volumes.remove(name);
         self.seals().remove(name);
+        self.leases.forget(name);
     }
 
     fn tmp(&self) -> PathBuf {

@@ -5,6 +5,7 @@ mod support;
 
 mod containers;
 mod files;
+mod freeze;
 mod images;
 mod isolation;
 mod mounts;

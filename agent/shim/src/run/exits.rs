@@ -16,6 +16,7 @@ impl Shim {
     pub(super) fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let Some(code) = exit_code(status) else { continue };
+            self.freezing.reaped(pid, code);
             if self.log.as_mut().is_some_and(|log| log.reaped(pid, code)) {
                 continue;
             }
@@ -67,6 +68,7 @@ impl Shim {
         if let Some(Client { role: Role::Stream { stdin: true, .. }, .. }) = self.clients.get(&id) {
             self.end_input(id);
         }
+        self.freezing.client_left(id);
         self.clients.remove(&id);
     }
 
@@ -76,6 +78,7 @@ impl Shim {
         let code = process.exit.unwrap_or_default();
         let exit = ExitRecord { format: FORMAT, code, oom: id == INIT && self.was_oom(), at_nanos: time::now_nanos() };
         if id == INIT {
+            self.freezing.end();
             if let Some(log) = &mut self.log {
                 log.close();
             }

@@ -9,6 +9,7 @@ mod client;
 mod create;
 mod exec;
 mod exits;
+mod freeze;
 mod log;
 mod process;
 mod program;
@@ -30,6 +31,8 @@ use rustix::process::Pid;
 
 use self::client::{Client, MAX_UNSENT, Role};
 use self::create::{CONSOLE_SOCKET, ChildStreams};
+use self::freeze::Freezing;
+pub use self::freeze::guard;
 use self::log::Log;
 pub use self::log::compress;
 use self::process::{MAX_INPUT, Process, Report, read_report};
@@ -111,12 +114,14 @@ struct Shim {
     unclaimed_exits: Vec<(Pid, i32)>,
     /// When the container ended. From then on the shim only notifies its clients.
     ended: Option<Instant>,
+    freezing: Freezing,
     buffer: Vec<u8>,
 }
 
 /// The owner of a descriptor in the poll set.
 enum Source {
     Signals,
+    Timer,
     Listener,
     Client(u32),
     Output(u32, usize),
@@ -141,6 +146,7 @@ impl Shim {
             started_at: None,
             unclaimed_exits: Vec::new(),
             ended: None,
+            freezing: Freezing::default(),
             buffer: vec![0; 32 * 1024],
         })
     }
@@ -184,6 +190,7 @@ impl Shim {
             self.wait()?;
             self.reap();
             self.handle_exits();
+            self.enforce();
             if let Some(since) = self.ended
                 && (self.clients.is_empty() || since.elapsed() > DRAIN_TIMEOUT)
             {
@@ -212,6 +219,8 @@ impl Shim {
             }
             match source {
                 Source::Signals => drop(rustix::io::read(&self.signals, &mut [0; 128])),
+                // Every turn of the loop enforces the deadlines.
+                Source::Timer => {}
                 Source::Listener => self.accept(),
                 Source::Client(id) => self.serve_client(id, ready),
                 Source::Output(id, stream) => self.read_output(id, stream),
@@ -233,6 +242,9 @@ impl Shim {
             fds.push(PollFd::from_borrowed_fd(fd, flags));
         };
         add(Source::Signals, self.signals.as_fd(), PollFlags::IN);
+        if let Some(timer) = self.freezing.timer() {
+            add(Source::Timer, timer, PollFlags::IN);
+        }
         if self.ended.is_none() {
             add(Source::Listener, self.listener.as_fd(), PollFlags::IN);
         }

@@ -5,7 +5,9 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-use crate::protocol::{Answer, Attach, Done, Exec, Kill, Op, Refused, Request, Resize, Started, Status, VERSION};
+use crate::protocol::{
+    Answer, Attach, Done, Exec, Kill, Op, Refused, Request, Resize, Started, Status, UNSUPPORTED, VERSION,
+};
 
 use super::client::Role;
 use super::create::START_SOCKET;
@@ -18,7 +20,7 @@ impl Shim {
             _ if request.version > VERSION => {
                 refused(&format!("the request has version {}, but this shim only supports {VERSION}", request.version))
             }
-            None => refused("this shim does not support the request"),
+            None => refused(UNSUPPORTED),
             Some(Op::Stdin(bytes)) => return self.take_input(id, &bytes.bytes),
             Some(Op::CloseStdin(_)) => return self.end_input(id),
             Some(Op::Start(_)) => self.start(),
@@ -26,11 +28,27 @@ impl Shim {
             Some(Op::Kill(kill)) => self.kill(&kill),
             Some(Op::Attach(attach)) => self.attach(id, &attach),
             Some(Op::Resize(resize)) => self.resize(&resize),
+            Some(Op::Exec(exec)) if !self.freezing.may_run() => return self.freezing.defer(id, exec),
             Some(Op::Exec(exec)) => match self.exec(id, &exec) {
                 Ok(()) => return,
                 Err(text) => refused(&text),
             },
             Some(Op::Shutdown(_)) => return self.shut_down(),
+            Some(Op::Pause(pause)) => match self.pause(id, &pause) {
+                Ok(Some(answer)) => answer,
+                Ok(None) => return,
+                Err(text) => refused(&text),
+            },
+            Some(Op::Freeze(freeze)) => match self.freeze(id, &freeze) {
+                Ok(()) => return,
+                Err(text) => refused(&text),
+            },
+            Some(Op::Thaw(_)) => self.freezing.thaw(id),
+            Some(Op::Leases(leases)) => match self.set_leases(leases) {
+                Ok(()) => Answer::Done(Done {}),
+                Err(text) => refused(&text),
+            },
+            Some(Op::FrozenSince(since)) => self.freezing.frozen_for(&since),
         };
         if let Some(client) = self.clients.get_mut(&id) {
             client.answer(answer);
@@ -45,6 +63,9 @@ impl Shim {
             return refused("the container has ended");
         };
         if self.started_at.is_none() {
+            if !self.freezing.may_run() {
+                return refused("the lease of a volume has expired");
+            }
             let started = if self.params.runtime.is_empty() {
                 // The container's init waits for this connection. The path is relative, because a socket's address is
                 // limited to 108 bytes.
@@ -78,8 +99,15 @@ impl Shim {
     }
 
     pub(super) fn kill(&mut self, kill: &Kill) -> Answer {
-        match self.by_exec(&kill.exec).map(|p| p.kill(kill.signal)) {
-            Some(Ok(())) => Answer::Done(Done {}),
+        let is_init = kill.exec.is_empty();
+        let signal = if is_init { self.freezing.signal_for(kill) } else { kill.signal };
+        match self.by_exec(&kill.exec).map(|p| p.kill(signal)) {
+            Some(Ok(())) => {
+                if is_init {
+                    self.freezing.signalled(signal, kill.is_stop);
+                }
+                Answer::Done(Done {})
+            }
             Some(Err(e)) => refused(&e.to_string()),
             None => refused("process already finished"),
         }
@@ -136,6 +164,7 @@ impl Shim {
             Some(init) => drop(init.kill(libc::SIGKILL)),
             None => drop(self.ended.get_or_insert_with(Instant::now)),
         }
+        self.freezing.signalled(libc::SIGKILL, true);
         let nothing_runs = self.ended.is_some();
         for client in self.clients.values_mut().filter(|c| nothing_runs || c.role == Role::Control) {
             client.closing = true;

@@ -132,7 +132,13 @@ async fn probe(
     while let Some((kind, due)) = probes.next() {
         tokio::time::sleep(due.saturating_sub(ran())).await;
         let Some(probe) = kind.of(&watched.pod) else { return };
+        let began = skep_runner::boot_time();
         let result = run_action(&containers, target, &probe.action, probe.timeout).await;
+        if result.is_err() && containers.was_frozen_since(target.container, began).await {
+            // The probe stays due, and may fail at once.
+            tokio::time::sleep(probe.timeout).await;
+            continue;
+        }
         if let Err(error) = &result {
             debug!(task.id = %task, container = name, probe = kind.as_str(), error, "a probe failed");
         }
