@@ -9,10 +9,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use skep_engine::containers::{ContainerError, Frozen, NewContainer, boot_time};
 use skep_engine::volumes::Leases;
 use skep_proto::model::ContainerId;
-use skep_proto::model::engine::{ContainerStatus, ExecConfig, ResolvedMount};
+use skep_proto::model::container::Healthcheck;
+use skep_proto::model::engine::{ContainerConfig, ContainerRestart, ContainerStatus, ExecConfig, ResolvedMount};
 use skep_test_support::eventually_async;
 
-use crate::support::{Node, within};
+use crate::support::{Node, now, within};
 
 const LONG: Duration = Duration::from_secs(3600);
 /// Init records SIGTERM, and its child counts.
@@ -28,6 +29,10 @@ struct World {
 
 impl World {
     async fn created(words: &[&str]) -> Self {
+        Self::configured(words, |_| ()).await
+    }
+
+    async fn configured(words: &[&str], change: impl FnOnce(&mut ContainerConfig)) -> Self {
         let (node, leases) = (Node::new().await, Leases::default());
         node.containers.enforce_leases(leases.clone());
         let volume = node.dir.path().join("volume");
@@ -42,7 +47,8 @@ impl World {
             writable: true,
             propagation: String::new(),
         };
-        let config = node.config(words);
+        let mut config = node.config(words);
+        change(&mut config);
         let id = config.id;
         node.containers.create(NewContainer { config, image: node.image.clone(), mounts: vec![mount] }).await.unwrap();
         Self { node, id, volume, leases }
@@ -239,4 +245,45 @@ async fn a_leased_container_that_changed_its_user_dies_with_its_shim() {
     w.node.containers.leave().await;
     kill_process(Pid::from_raw(w.node.shim_of(w.id)).unwrap(), Signal::KILL).unwrap();
     eventually_async("its processes end", async || w.node.cgroups().pids(&w.id.to_string()).is_empty()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn health_checks_of_a_frozen_container_do_not_count() {
+    let (interval, timeout) = (Duration::from_millis(10), Duration::from_millis(50));
+    let check = Healthcheck { test: vec!["CMD".into(), "true".into()], interval, timeout, ..Healthcheck::default() };
+    let w = World::configured(&["sh", "-c", COUNTER], |config| config.spec.healthcheck = Some(check)).await;
+    w.node.start(w.id).await;
+    w.expire().await;
+    let frozen_at = now();
+    // Lasts for several health checks.
+    assert_eq!(w.node.containers.probe(w.id, vec!["true".into()], timeout * 10).await.unwrap().exit_code, -1);
+    let health = w.node.containers.health(w.id).unwrap();
+    let has_new_result = || health.borrow().as_ref().unwrap().log.iter().any(|result| result.start > frozen_at);
+    assert!(!has_new_result());
+    w.lease(LONG).await;
+    eventually_async("health checks count again", async || has_new_result()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_restart_by_the_policy_waits_for_the_thaw_and_the_lease() {
+    let w = World::configured(&["sh", "-c", COUNTER], |config| config.restart = ContainerRestart::Always).await;
+    w.node.start(w.id).await;
+    let frozen = w.freeze(LONG).await.unwrap();
+    kill_process(Pid::from_raw(w.node.shim_of(w.id)).unwrap(), Signal::KILL).unwrap();
+    let waits = async || {
+        eventually_async("it has ended", async || w.status() == ContainerStatus::Restarting).await;
+        // Lasts longer than the policy's delay.
+        w.node.sh("usleep 300000").await;
+        assert_eq!(w.status(), ContainerStatus::Restarting);
+    };
+    waits().await;
+    w.lease(Duration::ZERO).await;
+    assert!(frozen.thaw().await.is_err());
+    waits().await;
+    w.lease(LONG).await;
+    w.counts().await;
+    w.node.containers.kill_volume_users("data").await.unwrap();
+    assert_eq!(w.status(), ContainerStatus::Exited);
 }
