@@ -1,4 +1,4 @@
-//! System calls without a safe wrapper: fork, execve, signal handling, signalfd, timerfd, loading of filters and BPF programs.
+//! System calls without a safe wrapper: fork, execve, signals, clocks and timers, loading of filters and BPF programs.
 #![allow(unsafe_code)] // These calls have no safe form; each use says why it is sound here.
 
 use std::convert::Infallible;
