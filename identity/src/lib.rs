@@ -17,6 +17,7 @@ pub mod key;
 pub mod live;
 pub mod peer;
 pub mod pem;
+pub mod recovery;
 pub mod renew;
 pub mod revoked;
 pub mod seal;

@@ -29,6 +29,7 @@ mod stored;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod tree;
 mod wire;
 mod write;
 

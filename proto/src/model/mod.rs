@@ -20,6 +20,7 @@ pub mod load;
 pub mod network;
 pub mod node;
 pub mod pod;
+pub mod repository;
 pub mod role;
 pub mod schedule;
 pub mod secret;

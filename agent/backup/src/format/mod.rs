@@ -1,0 +1,22 @@
+//! restic's repository format 2, as its `doc/design.rst` defines it.
+
+mod cipher;
+mod id;
+mod index;
+mod node;
+mod pack;
+mod snapshot;
+mod tree;
+
+pub use cipher::Cipher;
+pub use id::Id;
+pub use index::{BlobKind, Index, IndexFile, IndexedBlob, IndexedPack, Location};
+pub use node::Node;
+pub use pack::{LEVEL, MAX_BLOB, PACK_SIZE, PackBuilder, TREE_PACK_SIZE, Unpacker, decompress};
+pub use snapshot::{Snapshot, Summary};
+pub use tree::{TREE_START, TreeBuilder, TreeCursor, TreeReader};
+
+/// The names of `/data/_data` and `/data/dump` in a snapshot.
+pub const TOP: &[u8] = b"data";
+pub const FOLDER: &[u8] = b"_data";
+pub const DUMP: &[u8] = b"dump";

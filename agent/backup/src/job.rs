@@ -1,0 +1,129 @@
+//! What a caller can ask for, and the function that does it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skep_proto::model::repository::{Backup, Bucket, RepositoryKey, Retention};
+use skep_proto::model::{Labels, Timestamp};
+
+use crate::error::FirstError;
+use crate::format::Id;
+use crate::session::Session;
+use crate::store::Name;
+use crate::{Error, Progress, forget, restore, save, verify};
+
+/// How long a small request may take. A person waits for a probe; a scheduled job should outlast a restart of the server.
+const PROBE_PATIENCE: Duration = Duration::from_secs(12);
+const PATIENCE: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Storage {
+    S3(Bucket),
+    /// It is created by the first write.
+    Folder(PathBuf),
+    /// A Unix socket that leads to [`serve`](crate::serve). A job connects once.
+    Socket(PathBuf),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repository {
+    pub storage: Storage,
+    /// Below the prefix or folder, like `volumes/shop_db` or `cluster`.
+    pub path: String,
+    pub key: RepositoryKey,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Save {
+    /// Stored as `/data/_data`, with its own owner, mode and attributes.
+    pub folder: PathBuf,
+    /// If the repository has a backup with this number, that one is returned and nothing is read.
+    pub sequence: u64,
+    pub at: Timestamp,
+    pub host: String,
+    pub labels: Labels,
+    pub stability: Stability,
+    /// A file that is stored as `/data/dump`.
+    pub dump: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stability {
+    /// Nothing may write: a change that is seen before the backup exists fails it with [`Error::Changed`].
+    Fixed,
+    /// Files may change or vanish while they are read.
+    Live,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Job {
+    /// Writes, reads and deletes a test object, and checks that the key opens the repository if there is one.
+    Probe,
+    /// Creates the repository if it is missing.
+    Save(Save),
+    /// Creates `into` as a durable copy of the folder that was saved, without the dump. `backup` is a full id.
+    Restore {
+        backup: String,
+        into: PathBuf,
+    },
+    List,
+    /// Checks the structure of all backups, and reads one of `parts` parts of the packs. `part` starts at 0.
+    Verify {
+        part: u32,
+        parts: u32,
+    },
+    /// Removes the backups that the retention does not keep. Their data is deleted by a run at least a day later.
+    Forget(Retention),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Done,
+    Saved(Backup),
+    Restored(Backup),
+    /// Ascending by sequence, then by time. Empty if the repository does not exist.
+    Listed(Vec<Backup>),
+}
+
+/// Does the job in this process. It blocks, so it must not be called from an asynchronous task.
+pub fn run(repository: &Repository, job: &Job, progress: &Progress) -> Result<Outcome, Error> {
+    run_watched(repository, job, progress, Arc::default())
+}
+
+/// Sets `failure` as soon as the job cannot succeed, which may be long before all its threads have ended.
+pub(crate) fn run_watched(
+    repository: &Repository,
+    job: &Job,
+    progress: &Progress,
+    failure: Arc<FirstError>,
+) -> Result<Outcome, Error> {
+    let session = Session::open(repository, if *job == Job::Probe { PROBE_PATIENCE } else { PATIENCE }, failure)?;
+    match job {
+        Job::Probe => probe(&session).map(|()| Outcome::Done),
+        Job::List | Job::Forget(_) if !session.exists => {
+            Ok(if *job == Job::List { Outcome::Listed(Vec::new()) } else { Outcome::Done })
+        }
+        Job::Restore { .. } | Job::Verify { .. } if !session.exists => {
+            Err(Error::NoRepository { repository: session.shown() })
+        }
+        Job::Save(request) => save::save(&session, request, progress).map(Outcome::Saved),
+        Job::Restore { backup, into } => restore::restore(&session, backup, into, progress).map(Outcome::Restored),
+        Job::List => Ok(Outcome::Listed(session.backups()?.into_iter().map(|(backup, _)| backup).collect())),
+        Job::Verify { part, parts } => verify::verify(&session, *part, *parts, progress).map(|()| Outcome::Done),
+        Job::Forget(retention) => forget::forget(&session, retention).map(|()| Outcome::Done),
+    }
+}
+
+fn probe(session: &Session) -> Result<(), Error> {
+    let id = Id(rand::random());
+    let name = Name::probe(id);
+    session.store.put(name, id.0.to_vec().into())?;
+    let read = session.store.get(name, None);
+    let removed = session.store.remove(name);
+    if read?.as_deref() != Some(&id.0[..]) {
+        return Err(Error::Refused { reason: "it did not return the test object that it had accepted".into() });
+    }
+    removed
+}

@@ -1,0 +1,108 @@
+//! Makes a backup: packs, then their index, then the snapshot file, which is written only if everything was read.
+
+pub mod chunker;
+mod content;
+mod previous;
+pub mod upload;
+mod walk;
+
+use std::collections::HashMap;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use skep_mirror::Pass;
+use skep_mirror::tree::{self, Attributes, Entry, Root, Settler, Shape, Status};
+use skep_proto::model::repository::Backup;
+
+use crate::error::shown;
+use crate::format::{DUMP, FOLDER, Id, Index, Node, Snapshot, Summary, TOP, TreeBuilder, TreeReader};
+use crate::session::Session;
+use crate::store::Kind;
+use crate::{Error, Progress, Save, Stability, rustic};
+use content::ContentReader;
+use previous::Previous;
+use walk::Walk;
+
+pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Backup, Error> {
+    let mut backups = session.backups()?;
+    if let Some((backup, _)) = backups.iter().rfind(|(backup, _)| backup.sequence == request.sequence) {
+        return Ok(backup.clone());
+    }
+    let root = Root::open(&request.folder)?;
+    let dump = request.dump.as_deref().map(find_dump).transpose()?;
+    if !session.exists {
+        // The configuration makes the repository exist, so it is never without its key file.
+        session.put(Kind::Key, session.repository.key.file.clone().into())?;
+        rustic::create(session)?;
+    }
+    let index = Index::load(session)?;
+    let (parent, parent_tree) = backups.pop().map(|(backup, tree)| (Id::parse(&backup.id), tree)).unzip();
+
+    let entries = tree::scan(&root, if request.stability == Stability::Fixed { Pass::Last } else { Pass::Live })?;
+    let sizes = entries.iter().chain(dump.iter().map(|(_, entry)| entry)).map(|entry| entry.stamp.size);
+    progress.set_size(sizes.fold(0, u64::saturating_add));
+    let settler = Settler::new(&root, &entries).map_err(|cause| Error::disk("read", root.shown(b""), cause))?;
+    let ((tree, mut summary), added) = upload::upload(session, &index, |uploader| {
+        let mut walk = Walk {
+            session,
+            index: &index,
+            progress,
+            stability: request.stability,
+            uploader,
+            trees: TreeReader::new(session, &index),
+            content: ContentReader::new(&session.cipher, progress),
+            settler,
+            linked: HashMap::new(),
+            summary: Summary::default(),
+        };
+        let mut previous = parent_tree;
+        for name in [TOP, FOLDER] {
+            let node = Previous::open(previous, &index, &mut walk.trees)?.take(session, name)?;
+            previous = node.and_then(|node| node.subtree);
+        }
+        let mut nodes = vec![walk.folder(&root, &entries, previous)?];
+        if let Some((folder, entry)) = &dump {
+            let node = walk.read(folder, entry, DUMP)?;
+            nodes.push(node.ok_or_else(|| Error::Changed { path: folder.shown(&entry.path) })?);
+        }
+        Ok((add_top(&mut walk, &nodes)?, walk.summary))
+    })?;
+
+    if request.stability == Stability::Fixed
+        && let Some(entry) = tree::find_change(&root, &entries)?
+    {
+        return Err(Error::Changed { path: root.shown(&entry.path) });
+    }
+    summary.data_added_packed = added;
+    let snapshot = Snapshot::new(request, parent.flatten(), tree, summary)?;
+    let id = session.write(Kind::Snapshot, &snapshot)?;
+    Ok(snapshot.backup(id).expect("it has the tag"))
+}
+
+/// The folder of the dump, and its entry there.
+fn find_dump(path: &Path) -> Result<(Root, Entry), Error> {
+    let (folder, name) = tree::split(path.as_os_str().as_bytes());
+    let root = Root::open(if folder.is_empty() && path.is_relative() {
+        Path::new(".")
+    } else {
+        path.parent().unwrap_or(path)
+    })?;
+    let status = Status::at(&root, name).map_err(|errno| Error::disk("read", shown(path), errno))?;
+    if status.shape(&root, name) != Ok(Shape::File) {
+        return Err(Error::Unsupported { path: shown(path), reason: "a dump must be a regular file".into() });
+    }
+    let entry = Entry { path: name.into(), shape: Shape::File, stamp: status.stamp(), allocated: 0, links: 1 };
+    Ok((root, entry))
+}
+
+/// Stores `/data` with these nodes, and returns the tree of `/`.
+fn add_top(walk: &mut Walk<'_, '_>, nodes: &[Node]) -> Result<Id, Error> {
+    let mut add = |nodes: &[Node]| {
+        let mut tree = TreeBuilder::new();
+        nodes.iter().try_for_each(|node| tree.add(node))?;
+        walk.uploader.add_tree(tree)?.ok_or_else(|| walk::too_large("the folder of the dump".into()))
+    };
+    let mut top = Node::new(TOP, &Shape::Folder, &Attributes { mode: 0o700, ..Attributes::default() });
+    top.subtree = Some(add(nodes)?);
+    add(&[top])
+}

@@ -1,0 +1,75 @@
+//! The client of [`serve`](super::serve).
+
+use std::io::{ErrorKind, Read};
+use std::ops::Range;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::wire::{self, FORMAT, Hello, LISTED, Request, Response};
+use super::{Kind, MAX_FILE, Name, Store, too_large};
+use crate::Error;
+use crate::error::printable;
+use crate::format::Id;
+
+/// After a failure the stream may be within a message, so the error takes its place.
+pub struct Socket(Mutex<Result<UnixStream, Error>>);
+
+impl Socket {
+    pub fn connect(socket: &Path, repository: &str, patience: Duration) -> Result<Self, Error> {
+        let stream = UnixStream::connect(socket).map_err(wire::broken)?;
+        stream.set_read_timeout(Some(patience)).map_err(wire::broken)?;
+        stream.set_write_timeout(Some(patience)).map_err(wire::broken)?;
+        let client = Self(Mutex::new(Ok(stream)));
+        client.call(&Hello { format: FORMAT, repository: repository.into() }, &[])?;
+        Ok(client)
+    }
+
+    fn call(&self, request: &impl Serialize, content: &[u8]) -> Result<Option<Bytes>, Error> {
+        let mut state = self.0.lock().map_err(|_| Error::worker("a thread panicked"))?;
+        let stream = state.as_mut().map_err(|error| error.clone())?;
+        exchange(stream, request, content).inspect_err(|error| *state = Err(error.clone()))
+    }
+}
+
+impl Store for Socket {
+    fn get(&self, name: Name, range: Option<Range<u64>>) -> Result<Option<Bytes>, Error> {
+        self.call(&Request::Get { name, range }, &[])
+    }
+
+    fn put(&self, name: Name, content: Bytes) -> Result<(), Error> {
+        let length = content.len() as u64;
+        if length > MAX_FILE {
+            return Err(too_large(name));
+        }
+        self.call(&Request::Put { name, length }, &content)?.map(drop).ok_or_else(|| wire::invalid("a wrong answer"))
+    }
+
+    fn list(&self, kind: Kind) -> Result<Vec<(Id, u64)>, Error> {
+        let list = self.call(&Request::List(kind), &[])?.filter(|list| list.len().is_multiple_of(LISTED));
+        let file = |bytes: &[u8]| Some((Id(*bytes.first_chunk()?), u64::from_le_bytes(*bytes.last_chunk()?)));
+        Ok(list.ok_or_else(|| wire::invalid("a list cannot be decoded"))?.chunks(LISTED).filter_map(file).collect())
+    }
+
+    fn remove(&self, name: Name) -> Result<(), Error> {
+        self.call(&Request::Remove(name), &[]).map(drop)
+    }
+}
+
+fn exchange(stream: &mut UnixStream, request: &impl Serialize, content: &[u8]) -> Result<Option<Bytes>, Error> {
+    wire::send(stream, request, content)?;
+    match wire::receive(stream)?.ok_or_else(|| wire::broken(ErrorKind::UnexpectedEof))? {
+        Response::Done(length) if length > MAX_FILE => Err(wire::invalid("an answer is larger than 512 MiB")),
+        Response::Done(length) => {
+            let mut content = vec![0; length as usize];
+            stream.read_exact(&mut content).map_err(wire::broken)?;
+            Ok(Some(content.into()))
+        }
+        Response::Missing => Ok(None),
+        Response::Failed(reason) => Err(Error::Refused { reason: printable(&reason) }),
+    }
+}
