@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::store::Name;
 use crate::{Error, Progress, forget, restore, save, verify};
 
-/// How long a small request may take. A person waits for a probe; a scheduled job should outlast a restart of the server.
+/// How long a small request may take. A person waits for a probe; other jobs should outlast a server's restart.
 const PROBE_PATIENCE: Duration = Duration::from_secs(12);
 const PATIENCE: Duration = Duration::from_secs(120);
 

@@ -56,7 +56,7 @@ mod tests {
         times.iter().copied().filter(|time| expired.iter().all(|backup| backup.id != *time)).collect()
     }
 
-    /// The example of restic's manual, "Removing snapshots according to a policy": a backup on each of 12 Sundays.
+    /// After the example for `--keep-daily 4` in restic's manual: a backup on each of 12 Sundays.
     #[test]
     fn only_days_with_a_backup_count() {
         let sundays = [

@@ -10,6 +10,9 @@ use crate::Error;
 use crate::session::Session;
 use crate::store::{Kind, MAX_FILE, Name};
 
+/// A prune replaces the index once.
+const ATTEMPTS: usize = 3;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BlobKind {
@@ -17,7 +20,7 @@ pub enum BlobKind {
     Tree,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct IndexFile {
     pub packs: Vec<IndexedPack>,
 }
@@ -63,13 +66,19 @@ pub struct Index {
 
 impl Index {
     pub fn load(session: &Session) -> Result<Self, Error> {
+        let loaded = (0..ATTEMPTS).find_map(|_| Self::try_load(session).transpose());
+        loaded.unwrap_or_else(|| Err(session.damaged("its index files vanish while they are read")))
+    }
+
+    /// `None` if a prune has replaced an index file since it was listed.
+    fn try_load(session: &Session) -> Result<Option<Self>, Error> {
         // In this order, because a pack is written before the index that names it.
         let files = session.store.list(Kind::Index)?;
         let packs = session.store.list(Kind::Pack)?;
         let numbers: HashMap<Id, u32> = packs.iter().map(|(id, _)| *id).zip(0..).collect();
         let blobs = Mutex::new((Vec::new(), Vec::new()));
-        session.in_parallel(&files, |&(id, _), _| {
-            let file: IndexFile = session.read(Name { kind: Kind::Index, id })?.unwrap_or_default();
+        let found = session.in_parallel(&files, |&(id, _), _| {
+            let Some(file) = session.read::<IndexFile>(Name { kind: Kind::Index, id })? else { return Ok(false) };
             let (data, trees) = &mut *blobs.lock().unwrap_or_else(PoisonError::into_inner);
             for indexed in file.packs {
                 let Some(&pack) = numbers.get(&indexed.id) else { continue };
@@ -81,12 +90,12 @@ impl Index {
                     }
                 }
             }
-            Ok(())
+            Ok(true)
         })?;
         let (mut data, mut trees) = blobs.into_inner().unwrap_or_else(PoisonError::into_inner);
         data.sort_unstable_by_key(|location| location.id);
         trees.sort_unstable_by_key(|location| location.id);
-        Ok(Self { packs, data, trees })
+        Ok((!found.contains(&false)).then_some(Self { packs, data, trees }))
     }
 
     pub fn find(&self, kind: BlobKind, id: &Id) -> Option<&Location> {

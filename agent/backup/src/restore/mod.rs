@@ -1,7 +1,7 @@
 //! Makes a folder from a backup, whose content is untrusted.
 //!
-//! Nothing is replaced and no link is followed, so nothing outside the new folder is written. It belongs to this process
-//! alone until the last step.
+//! Nothing is replaced and no link is followed, so nothing outside the new folder is written. Other users cannot enter
+//! it until the last step.
 
 mod files;
 

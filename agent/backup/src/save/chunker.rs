@@ -1,7 +1,7 @@
 //! Cuts content where a rolling hash says so, so that an insertion changes only the chunks around it.
 //!
-//! The format leaves the method to the writer. This is a gear hash (FastCDC, USENIX ATC 2016), which takes a third of the
-//! instructions of restic's Rabin fingerprint.
+//! The format leaves the method to the writer. This is a gear hash (FastCDC, USENIX ATC 2016), which needs one
+//! table look-up for each byte where restic's Rabin fingerprint needs two.
 
 use crate::format::Cipher;
 

@@ -68,15 +68,18 @@ pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Ba
         Ok((add_top(&mut walk, &nodes)?, walk.summary))
     })?;
 
-    if request.stability == Stability::Fixed
-        && let Some(entry) = tree::find_change(&root, &entries)?
-    {
-        return Err(Error::Changed { path: root.shown(&entry.path) });
+    if request.stability == Stability::Fixed {
+        check_unchanged(&root, &entries)?;
+        dump.map_or(Ok(()), |(folder, entry)| check_unchanged(&folder, &[entry]))?;
     }
     summary.data_added_packed = added;
     let snapshot = Snapshot::new(request, parent.flatten(), tree, summary)?;
     let id = session.write(Kind::Snapshot, &snapshot)?;
     Ok(snapshot.backup(id).expect("it has the tag"))
+}
+
+fn check_unchanged(root: &Root, entries: &[Entry]) -> Result<(), Error> {
+    tree::find_change(root, entries)?.map_or(Ok(()), |entry| Err(Error::Changed { path: root.shown(&entry.path) }))
 }
 
 /// The folder of the dump, and its entry there.

@@ -149,7 +149,8 @@ fn forgotten_data_is_deleted_only_after_the_grace_and_foreign_snapshots_stay() {
     fs::create_dir(world.at("source/empty")).unwrap();
     world.save(1);
     let session = world.session();
-    let foreign = serde_json::json!({"time": "2001-01-01T00:00:00+01:00", "tree": session.backups().unwrap()[0].1, "paths": ["/x"]});
+    let tree = session.backups().unwrap()[0].1;
+    let foreign = serde_json::json!({"time": "2001-01-01T00:00:00+01:00", "tree": tree, "paths": ["/x"]});
     session.write(Kind::Snapshot, &foreign).unwrap();
     world.write("file", noise(1, 300_000));
     world.save(2);

@@ -1,6 +1,7 @@
 use std::io::{self, Read, Write};
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::store::wire::{self, FORMAT, Hello, Request};
@@ -64,7 +65,7 @@ fn the_client_learns_why_the_server_failed() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn garbage_stays_within_the_repository(
