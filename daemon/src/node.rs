@@ -34,6 +34,8 @@ use skep_runner::{Runner, RunnerParts};
 use super::config::Config;
 use super::managers::Managers;
 use super::network::ClusterNetwork;
+use super::peers::Peers;
+use super::volumes::copies::NodeCopies;
 use super::volumes::store::NodeVolumes;
 
 /// Containers created or started at a time: the kernel serialises most of the work.
@@ -48,7 +50,7 @@ pub struct NodeServices {
     pub network: Arc<ClusterNetwork>,
     pub managers: Arc<Managers>,
     pub engine: Arc<NodeEngine>,
-    pub volume_store: NodeVolumes,
+    pub copies: NodeCopies,
     pub image_pins: Arc<crate::stacks::ImagePins>,
     /// Distinguishes this run of the daemon from that of a copy of the node.
     pub instance: u64,
@@ -88,12 +90,13 @@ impl NodeServices {
         });
         let engine = Arc::new(engine.await.context("opening the engine")?);
         engine.recover().await;
+        let peers = Peers { managers: Arc::clone(&managers), network: Arc::clone(&network) };
         Ok(Self {
             config: config.clone(),
             images,
             containers,
             volumes,
-            volume_store: NodeVolumes::new(runner.clone(), Arc::clone(&managers), Arc::clone(&network)),
+            copies: NodeCopies::new(NodeVolumes::new(runner.clone(), peers), engine.clone()),
             runner,
             network,
             managers,

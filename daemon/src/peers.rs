@@ -1,4 +1,4 @@
-//! Serves `peers.proto` to other nodes.
+//! Serves `peers.proto` to other nodes, and connects to them.
 //!
 //! It listens on the node's address of the WireGuard link alone. So no port is open to the outside, and the network needs to
 //! let through nothing but WireGuard. Connections use the nodes' certificates as well, because programs of this host reach
@@ -11,9 +11,11 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use skep_identity::{Identity, LiveIdentity};
+use skep_identity::{Expect, Identity, LiveIdentity};
 use skep_network::NodeNetwork;
-use skep_network::config::PEERS_PORT;
+use skep_network::config::{PEERS_PORT, node_addresses};
+use skep_proto::model::NodeId;
+use skep_proto::model::transfer::TransferPeer;
 use skep_proto::wire::peers::content_server::ContentServer;
 use skep_proto::wire::peers::transfers_server::TransfersServer;
 use tokio::net::{TcpListener, TcpStream};
@@ -22,7 +24,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
+use tonic::transport::Channel;
 
+use crate::managers::Managers;
+use crate::network::ClusterNetwork;
 use crate::node::NodeServices;
 use crate::{images, volumes};
 
@@ -34,6 +39,30 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(10));
 /// Connections of other nodes. One that is refused asks a manager.
 const CONNECTIONS: usize = 256;
+
+/// The way to other nodes.
+#[derive(Clone)]
+pub struct Peers {
+    pub managers: Arc<Managers>,
+    pub network: Arc<ClusterNetwork>,
+}
+
+impl Peers {
+    /// It connects at its first use.
+    ///
+    /// # Errors
+    /// A text, while this node is in no cluster or the peer has no address.
+    pub fn channel(&self, peer: TransferPeer) -> Result<Channel, String> {
+        let address = node_addresses(self.network.layer().infra(), peer.index).map(|node| node.wireguard);
+        let found = self.managers.connector().zip(address);
+        let (connector, address) = found.ok_or("the other node has no address on the WireGuard link")?;
+        Ok(connector.channel(SocketAddr::from((address, PEERS_PORT)), Expect::Node(peer.node)))
+    }
+
+    pub fn own_id(&self) -> Option<NodeId> {
+        Some(self.managers.connector()?.live().identity().node)
+    }
+}
 
 /// Serves this node's images and volumes until `stop`.
 pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, stop: CancellationToken) {
@@ -109,7 +138,7 @@ async fn connection(stream: TcpStream, tls: &TlsAcceptor, services: &NodeService
     let caller = Identity::from_certificate(certificate.ok_or("the client has no certificate of a node")?);
     let caller = caller.map_err(|error| error.to_string())?.node;
     let routes = Routes::new(ContentServer::new(images::server::Service(services.images().clone())))
-        .add_service(TransfersServer::new(volumes::server::Service { store: services.volume_store.clone(), caller }));
+        .add_service(TransfersServer::new(volumes::server::Service { copies: services.copies.clone(), caller }));
     let service = TowerToHyperService::new(routes.prepare());
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE.0).keep_alive_timeout(KEEPALIVE.1);

@@ -6,18 +6,76 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use rand::SeedableRng;
+use skep_backup::{Job, Outcome, Progress, Repository, Storage};
 use skep_identity::Disk;
+use skep_identity::recovery::RecoveryPassword;
 use skep_manager::force_new_cluster::Backup;
 use skep_manager::{Config, ca};
+use skep_proto::model::backup::{NewTarget, STATE_REPOSITORY};
+use skep_proto::model::repository::{self, Bucket};
 
 use super::node::now;
 use super::swarm::addresses;
 use super::swarm::saved::SavedMembership;
+use super::volumes::repository::{JobError, STATE_FILE, scratch};
 
 pub struct Target {
     pub root: PathBuf,
     /// Address at which other nodes will reach the manager.
     pub advertise: SocketAddr,
+}
+
+/// The backups of a cluster's state in a target, as a machine without a cluster reads them.
+pub struct StateRepository(Repository);
+
+impl StateRepository {
+    /// The URL of `target` is that of a bucket, or a path on this machine.
+    ///
+    /// # Errors
+    /// When the URL, the keys or the password are malformed.
+    pub fn open(target: &NewTarget, password: &str) -> anyhow::Result<Self> {
+        let key = password.parse::<RecoveryPassword>()?.key(STATE_REPOSITORY);
+        let storage = if target.url.contains("://") {
+            anyhow::ensure!(
+                !target.url.starts_with("node://"),
+                "copy the node's folder to this machine, and give its path"
+            );
+            let mut bucket =
+                Bucket::parse(&target.url, &target.endpoint, &target.region).map_err(anyhow::Error::msg)?;
+            bucket.set_keys(&target.keys.0).map_err(|why| anyhow::anyhow!("{why}: give them with --keys-file"))?;
+            Storage::S3(Bucket { certificates: target.certificates.clone(), ..bucket })
+        } else {
+            Storage::Folder(target.url.clone().into())
+        };
+        Ok(Self(Repository { storage, path: STATE_REPOSITORY.into(), key }))
+    }
+
+    /// Oldest first.
+    ///
+    /// # Errors
+    /// When the target cannot be read, or the password is of another one.
+    pub async fn list(&self) -> anyhow::Result<Vec<repository::Backup>> {
+        let Outcome::Listed(backups) = self.run(Job::List).await? else { return Err(JobError::Unexpected.into()) };
+        Ok(backups)
+    }
+
+    /// The state in a backup.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub async fn read(&self, backup: &str) -> anyhow::Result<Vec<u8>> {
+        let dir = scratch().map_err(JobError::Scratch)?;
+        let into = dir.path().join("backup");
+        self.run(Job::Restore { backup: backup.to_owned(), into: into.clone() }).await?;
+        let file = into.join(STATE_FILE);
+        anyhow::ensure!(file.symlink_metadata().is_ok_and(|found| found.is_file()), "the backup contains no state");
+        std::fs::read(file).context("reading the restored state")
+    }
+
+    async fn run(&self, job: Job) -> anyhow::Result<Outcome> {
+        let repository = self.0.clone();
+        Ok(tokio::task::spawn_blocking(move || skep_backup::run(&repository, &job, &Progress::default())).await??)
+    }
 }
 
 /// Creates the files. Returns a message for the operator.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use skep_backend::control::ClusterCounts;
 use skep_backend::events::EventLog;
+use skep_backend::protection::Repositories;
 use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_identity::Connector;
 use skep_io::thread::Workers;
@@ -43,6 +44,8 @@ use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
 use crate::stacks::StackParts;
 use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
+use crate::volumes::protection::Protector;
+use crate::volumes::protection::leases::Grants;
 use crate::{allocator, orchestrator, raft, reaper, scheduler};
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
@@ -76,6 +79,7 @@ pub struct ManagerDeps {
     /// Makes the client for calls to nodes.
     pub remote: fn(Arc<dyn EngineStreams>) -> Arc<dyn RemoteImages>,
     pub stacks: StackParts,
+    pub repositories: Arc<dyn Repositories>,
     /// The files of [`Config::dir`].
     pub disk: Arc<dyn Disk>,
     pub raft: RaftConfig,
@@ -166,7 +170,7 @@ impl Manager {
     }
 
     async fn assemble(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
-        let ManagerDeps { listener, connector, clock, remote, stacks, disk, raft: settings } = deps;
+        let ManagerDeps { listener, connector, clock, remote, stacks, repositories, disk, raft: settings } = deps;
         let workers = settings.workers;
         let runtime = raft_runtime(workers)?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
@@ -201,6 +205,7 @@ impl Manager {
         // Before the server accepts connections.
         live.revoked().replace(store.view().removed_nodes());
         let events = Arc::new(EventLog::open(config.dir.join(EVENTS)).map_err(at)?);
+        let grants = Arc::<Grants>::default();
         let control = Arc::new(Control::new(Parts {
             store: Arc::clone(&store),
             raft: raft.clone(),
@@ -209,6 +214,9 @@ impl Manager {
             streams: Arc::new(streams.clone()),
             remote: remote(Arc::new(streams.clone())),
             vitals: Arc::clone(&relay) as Arc<_>,
+            repositories,
+            grants: Arc::clone(&grants),
+            clock,
             events,
             workers,
         }));
@@ -236,6 +244,7 @@ impl Manager {
             clock: now,
             control: Arc::clone(&control),
             stacks,
+            grants,
             workers,
         };
         parts.spawn(leader.run(stop.clone()));
@@ -462,6 +471,7 @@ struct Leader {
     clock: Clock,
     control: Arc<Control>,
     stacks: StackParts,
+    grants: Arc<Grants>,
     workers: Workers,
 }
 
@@ -495,6 +505,9 @@ impl Leader {
         self.run_planner(parts, scheduler::Scheduler::default(), stop);
         self.run_planner(parts, crate::volumes::Recorder, stop);
         self.run_planner(parts, crate::volumes::moves::Moves::default(), stop);
+        self.grants.begin_term();
+        self.run_planner(parts, Protector { grants: Arc::clone(&self.grants) }, stop);
+        parts.spawn(Arc::clone(&self.control).run_state_backups(stop.clone()));
         self.run_planner(parts, reaper::Reaper, stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
         let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));

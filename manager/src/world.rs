@@ -26,6 +26,8 @@ pub(crate) struct World {
     replica: Replica,
     pub store: Arc<Store>,
     pub now: Timestamp,
+    /// How long the leader's grants may still be in use.
+    pub lease_wait: Duration,
     index: u64,
     rng: StdRng,
     ids: u128,
@@ -45,6 +47,7 @@ impl World {
             replica,
             store,
             now: Timestamp(1_000_000),
+            lease_wait: Duration::ZERO,
             index: 0,
             rng,
             ids: 1,
@@ -65,6 +68,8 @@ impl World {
             unlock: None,
             rotation: None,
             ingress_removed: false,
+            backup_targets: Vec::new(),
+            state_backups: None,
             infra: None,
         };
         world.apply(Change::create(&cluster));
@@ -223,6 +228,7 @@ impl World {
         let mut parts = vec![allocator::plan(&state), scheduler::plan(&state, &mut self.schedule, env.now)];
         parts.push(reaper::plan(&state, reaper::Key::Cluster, &env));
         parts.push(crate::volumes::moves::plan(&state, env.now));
+        parts.push(crate::volumes::protection::plan(&state, &mut env, &|_| self.lease_wait));
         for handle in services {
             parts.push(cron::plan(&state, handle, env.now));
             parts.push(orchestrator::plan(&state, handle, &mut env));

@@ -40,6 +40,26 @@ pub const DEADLINE_LABEL: &str = "skep.schedule.deadline-seconds";
 /// The label that suspends the schedule if it is `true`.
 pub const SUSPENDED_LABEL: &str = "skep.schedule.suspended";
 
+// Protection of volumes; [`Protection`](crate::model::protection::Protection) has their meaning
+
+pub const BACKUP_LABEL: &str = "skep.backup";
+pub const BACKUP_ZONE_LABEL: &str = "skep.backup.timezone";
+pub const BACKUP_TARGET_LABEL: &str = "skep.backup.target";
+pub const BACKUP_KEEP_LABEL: &str = "skep.backup.keep";
+pub const STANDBY_LABEL: &str = "skep.standby";
+pub const STANDBY_INTERVAL_LABEL: &str = "skep.standby.every";
+pub const FAILOVER_LABEL: &str = "skep.failover";
+pub const MAX_LOSS_LABEL: &str = "skep.failover.max-loss";
+pub const CONSISTENCY_LABEL: &str = "skep.consistency";
+pub const MAX_PAUSE_LABEL: &str = "skep.max-pause";
+pub const RESTORE_FROM_LABEL: &str = "skep.restore-from";
+/// Labels of a service: its [`Hooks`](crate::model::protection::Hooks).
+pub const BEFORE_BACKUP_LABEL: &str = "skep.backup.before";
+pub const AFTER_BACKUP_LABEL: &str = "skep.backup.after";
+pub const DUMP_LABEL: &str = "skep.backup.dump";
+pub const HOOK_TIMEOUT_LABEL: &str = "skep.backup.timeout";
+pub const HOOK_CONTAINER_LABEL: &str = "skep.backup.container";
+
 // Objects of Kubernetes
 
 /// Label of a service with the id of the document that it was made from. They are removed together.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,6 +32,7 @@ use skep_proto::model::engine::{
 use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
+use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::transfer::MoveProgress;
@@ -80,6 +82,14 @@ impl Engine for NodeEngine {
 
     fn incoming_volumes(&self) -> BTreeMap<String, MoveProgress> {
         self.runner.volumes.progress()
+    }
+
+    fn standby_ages(&self) -> BTreeMap<String, Duration> {
+        self.runner.volumes.standby_ages()
+    }
+
+    async fn snapshots(&self, call: SnapshotCall) -> Result<Vec<Snapshot>, EngineError> {
+        self.snapshots(call).await
     }
 
     async fn node_load(&self, query: LoadQuery) -> Result<LoadReport, EngineError> {

@@ -6,6 +6,7 @@
 //! entered, stopped and removed here, but only the agent starts them.
 
 mod builds;
+pub mod capture;
 mod doctor;
 mod engine;
 mod events;
@@ -20,6 +21,7 @@ pub mod networks;
 mod recovery;
 mod resources;
 mod root_binds;
+mod snapshots;
 mod storage;
 mod streams;
 mod top;

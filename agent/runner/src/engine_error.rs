@@ -78,6 +78,8 @@ pub fn volume(error: VolumeError) -> EngineError {
         | VolumeError::OtherDriver { .. }
         | VolumeError::Sealed(_)
         | VolumeError::NoLease(_)
+        | VolumeError::NoSnapshot { .. }
+        | VolumeError::SnapshotExists { .. }
         | VolumeError::Immovable { .. } => EngineError::Conflict(error.to_string()),
         // The client needs the kernel's reason to correct its request.
         VolumeError::Mount { .. } => {

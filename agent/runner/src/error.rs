@@ -42,6 +42,8 @@ impl RunError {
                 | VolumeError::Sealed(_) => true,
                 VolumeError::NotFound(_)
                 | VolumeError::InvalidName(_)
+                | VolumeError::NoSnapshot { .. }
+                | VolumeError::SnapshotExists { .. }
                 | VolumeError::InvalidOption(_)
                 | VolumeError::NoSuchDriver(_)
                 | VolumeError::OtherDriver { .. }

@@ -40,6 +40,8 @@ use crate::state::desired::{ApplyError, Desired};
 const OPENING: Duration = Duration::from_secs(5);
 /// A connection that accepts no message for this time counts as lost.
 const SENDING: Duration = Duration::from_secs(5);
+/// Messages that are handled together at most.
+const BATCH: usize = 256;
 /// After a session of this length the next failure has the shortest pause again.
 const STABLE: Duration = Duration::from_secs(10);
 /// Limit of simultaneous streams to managers. Further requests are refused.
@@ -217,7 +219,8 @@ impl Session {
         link: Link,
         welcome: Welcome,
     ) -> Result<std::convert::Infallible, Ended> {
-        let Link { to_manager, mut from_manager } = link;
+        let Link { to_manager, from_manager } = link;
+        let mut from_manager = from_manager.ready_chunks(BATCH);
         let mut heartbeat = beat(welcome.heartbeat);
         self.deps.desired.session_began(welcome.infra);
         self.deps.status.send_modify(|status| {
@@ -230,14 +233,9 @@ impl Session {
         let mut sets = PendingSets::default();
         loop {
             tokio::select! {
-                message = from_manager.next() => match message.ok_or(Ended::Closed)?? {
-                    // The settings of the cluster have changed.
-                    ManagerMessage::Welcome(welcome) => {
-                        heartbeat = beat(welcome.heartbeat);
-                        self.deps.status.send_modify(|status| status.welcome = Some(welcome));
-                    }
-                    message => self.handle(message, &mut sets).await?,
-                },
+                messages = from_manager.next() => {
+                    self.handle_all(messages.ok_or(Ended::Closed)?, &mut sets, &mut heartbeat).await?;
+                }
                 Ok(()) = in_network.changed() => {
                     let revision = *in_network.borrow_and_update();
                     if let Some(sets) = sets.reached(revision) {
@@ -259,10 +257,40 @@ impl Session {
         }
     }
 
-    async fn handle(&mut self, message: ManagerMessage, sets: &mut PendingSets) -> Result<(), Ended> {
+    /// Assignments that have arrived one after the other share a commit, so that a node with a slow disk does not fall
+    /// further and further behind.
+    async fn handle_all(
+        &mut self,
+        messages: Vec<Result<ManagerMessage, TransportError>>,
+        pending: &mut PendingSets,
+        heartbeat: &mut tokio::time::Interval,
+    ) -> Result<(), Ended> {
+        let mut sets = Vec::new();
+        for message in messages {
+            match message {
+                Ok(ManagerMessage::Assignments(set)) => sets.push(set),
+                other => {
+                    self.assign(std::mem::take(&mut sets), pending).await?;
+                    self.handle(other?, pending, heartbeat).await?;
+                }
+            }
+        }
+        Ok(self.assign(sets, pending).await?)
+    }
+
+    async fn handle(
+        &mut self,
+        message: ManagerMessage,
+        pending: &mut PendingSets,
+        heartbeat: &mut tokio::time::Interval,
+    ) -> Result<(), Ended> {
         match message {
-            ManagerMessage::Welcome(_) => debug!("an unexpected welcome is ignored"),
-            ManagerMessage::Assignments(set) => sets.add(self.assign(set).await?),
+            // The settings of the cluster have changed.
+            ManagerMessage::Welcome(welcome) => {
+                *heartbeat = beat(welcome.heartbeat);
+                self.deps.status.send_modify(|status| status.welcome = Some(welcome));
+            }
+            ManagerMessage::Assignments(set) => self.assign(vec![set], pending).await?,
             ManagerMessage::Managers(managers) => self.managers(managers),
             ManagerMessage::OpenStream(open) => self.open_stream(open),
             ManagerMessage::RenewCertificate { role } => {
@@ -277,13 +305,14 @@ impl Session {
         Ok(())
     }
 
-    /// Applies assignments and returns their revision; `None` while the node leaves the cluster.
-    async fn assign(&self, set: Assignments) -> Result<Option<u64>, ApplyError> {
-        if *self.deps.leaving.borrow() {
-            return Ok(None);
-        }
-        debug!(index = set.index, complete = set.complete, changes = set.changes.len(), "assignments");
-        self.deps.desired.apply(set).await.map(Some)
+    /// Applies assignments, unless the node is leaving the cluster.
+    async fn assign(&self, sets: Vec<Assignments>, pending: &mut PendingSets) -> Result<(), ApplyError> {
+        pending.count += sets.len() as u64;
+        let Some(last) = sets.last().filter(|_| !*self.deps.leaving.borrow()) else { return Ok(()) };
+        debug!(index = last.index, messages = sets.len(), "assignments");
+        let revision = self.deps.desired.apply_all(sets).await?;
+        pending.waiting.push_back((revision, pending.count));
+        Ok(())
     }
 
     fn managers(&mut self, managers: Vec<ManagerPeer>) {
@@ -318,17 +347,11 @@ fn beat(period: Duration) -> tokio::time::Interval {
 #[derive(Debug, Default)]
 struct PendingSets {
     count: u64,
-    /// Revision and number of each.
+    /// Each revision, and the number of its last message.
     waiting: VecDeque<(u64, u64)>,
 }
 
 impl PendingSets {
-    /// Another message was applied as that revision.
-    fn add(&mut self, revision: Option<u64>) {
-        self.count += 1;
-        self.waiting.extend(revision.map(|revision| (revision, self.count)));
-    }
-
     /// The network has reached a revision. Returns the number of the latest message in it, unless it was returned
     /// before.
     fn reached(&mut self, revision: u64) -> Option<u64> {

@@ -9,7 +9,7 @@ use skep_proto::model::container::MountKind;
 use skep_proto::model::session::{
     AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, SpecKey,
 };
-use skep_proto::model::transfer::AssignedVolume;
+use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
 
 use super::{Loaded, Table, Write};
@@ -47,8 +47,8 @@ pub struct AssignmentSet {
     pub view: Arc<NetworkView>,
     /// Secrets and configs. They are in memory only, and the managers send them again after a restart.
     pub files: Arc<BTreeMap<FileId, Option<FileContent>>>,
-    /// In memory only, too.
-    pub volumes: Arc<Vec<AssignedVolume>>,
+    /// In memory only, too; `None` until the managers have sent a complete set.
+    pub volumes: Option<Arc<VolumeOrders>>,
 }
 
 impl From<&Loaded> for AssignmentSet {
@@ -63,7 +63,7 @@ impl From<&Loaded> for AssignmentSet {
             .collect::<BTreeMap<_, _>>();
         let incomplete = loaded.incomplete || tasks.len() < loaded.tasks.len();
         let view = Arc::new(loaded.view.clone());
-        Self { index: loaded.index, incomplete, tasks, specs, view, files: Arc::default(), volumes: Arc::default() }
+        Self { index: loaded.index, incomplete, tasks, specs, view, files: Arc::default(), volumes: None }
     }
 }
 
@@ -154,7 +154,7 @@ impl AssignmentSet {
             .collect();
         self.view = Arc::new(NetworkView { infra: self.view.infra, ..NetworkView::default() });
         self.files = Arc::default();
-        self.volumes = Arc::default();
+        self.volumes = Some(Arc::default());
         let view = [Table::Peers, Table::Networks, Table::Services, Table::Endpoints];
         writes.extend(view.map(Write::Clear));
         writes.push(Write::Clear(Table::Tasks));
@@ -222,7 +222,7 @@ impl AssignmentSet {
             AssignmentChange::RemoveFile(id) => {
                 Arc::make_mut(&mut self.files).remove(&id);
             }
-            AssignmentChange::SetVolumes(volumes) => self.volumes = Arc::new(volumes),
+            AssignmentChange::SetVolumes(volumes) => self.volumes = Some(volumes.into()),
         }
     }
 

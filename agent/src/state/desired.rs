@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnet::IpNet;
 use skep_proto::model::TaskId;
 use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer};
-use skep_proto::model::transfer::AssignedVolume;
+use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
 use tokio::sync::watch;
 
@@ -31,7 +31,7 @@ pub struct Desired {
     reports: Arc<Reports>,
     revision: watch::Sender<u64>,
     files: Files,
-    volumes: watch::Sender<Arc<Vec<AssignedVolume>>>,
+    volumes: watch::Sender<Option<Arc<VolumeOrders>>>,
     /// The latest revision that is applied to the node's network.
     in_network: watch::Sender<u64>,
 }
@@ -57,6 +57,33 @@ impl Desired {
     /// # Errors
     /// When they are refused or cannot be stored. In the latter case the managers must send all assignments again.
     pub async fn apply(&self, set: Assignments) -> Result<u64, ApplyError> {
+        self.apply_all(vec![set]).await
+    }
+
+    /// The same for several messages, with one commit.
+    ///
+    /// # Errors
+    /// As [`Self::apply`]. The messages before one that is refused take effect.
+    pub async fn apply_all(&self, sets: Vec<Assignments>) -> Result<u64, ApplyError> {
+        let mut writes = Vec::new();
+        let accepted = sets.into_iter().try_for_each(|set| self.accept(set).map(|more| writes.extend(more)));
+        if writes.is_empty() {
+            accepted.clone()?;
+        }
+        if let Err(error) = self.state.write(writes).await {
+            // The file lacks what memory has. A complete message writes all of it again.
+            self.require_complete();
+            return Err(error.into());
+        }
+        self.publish_volumes();
+        self.revision.send_modify(|revision| *revision += 1);
+        accepted?;
+        let revision = *self.revision.borrow();
+        Ok(revision)
+    }
+
+    /// Applies a message in memory, and returns what has to be written.
+    fn accept(&self, set: Assignments) -> Result<Vec<Write>, RefusedSet> {
         let observed: Vec<_> = set
             .changes
             .iter()
@@ -73,15 +100,7 @@ impl Desired {
             writes
         };
         writes.extend(observed.into_iter().filter_map(|(task, state)| self.reports.acknowledge(task, state)));
-        if let Err(error) = self.state.write(writes).await {
-            // The file lacks what memory has. A complete message writes all of it again.
-            self.require_complete();
-            return Err(error.into());
-        }
-        self.publish_volumes();
-        self.revision.send_modify(|revision| *revision += 1);
-        let revision = *self.revision.borrow();
-        Ok(revision)
+        Ok(writes)
     }
 
     /// The view of `revision` is applied to the node's network.
@@ -170,14 +189,16 @@ impl Desired {
         self.revision.subscribe()
     }
 
-    /// What the node has to do about volumes.
-    pub fn volumes(&self) -> watch::Receiver<Arc<Vec<AssignedVolume>>> {
+    /// What the node has to do about volumes; `None` until the managers have said so.
+    pub fn volumes(&self) -> watch::Receiver<Option<Arc<VolumeOrders>>> {
         self.volumes.subscribe()
     }
 
     fn publish_volumes(&self) {
-        let volumes = Arc::clone(&self.assigned().volumes);
-        self.volumes.send_if_modified(|known| !Arc::ptr_eq(&std::mem::replace(known, Arc::clone(&volumes)), &volumes));
+        let volumes = self.assigned().volumes.clone();
+        self.volumes.send_if_modified(|known| {
+            std::mem::replace(known, volumes.clone()).as_ref().map(Arc::as_ptr) != volumes.as_ref().map(Arc::as_ptr)
+        });
     }
 
     pub fn view(&self) -> Arc<NetworkView> {

@@ -24,6 +24,7 @@ use skep_proto::model::{
 use super::BoxDuplex;
 use super::counters::TaskCounters;
 use super::events::EventFeed;
+use super::protection::Protect;
 use super::state::{ClusterState, Followed};
 use super::usage::NetworkUsage;
 
@@ -248,6 +249,14 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Deletes the records of a volume's lost copies, so that no task waits for them.
     async fn forget_volume(&self, _name: &str) -> Result<(), ControlError> {
         Err(ControlError::Unsupported("forgetting a volume".into()))
+    }
+
+    /// Backups, standbys and restores.
+    ///
+    /// # Errors
+    /// [`ControlError::Unsupported`] where there are none.
+    fn protect(&self) -> Result<&dyn Protect, ControlError> {
+        Err(ControlError::Unsupported("protecting volumes".into()))
     }
 
     /// Finds the node of a task's container, by the container's id, a unique prefix of it, or its name. `None` when no

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use skep_proto::model::engine::{
 use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
+use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::transfer::MoveProgress;
@@ -50,9 +52,19 @@ pub trait Engine: Send + Sync + 'static {
         Err(EngineError::Unsupported("storage is not measured by this engine".into()))
     }
 
-    /// How far the volumes are that move to this node, by name.
+    /// How far moves to this node, its backups and its restores are, by volume.
     fn incoming_volumes(&self) -> BTreeMap<String, MoveProgress> {
         BTreeMap::new()
+    }
+
+    /// How old this node's standby copies are, by volume.
+    fn standby_ages(&self) -> BTreeMap<String, Duration> {
+        BTreeMap::new()
+    }
+
+    /// Creates, lists or removes snapshots of this node's volumes.
+    async fn snapshots(&self, _call: SnapshotCall) -> Result<Vec<Snapshot>, EngineError> {
+        Err(EngineError::Unsupported("this engine has no snapshots".into()))
     }
 
     /// What this node and its containers used in the last hour.

@@ -10,6 +10,7 @@ pub mod engine;
 pub mod events;
 pub mod image_transfer;
 pub mod limits;
+pub mod protection;
 pub mod remote;
 pub mod stacks;
 pub mod state;

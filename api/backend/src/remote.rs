@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
@@ -11,6 +12,7 @@ use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
+use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
@@ -96,8 +98,14 @@ pub trait RemoteEngines: RemoteImages {
     /// Images and volumes of a node with their sizes.
     async fn storage(&self, node: NodeId) -> Result<StorageReport, RemoteError>;
 
-    /// How far the volumes are that move to a node, by name.
+    /// How far moves to a node, its backups and its restores are, by volume.
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError>;
+
+    /// How old the standby copies on a node are, by volume.
+    async fn standby_ages(&self, node: NodeId) -> Result<BTreeMap<String, Duration>, RemoteError>;
+
+    /// Creates, lists or removes snapshots on a node.
+    async fn snapshots(&self, node: NodeId, call: &SnapshotCall) -> Result<Vec<Snapshot>, RemoteError>;
 
     /// Has a node fetch an image from others; returns when it is there.
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError>;

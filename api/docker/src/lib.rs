@@ -68,6 +68,8 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::networks::routes())
         .merge(routes::volumes::routes())
         .merge(routes::volume_copies::routes())
+        .merge(routes::backups::routes())
+        .merge(routes::snapshots::routes())
         .merge(routes::images::routes())
         .merge(routes::images::transfer::routes())
         .merge(routes::secrets::routes())
@@ -76,6 +78,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .with_state(app)
         .merge(builds)
         .merge(routes::volume_copies::node_routes().with_state(local.clone()))
+        .merge(routes::snapshots::node_routes().with_state(local.clone()))
         .merge(routes::doctor::node_routes().with_state(local))
         .merge(proxied);
     api_version::layer(with_not_found(routes), &version)
@@ -89,7 +92,7 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     // A client has its session with the node that it speaks to.
     let routes = routes.merge(routes::build::routes(None));
     let routes = routes.merge(routes::doctor::node_routes()).merge(routes::images::content::node_routes());
-    let routes = routes.merge(routes::volume_copies::node_routes());
+    let routes = routes.merge(routes::volume_copies::node_routes()).merge(routes::snapshots::node_routes());
     let routes = routes.with_state(local);
     api_version::layer(with_not_found(routes), version)
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::body::Body;
@@ -25,6 +26,7 @@ use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output, OutputStream};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
+use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
@@ -233,6 +235,14 @@ impl RemoteEngines for HttpEngines {
 
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError> {
         self.ask(node, "/skep/moves/node", &(), "moves of volumes").await
+    }
+
+    async fn standby_ages(&self, node: NodeId) -> Result<BTreeMap<String, Duration>, RemoteError> {
+        self.ask(node, "/skep/standbys/node", &(), "standbys").await
+    }
+
+    async fn snapshots(&self, node: NodeId, call: &SnapshotCall) -> Result<Vec<Snapshot>, RemoteError> {
+        self.ask(node, "/skep/snapshots/node", call, "snapshots").await
     }
 
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError> {

@@ -10,6 +10,7 @@ pub mod image_pins;
 mod image_places;
 pub mod locate;
 pub mod logs;
+mod snapshots;
 pub mod volumes;
 
 use std::sync::Arc;

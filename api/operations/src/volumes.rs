@@ -5,18 +5,25 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
-use skep_backend::{ControlError, EngineError};
+use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_proto::model::backup::BackupStatus;
+use skep_proto::model::recovery::RecoveryStatus;
+use skep_proto::model::standby::{Standby, StandbyStatus};
 use skep_proto::model::transfer::{MovePhase, MoveProgress, MoveStatus};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::model::{ClusterVolume, NodeId, NodeState};
 
 use crate::{Backend, BackendError};
 
-/// How long a list waits for the target of a move.
+/// How long a list waits for a node that copies a volume.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The progress of moves, by target and name.
-type Incoming = BTreeMap<NodeId, BTreeMap<String, MoveProgress>>;
+/// What only nodes know, by node and volume.
+#[derive(Default)]
+struct Live {
+    progress: BTreeMap<NodeId, BTreeMap<String, MoveProgress>>,
+    standby_ages: BTreeMap<NodeId, BTreeMap<String, Duration>>,
+}
 
 /// Docker's names of anonymous volumes, which no service can name.
 pub fn is_anonymous(name: &str) -> bool {
@@ -24,19 +31,24 @@ pub fn is_anonymous(name: &str) -> bool {
 }
 
 impl Backend {
-    /// [`copies`], with the progress that the targets of moves report.
+    /// [`copies`], with what nodes say of their progress and their standbys.
     ///
     /// # Errors
     /// Those of [`Self::control`], and when the cluster has no leader.
     pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>, ControlError> {
         let state = self.control()?.current_state().await?;
-        let moves = state.volumes().into_iter().filter_map(|record| record.moving.clone());
-        let targets = BTreeSet::from_iter(moves.filter(|moving| moving.phase != MovePhase::Waiting).map(|m| m.to));
-        let ask = |node| async move {
-            let answer = tokio::time::timeout(PROGRESS_TIMEOUT, self.remote.incoming_volumes(node)).await;
-            (node, answer.ok().and_then(Result::ok).unwrap_or_default())
-        };
-        Ok(with_progress(&*state, &join_all(targets.into_iter().map(ask)).await.into_iter().collect()))
+        let (mut busy, mut standbys) = (BTreeSet::new(), BTreeSet::new());
+        for record in state.volumes() {
+            busy.extend(record.moving.iter().filter(|moving| moving.phase != MovePhase::Waiting).map(|m| m.to));
+            busy.extend(record.recovery.iter().filter_map(|recovery| recovery.to));
+            busy.extend(record.backup_run.iter().map(|_| record.owner));
+            standbys.extend(record.standbys.iter().map(|standby| standby.node));
+        }
+        let (progress, standby_ages) = tokio::join!(
+            ask_all(&*state, busy, |node| self.remote.incoming_volumes(node)),
+            ask_all(&*state, standbys, |node| self.remote.standby_ages(node))
+        );
+        Ok(with_progress(&*state, &Live { progress, standby_ages }))
     }
 
     /// Removes a volume of this node. Tasks then no longer wait for its data.
@@ -80,21 +92,33 @@ impl Backend {
     }
 }
 
-/// The named volumes of all nodes, by name; the current copies first.
-pub fn copies(state: &dyn ClusterState) -> Vec<VolumeCopy> {
-    with_progress(state, &Incoming::new())
+/// The answers of those nodes that give one at once.
+async fn ask_all<T, F: Future<Output = Result<T, RemoteError>>>(
+    state: &dyn ClusterState,
+    mut nodes: BTreeSet<NodeId>,
+    ask: impl Fn(NodeId) -> F,
+) -> BTreeMap<NodeId, T> {
+    nodes.retain(|node| state.node(*node).is_some_and(|node| node.state == NodeState::Ready));
+    let answers = join_all(nodes.iter().map(|node| tokio::time::timeout(PROGRESS_TIMEOUT, ask(*node)))).await;
+    nodes.into_iter().zip(answers).filter_map(|(node, answer)| Some((node, answer.ok()?.ok()?))).collect()
 }
 
-fn with_progress(state: &dyn ClusterState, incoming: &Incoming) -> Vec<VolumeCopy> {
+/// The named volumes of all nodes, by name; the current copies first.
+pub fn copies(state: &dyn ClusterState) -> Vec<VolumeCopy> {
+    with_progress(state, &Live::default())
+}
+
+fn with_progress(state: &dyn ClusterState, live: &Live) -> Vec<VolumeCopy> {
     let records = state.volumes();
     // The sealed copies of a move are not listed beside their record.
     let places = |record: &ClusterVolume| {
         let sealed = record.leftovers.iter().map(|left| left.node).chain(record.moving.iter().map(|moving| moving.to));
+        let sealed = sealed.chain(record.recovery.iter().filter_map(|recovery| recovery.to));
         Vec::from_iter(sealed.chain([record.owner]).map(|node| ClusterVolume::path(record.name(), node)))
     };
     let paths: BTreeSet<String> = records.iter().flat_map(|record| places(record)).collect();
     let recorded: BTreeSet<&str> = records.iter().map(|record| record.name()).collect();
-    let mut copies: Vec<VolumeCopy> = records.iter().map(|record| of_record(state, record, incoming)).collect();
+    let mut copies: Vec<VolumeCopy> = records.iter().map(|record| of_record(state, record, live)).collect();
     for node in state.nodes() {
         let reported = node.description.volumes.iter().chain(&node.description.local_volumes);
         let others = reported.filter(|name| !paths.contains(ClusterVolume::path(name, node.id).as_str()));
@@ -102,34 +126,68 @@ fn with_progress(state: &dyn ClusterState, incoming: &Incoming) -> Vec<VolumeCop
             name: name.clone(),
             state: if recorded.contains(name.as_str()) { CopyState::Outdated } else { CopyState::Local },
             node: node.description.hostname.clone(),
-            services: Vec::new(),
-            moving: None,
-            move_error: String::new(),
-            must_move: false,
+            ..VolumeCopy::default()
         }));
     }
     copies.sort();
     copies
 }
 
-fn of_record(state: &dyn ClusterState, record: &ClusterVolume, incoming: &Incoming) -> VolumeCopy {
+fn of_record(state: &dyn ClusterState, record: &ClusterVolume, live: &Live) -> VolumeCopy {
     let condition = match state.node(record.owner) {
         Some(node) if node.state != NodeState::Ready => CopyState::Unavailable,
         Some(node) if record.may_be_empty || !node.description.lacks_volume(record.name()) => CopyState::Current,
         Some(_) | None => CopyState::Lost,
     };
     let services = BTreeSet::from_iter(record.users.iter().map(|user| user.service.clone()));
+    let progress = |node: NodeId| live.progress.get(&node)?.get(record.name()).copied();
+    let hostname = |node| state.node(node).map(|node| node.description.hostname.clone()).unwrap_or_default();
     VolumeCopy {
         name: record.name().to_owned(),
         state: condition,
         node: record.owner_name.clone(),
         services: services.into_iter().collect(),
         moving: record.moving.as_ref().map(|moving| MoveStatus {
-            to: state.node(moving.to).map(|node| node.description.hostname.clone()).unwrap_or_default(),
+            to: hostname(moving.to),
             phase: moving.phase,
-            progress: incoming.get(&moving.to).and_then(|all| all.get(record.name())).copied(),
+            progress: progress(moving.to),
         }),
         move_error: record.failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
         must_move: record.failure.as_ref().is_some_and(|failure| !failure.requested),
+        labels: record.protection_labels(),
+        standbys: record.standbys.iter().map(|standby| standby_status(state, record, standby, live)).collect(),
+        backup: backup_status(record, progress(record.owner)),
+        recovery: record.recovery.as_ref().map(|recovery| RecoveryStatus {
+            is_failover: recovery.origin.is_none(),
+            to: recovery.to.map(hostname).unwrap_or_default(),
+            is_last: recovery.is_last,
+            progress: recovery.to.and_then(progress),
+        }),
+        recovery_error: record.recovery_failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
     }
+}
+
+fn standby_status(state: &dyn ClusterState, record: &ClusterVolume, standby: &Standby, live: &Live) -> StandbyStatus {
+    let Some(node) = state.node(standby.node) else {
+        return StandbyStatus { error: "its node was removed".into(), ..StandbyStatus::default() };
+    };
+    // It reports for its whole group, under the first name.
+    let report = node.description.transfers.iter().find(|report| report.epoch == standby.epoch);
+    StandbyStatus {
+        node: node.description.hostname.clone(),
+        behind_seconds: live.standby_ages.get(&node.id).and_then(|ages| ages.get(record.name())).map(Duration::as_secs),
+        error: match node.state {
+            NodeState::Down | NodeState::Disconnected => "its node is down".into(),
+            NodeState::Ready | NodeState::Unknown => report.map(|report| report.error.clone()).unwrap_or_default(),
+        },
+    }
+}
+
+fn backup_status(record: &ClusterVolume, progress: Option<MoveProgress>) -> Option<BackupStatus> {
+    let (schedule, is_running) = (record.protection().schedule, record.backup_run.is_some());
+    let history = record.backups.clone().unwrap_or_default();
+    let error = history.failure.map(|failure| failure.reason).unwrap_or_default();
+    let progress = progress.filter(|_| is_running);
+    let status = BackupStatus { schedule, last: history.last, error, damage: history.damage, is_running, progress };
+    (status != BackupStatus::default()).then_some(status)
 }

@@ -8,10 +8,13 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use http::Method;
-use skep_daemon::restore::{self, Target};
+use skep_daemon::restore::{self, StateRepository, Target};
+use skep_proto::model::backup::{SavedBackup, StateBackupRequest};
 
 use super::backup_file;
-use crate::client::Client;
+use super::backup_target::BucketFlags;
+use super::volume::backup;
+use crate::client::{Client, encode, parse};
 
 /// Back up and restore the cluster's state
 #[derive(Debug, Args)]
@@ -22,40 +25,71 @@ pub struct ClusterCommand {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Write the cluster's state to an encrypted file; the cluster keeps running
+    /// Write the cluster's state to an encrypted file or to a backup target; the cluster keeps running
     ///
-    /// The file holds everything that managers store: services, networks, secrets, the root key, join tokens, the
-    /// unlock key. It is encrypted with the passphrase, or with a random key that is shown once. Volumes and images are
-    /// not included.
+    /// The state is everything that managers store: services, networks, secrets, the root key, join tokens, the unlock
+    /// key. A file is encrypted with the passphrase, or with a random key that is shown once. Volumes and images are not
+    /// included.
     Backup {
         /// The new file, which must not exist; - for standard output
-        file: PathBuf,
+        #[arg(required_unless_present = "to", conflicts_with_all = ["to", "schedule", "keep"])]
+        file: Option<PathBuf>,
         /// File whose first line is the passphrase
-        #[arg(long)]
+        #[arg(long, conflicts_with = "to")]
         passphrase_file: Option<PathBuf>,
+        /// The backup target, instead of a file
+        #[arg(long, value_name = "TARGET")]
+        to: Option<String>,
+        /// Also at these times from now on, in cron's format and UTC; never to end that
+        #[arg(long)]
+        schedule: Option<String>,
+        /// Which backups the target keeps, like daily=14,monthly=6 [default: all]
+        #[arg(long)]
+        keep: Option<String>,
+    },
+    /// List the backups of the cluster's state in a target
+    Backups {
+        /// The target [default: the usual or the only one]
+        #[arg(long)]
+        target: Option<String>,
+        /// json, or a text with fields such as {{.ID}}
+        #[arg(long)]
+        format: Option<String>,
     },
     /// Create a manager from a backup, in a directory that no daemon has used; then start the daemon there
-    Restore {
-        /// The backup; - for standard input
-        file: PathBuf,
-        /// Directory of the new manager's state
-        #[arg(long, default_value = "/var/lib/skep")]
-        root: PathBuf,
-        /// File whose first line is the passphrase, or the key that the backup showed
-        #[arg(long)]
-        passphrase_file: PathBuf,
-        /// Address at which other nodes reach the manager; best that of a manager that they know
-        #[arg(long)]
-        advertise_addr: IpAddr,
-        /// Port on which the manager listens for nodes
-        #[arg(long, default_value_t = skep_daemon::config::CLUSTER_PORT)]
-        port: u16,
-    },
+    Restore(Box<RestoreArgs>),
+}
+
+#[derive(Debug, Args)]
+struct RestoreArgs {
+    /// The backup; - for standard input
+    #[arg(required_unless_present = "from", conflicts_with_all = ["from", "at", "endpoint", "region", "keys_file", "ca_file"])]
+    file: Option<PathBuf>,
+    /// A backup target instead of a file: s3://BUCKET/PREFIX, or the path of a node's folder on this machine
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// Take the latest backup of the target up to this time [default: the latest]
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    #[command(flatten)]
+    bucket: BucketFlags,
+    /// Directory of the new manager's state
+    #[arg(long, default_value = "/var/lib/skep")]
+    root: PathBuf,
+    /// File whose first line is the passphrase, the key that the backup showed, or the target's recovery password
+    #[arg(long, visible_alias = "password-file")]
+    passphrase_file: PathBuf,
+    /// Address at which other nodes reach the manager; best that of a manager that they know
+    #[arg(long)]
+    advertise_addr: IpAddr,
+    /// Port on which the manager listens for nodes
+    #[arg(long, default_value_t = skep_daemon::config::CLUSTER_PORT)]
+    port: u16,
 }
 
 pub async fn run(command: ClusterCommand, client: impl FnOnce() -> anyhow::Result<Client>) -> anyhow::Result<()> {
     match command.action {
-        Action::Backup { file, passphrase_file } => {
+        Action::Backup { file: Some(file), passphrase_file, .. } => {
             let state = client()?.call(Method::GET, "/skep/cluster/backup", None).await?;
             let passphrase = passphrase_file.as_deref().map(first_line).transpose()?;
             let (sealed, drawn) = backup_file::seal(&state, passphrase.as_deref())?;
@@ -64,14 +98,38 @@ pub async fn run(command: ClusterCommand, client: impl FnOnce() -> anyhow::Resul
                 eprintln!("The backup is encrypted with this key, which is stored nowhere else:\n\n    {key}\n");
             }
         }
-        Action::Restore { file, root, passphrase_file, advertise_addr, port } => {
-            let sealed = read(&file)?;
-            let state = backup_file::open(&sealed, &first_line(&passphrase_file)?)?;
-            let message =
-                restore::run(&state, Target { root: root.clone(), advertise: (advertise_addr, port).into() }).await?;
-            println!("{message}\nStart the daemon with --root {}.", root.display());
+        Action::Backup { to, schedule, keep, .. } => {
+            let [target, schedule, keep] = [to, schedule, keep].map(Option::unwrap_or_default);
+            let answer =
+                client()?.post("/skep/cluster/backups", &StateBackupRequest { target, schedule, keep }).await?;
+            println!("{}", backup::short(&parse::<SavedBackup>(&answer)?.id));
         }
+        Action::Backups { target, format } => {
+            let path = format!("/skep/cluster/backups?target={}", encode(&target.unwrap_or_default()));
+            backup::print(client()?.get(&path).await?, format.as_deref())?;
+        }
+        Action::Restore(args) => restore(*args).await?,
     }
+    Ok(())
+}
+
+async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
+    let RestoreArgs { file, from, at, bucket, root, passphrase_file, advertise_addr, port } = args;
+    let passphrase = first_line(&passphrase_file)?;
+    let state = match file {
+        Some(file) => backup_file::open(&read(&file)?, &passphrase)?,
+        None => {
+            let repository = StateRepository::open(&bucket.read(from.unwrap_or_default())?, &passphrase)?;
+            let backups = repository.list().await?;
+            let found = backup::choose(&backups, None, at.as_deref())?;
+            let found =
+                found.context("the target has no such backup of a cluster's state: check its prefix, and --at")?;
+            eprintln!("Restoring the state of {}.", super::volume::status::time(found.at));
+            repository.read(&found.id).await?
+        }
+    };
+    let message = restore::run(&state, Target { root: root.clone(), advertise: (advertise_addr, port).into() }).await?;
+    println!("{message}\nStart the daemon with --root {}.", root.display());
     Ok(())
 }
 

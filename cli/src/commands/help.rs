@@ -11,7 +11,19 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Getting started", &["lab", "swarm", "apply", "dashboard", "doctor"]),
     (
         "Services of the cluster",
-        &["service", "stack", "node", "network", "secret", "config", "cluster", "token", "notify", "kubeconfig"],
+        &[
+            "service",
+            "stack",
+            "node",
+            "network",
+            "secret",
+            "config",
+            "cluster",
+            "backup-target",
+            "token",
+            "notify",
+            "kubeconfig",
+        ],
     ),
     (
         "Containers of this node",

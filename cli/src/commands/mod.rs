@@ -13,6 +13,7 @@ use crate::client::{Client, encode};
 
 mod apply;
 mod backup_file;
+mod backup_target;
 mod build;
 mod cluster;
 mod completion;
@@ -65,6 +66,7 @@ enum Command {
     Stack(stack::StackCommand),
     Network(network::NetworkCommand),
     Cluster(cluster::ClusterCommand),
+    BackupTarget(backup_target::TargetCommand),
     Build(Box<build::BuildFlags>),
     Builder(build::BuilderCommand),
     Volume(volume::VolumeCommand),
@@ -97,6 +99,9 @@ enum Command {
     /// Answer DNS queries of this node's containers; started by the daemon
     #[command(hide = true)]
     Net(skep_daemon::net::NetFlags),
+    /// Work on a repository of backups; started by the daemon
+    #[command(hide = true)]
+    BackupWorker,
     Completion(completion::CompletionFlags),
     /// Run a whole cluster on this machine, for trials and tests
     Lab(lab::LabCommand),
@@ -109,6 +114,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
         Command::Daemon(flags) => return skep_daemon::run(*flags, crate::COMMIT),
         Command::Net(flags) => return skep_daemon::net::run(flags),
+        Command::BackupWorker => return Ok(skep_backup::worker::main()),
         Command::Lab(command) => return lab::run(command),
         Command::Completion(flags) => completion::run(flags)?,
         Command::Apply(command) => block_on(apply::run(command, &client()?))?,
@@ -118,6 +124,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Stack(command) => block_on(stack::run(command, &client()?))?,
         Command::Network(command) => block_on(network::run(command, &client()?))?,
         Command::Cluster(command) => block_on(cluster::run(command, client))?,
+        Command::BackupTarget(command) => block_on(backup_target::run(command, &client()?))?,
         Command::Build(flags) => return block_on(build::run(*flags, &client()?)),
         Command::Builder(command) => block_on(build::run_builder(command, &client()?))?,
         Command::Volume(command) => block_on(volume::run(command, &client()?))?,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use rustix::net::sockopt;
 use skep_agent::executor::files::Files;
+use skep_backend::protection::Repositories;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, TcpDialer};
 use skep_io::thread::Workers;
@@ -51,6 +52,10 @@ impl Host for NodeServices {
         self.image_pins.clone()
     }
 
+    fn repositories(&self) -> Arc<dyn Repositories> {
+        Arc::new(self.copies.workers.clone())
+    }
+
     fn free_ranges(&self) -> anyhow::Result<Ranges> {
         let layer = self.network.layer();
         Ok(Ranges { pool: layer.free_pool()?, infra: Some(layer.infra()).filter(|range| *range != INFRA.into()) })
@@ -71,7 +76,8 @@ impl Host for NodeServices {
             executor: self.executor(node, description, files),
             network: self.network.clone(),
             streams: self.streams(),
-            volumes: Arc::new(self.volume_store.clone()),
+            volumes: Arc::new(self.copies.volumes.clone()),
+            copies: Arc::new(self.copies.clone()),
             instance: self.instance,
             commits: Workers::Threads,
         }

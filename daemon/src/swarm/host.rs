@@ -14,7 +14,9 @@ use skep_agent::executor::files::Files;
 use skep_agent::network::Network;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::streams::StreamService;
-use skep_agent::volumes::store::VolumeStore;
+use skep_agent::volumes::moves::store::VolumeStore;
+use skep_agent::volumes::protection::store::CopyStore;
+use skep_backend::protection::Repositories;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, LiveIdentity};
 use skep_io::thread::Workers;
@@ -44,6 +46,8 @@ pub trait Host: Send + Sync + 'static {
     fn open_raft(&self, dir: &Path, settings: &mut RaftConfig) -> io::Result<Arc<dyn Disk>>;
 
     fn image_pins(&self) -> Arc<dyn PinImages>;
+
+    fn repositories(&self) -> Arc<dyn Repositories>;
 
     /// Default address ranges of a new cluster.
     fn free_ranges(&self) -> anyhow::Result<Ranges>;
@@ -83,6 +87,7 @@ pub struct AgentParts {
     pub network: Arc<dyn Network>,
     pub streams: Arc<dyn StreamService>,
     pub volumes: Arc<dyn VolumeStore>,
+    pub copies: Arc<dyn CopyStore>,
     pub instance: u64,
     /// Where the agent's state is committed.
     pub commits: Workers,

@@ -178,6 +178,7 @@ impl ManagerRole {
             clock: self.host.clock(),
             remote: |streams| Arc::new(skep_docker::HttpEngines::new(streams)),
             stacks: crate::stacks::parts(self.host.image_pins()),
+            repositories: self.host.repositories(),
         };
         let manager = Manager::start(settings, deps, new_cluster).await?;
         self.manager.store(Some(Arc::new(manager)));

@@ -13,7 +13,8 @@ use rustls::ServerConfig;
 use skep_agent::executor::files::Files;
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
-use skep_agent::volumes::Mover;
+use skep_agent::volumes::moves::Mover;
+use skep_agent::volumes::protection::Protector;
 use skep_agent::{Agent, AgentDeps, state};
 use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
@@ -30,6 +31,7 @@ use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
 use super::{LEAVE_TIMEOUT, READY_TIMEOUT};
 use crate::managers::{ManagerAccess, Managers};
+use crate::volumes::lease::LeaseClient;
 
 /// For other nodes to start the tasks of one that shuts down, and for its connections to end.
 const HANDOVER_TIME: Duration = Duration::from_secs(4);
@@ -100,7 +102,8 @@ impl Member {
         let stop = CancellationToken::new();
         let initial = NodeDescription { trust: Some(connector.live().current().trust()), ..described };
         let describe = watch::Sender::new(initial);
-        let (agent, mover) = start_agent(root, &**host, &connector, &saved, describe.clone(), stop.child_token())?;
+        let (agent, mover, protector) =
+            start_agent(root, &**host, &connector, &saved, describe.clone(), stop.child_token())?;
         let session = agent.status();
         managers.set_access(ManagerAccess::Cluster {
             connector: connector.clone(),
@@ -110,6 +113,7 @@ impl Member {
         let user_tls = connector.live().user_server_config();
         let mut parts = JoinSet::new();
         parts.spawn(mover.run(stop.clone()));
+        parts.spawn(protector.run(stop.clone()));
         parts.spawn(announce_trust(connector.live().clone(), describe.clone(), stop.clone()));
         let (live, data_path) = (connector.live().clone(), saved.data_path);
         let membership = Membership { live, session: session.clone(), describe, data_path, stop: stop.clone() };
@@ -291,11 +295,11 @@ fn start_agent(
     saved: &SavedMembership,
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
-) -> anyhow::Result<(Agent, Mover)> {
+) -> anyhow::Result<(Agent, Mover, Protector)> {
     let node = connector.live().identity().node;
     let facts = describe.borrow().clone();
     let files = Files::default();
-    let AgentParts { executor, network, streams, volumes, instance, commits } =
+    let AgentParts { executor, network, streams, volumes, copies, instance, commits } =
         host.agent_parts(node, facts, files.clone());
     let state = state::open(&root.join("state").join("agent.redb"), commits)?;
     let deps = AgentDeps {
@@ -310,8 +314,10 @@ fn start_agent(
         instance,
     };
     let agent = Agent::start(node, seeds(saved), state, deps, stop);
-    let mover = Mover { store: volumes, executor, assigned: agent.desired().volumes(), describe };
-    Ok((agent, mover))
+    let (orders, leader) = (agent.desired().volumes(), Arc::new(LeaseClient::new(connector.clone(), agent.status())));
+    let mover =
+        Mover { store: volumes, executor: Arc::clone(&executor), orders: orders.clone(), describe: describe.clone() };
+    Ok((agent, mover, Protector { store: copies, leader, executor, orders, describe }))
 }
 
 /// Reports which root the node's certificate was issued by, each time it is renewed.

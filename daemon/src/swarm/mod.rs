@@ -418,6 +418,8 @@ fn cluster_record(id: ClusterId, request: &InitRequest, made: &ca::Bootstrap, fr
         format: FORMAT,
         rotation: None,
         ingress_removed: false,
+        backup_targets: Vec::new(),
+        state_backups: None,
         infra: free.infra,
         unlock: request.spec.autolock.then(control::new_unlock_key),
     }

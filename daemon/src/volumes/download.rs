@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
-use skep_agent::volumes::store::{Download, TransferError};
+use skep_agent::volumes::TransferError;
+use skep_agent::volumes::moves::store::Download;
 use skep_engine::volumes::Volumes;
 use skep_mirror::{Pass, Progress, Replica};
 use skep_proto::chain;
@@ -150,15 +151,15 @@ impl Receiver {
     }
 }
 
-fn failure(pipe: &Pipe<PullRequest>, error: &skep_mirror::Error) -> TransferError {
+pub(super) fn failure(pipe: &Pipe<PullRequest>, error: &skep_mirror::Error) -> TransferError {
     if error.is_connection() { broken(pipe, error) } else { TransferError::Permanent(chain(error)) }
 }
 
-fn broken(pipe: &Pipe<PullRequest>, error: &(impl std::error::Error + 'static)) -> TransferError {
+pub(super) fn broken(pipe: &Pipe<PullRequest>, error: &(impl std::error::Error + 'static)) -> TransferError {
     pipe.status.as_ref().map_or_else(|| TransferError::Connection(chain(error)), of_status)
 }
 
-fn of_status(status: &Status) -> TransferError {
+pub(super) fn of_status(status: &Status) -> TransferError {
     match status.code() {
         Code::FailedPrecondition => TransferError::Permanent(status.message().to_owned()),
         _ => TransferError::Connection(format!("cannot read from the source: {}", status.message())),

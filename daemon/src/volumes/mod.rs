@@ -1,7 +1,15 @@
-//! What this node asks the managers about its volumes, and the copying of volumes between nodes.
+//! What this node asks the managers about its volumes, and their copies: on other nodes, and in backups.
 
+mod backup;
+pub mod copies;
 mod download;
+mod folders;
+mod follow;
+mod hooks;
+pub mod lease;
 mod pipe;
+pub mod repository;
+mod rounds;
 pub mod server;
 pub mod store;
 

@@ -44,7 +44,7 @@ impl<M> Pipe<M> {
 }
 
 fn wait<T>(runtime: &Handle, cancel: &CancellationToken, future: impl Future<Output = T>) -> io::Result<T> {
-    runtime.block_on(cancel.run_until_cancelled(future)).ok_or_else(|| io::Error::other("the move has ended"))
+    runtime.block_on(cancel.run_until_cancelled(future)).ok_or_else(|| io::Error::other("the transfer has ended"))
 }
 
 impl<M> io::Read for Pipe<M> {

@@ -1,36 +1,34 @@
 //! This node's volumes, as the agent moves them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_agent::volumes::store::{Download, TransferError, VolumeStore};
-use skep_identity::Expect;
-use skep_network::config::{PEERS_PORT, node_addresses};
+use skep_agent::volumes::TransferError;
+use skep_agent::volumes::moves::store::{Download, VolumeStore};
+use skep_engine::volumes::Shelf;
 use skep_proto::chain;
 use skep_proto::model::NodeId;
 use skep_proto::model::engine::Volume;
+use skep_proto::model::recovery::diverged_name;
 use skep_proto::model::transfer::TransferPeer;
 use skep_runner::{KeyLocks, Owner, Runner, is_live};
 use tokio_util::sync::CancellationToken;
 
 use super::download::NodeDownload;
-use crate::managers::Managers;
-use crate::network::ClusterNetwork;
+use crate::peers::Peers;
 
-/// How long a replica is kept after its last use.
-const REPLICA_LIFE: Duration = Duration::from_secs(24 * 3600);
+/// How long a replica or a standby copy is kept after its last use.
+pub(super) const COPY_LIFE: Duration = Duration::from_secs(24 * 3600);
 
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct NodeVolumes {
-    runner: Runner,
-    managers: Arc<Managers>,
-    network: Arc<ClusterNetwork>,
+    pub(super) runner: Runner,
+    pub(super) peers: Peers,
     /// By name. The thread that works on a volume or its replica holds the lock.
-    locks: Arc<KeyLocks<String>>,
+    pub(super) locks: Arc<KeyLocks<String>>,
     offers: Arc<Mutex<BTreeMap<String, Weak<Offer>>>>,
 }
 
@@ -41,13 +39,19 @@ pub struct Offer {
     to: NodeId,
     /// Cancelled when the volume is sealed at this epoch.
     pub sealed: CancellationToken,
-    withdrawn: CancellationToken,
+    pub calls: Calls,
+}
+
+/// The calls of another node under one offer.
+#[derive(Default)]
+pub struct Calls {
+    pub(super) withdrawn: CancellationToken,
     call: Mutex<CancellationToken>,
 }
 
-impl Offer {
+impl Calls {
     /// Ends the call before, so that a node occupies one thread. The token is cancelled when the new call has to end.
-    pub fn next_call(&self) -> CancellationToken {
+    pub fn next(&self) -> CancellationToken {
         let call = self.withdrawn.child_token();
         std::mem::replace(&mut *lock(&self.call), call.clone()).cancel();
         call
@@ -55,8 +59,8 @@ impl Offer {
 }
 
 impl NodeVolumes {
-    pub fn new(runner: Runner, managers: Arc<Managers>, network: Arc<ClusterNetwork>) -> Self {
-        Self { runner, managers, network, locks: Arc::default(), offers: Arc::default() }
+    pub fn new(runner: Runner, peers: Peers) -> Self {
+        Self { runner, peers, locks: Arc::default(), offers: Arc::default() }
     }
 
     /// The offer of a volume for that move and that node.
@@ -66,11 +70,11 @@ impl NodeVolumes {
 
     fn offer_of(&self, name: &str, epoch: u64) -> Option<Arc<Offer>> {
         let offer = lock(&self.offers).get(name).and_then(Weak::upgrade);
-        offer.filter(|offer| offer.epoch == epoch && !offer.withdrawn.is_cancelled())
+        offer.filter(|offer| offer.epoch == epoch && !offer.calls.withdrawn.is_cancelled())
     }
 
     /// Works on a volume while no container that uses it is created or started.
-    async fn exclusively<T: Send + 'static>(
+    pub(super) async fn exclusively<T: Send + 'static>(
         &self,
         name: &str,
         work: impl FnOnce(&Runner, &str) -> Result<T, TransferError> + Send + 'static,
@@ -93,18 +97,18 @@ impl VolumeStore for NodeVolumes {
 
     async fn offer(&self, name: &str, epoch: u64, to: NodeId) -> Result<Box<dyn Send>, TransferError> {
         let volume = self.exclusively(name, movable).await?;
-        let (sealed, withdrawn, call) = Default::default();
-        let offer = Arc::new(Offer { volume, epoch, to, sealed, withdrawn, call });
+        let (sealed, calls) = Default::default();
+        let offer = Arc::new(Offer { volume, epoch, to, sealed, calls });
         let mut offers = lock(&self.offers);
         offers.retain(|_, other| other.strong_count() > 0);
         offers.insert(name.to_owned(), Arc::downgrade(&offer));
-        Ok(Box::new((offer.withdrawn.clone().drop_guard(), offer)))
+        Ok(Box::new((offer.calls.withdrawn.clone().drop_guard(), offer)))
     }
 
     async fn seal(&self, name: &str, epoch: u64) -> Result<bool, TransferError> {
         let seal = move |runner: &Runner, name: &str| {
             movable(runner, name)?;
-            if runner.containers.with_volume(name).iter().any(|user| is_live(user.state.status)) {
+            if is_in_use(runner, name) {
                 return Ok(false);
             }
             runner.volumes.seal(name, epoch).map(|()| true).map_err(permanent)
@@ -120,10 +124,7 @@ impl VolumeStore for NodeVolumes {
     }
 
     async fn download(&self, name: &str, epoch: u64, from: TransferPeer) -> Result<Box<dyn Download>, TransferError> {
-        let address = node_addresses(self.network.layer().infra(), from.index).map(|node| node.wireguard);
-        let unreachable = || TransferError::Connection("the source has no address on the WireGuard link".into());
-        let (connector, address) = self.managers.connector().zip(address).ok_or_else(unreachable)?;
-        let source = connector.channel(SocketAddr::from((address, PEERS_PORT)), Expect::Node(from.node));
+        let source = self.peers.channel(from).map_err(TransferError::Connection)?;
         let lock = self.locks.lock(name.to_owned()).await;
         Ok(Box::new(NodeDownload::open(self.runner.volumes.clone(), name, epoch, source, lock).await?))
     }
@@ -131,24 +132,42 @@ impl VolumeStore for NodeVolumes {
     async fn retire(&self, name: &str, epoch: u64, keep: bool) -> Result<(), TransferError> {
         let retire = move |runner: &Runner, name: &str| {
             runner.volumes.retire(name, epoch).map_err(permanent)?;
-            if keep { Ok(()) } else { runner.volumes.remove_replica(name).map_err(permanent) }
+            if keep { Ok(()) } else { runner.volumes.remove_copy(Shelf::Replicas, name).map_err(permanent) }
         };
         self.exclusively(name, retire).await
+    }
+
+    async fn set_aside(&self, name: &str, epoch: u64) -> Result<(), TransferError> {
+        self.runner.kill_volume_users(name).await.map_err(permanent)?;
+        let set_aside = move |runner: &Runner, name: &str| {
+            if is_in_use(runner, name) {
+                return Err(TransferError::Permanent("a container has started with the volume".into()));
+            }
+            runner.volumes.set_aside(name, &diverged_name(epoch)).map_err(permanent)
+        };
+        self.exclusively(name, set_aside).await
     }
 
     async fn collect(&self, in_use: BTreeSet<String>) -> Result<Option<Duration>, TransferError> {
         let volumes = self.runner.volumes.clone();
         let mut next = None;
-        for (name, age) in blocking(move || volumes.replicas().map_err(permanent)).await? {
-            let left = if in_use.contains(&name) { REPLICA_LIFE } else { REPLICA_LIFE.saturating_sub(age) };
+        for (name, age) in blocking(move || volumes.copies(Shelf::Replicas).map_err(permanent)).await? {
+            let left = if in_use.contains(&name) { COPY_LIFE } else { COPY_LIFE.saturating_sub(age) };
             if left.is_zero() {
-                self.exclusively(&name, |runner, name| runner.volumes.remove_replica(name).map_err(permanent)).await?;
+                self.exclusively(&name, |runner, name| {
+                    runner.volumes.remove_copy(Shelf::Replicas, name).map_err(permanent)
+                })
+                .await?;
             } else {
                 next = Some(next.map_or(left, |next: Duration| next.min(left)));
             }
         }
         Ok(next)
     }
+}
+
+pub(super) fn is_in_use(runner: &Runner, name: &str) -> bool {
+    runner.containers.with_volume(name).iter().any(|user| is_live(user.state.status))
 }
 
 /// A plain container cannot follow its volume, and would get an empty one or none.
@@ -174,6 +193,6 @@ pub(super) fn permanent(error: impl std::error::Error + 'static) -> TransferErro
 }
 
 /// The values are changed in single steps, so a panic leaves them consistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -21,12 +21,14 @@ mod names;
 mod networks;
 mod nodes;
 mod pods;
+mod protection;
 mod reachability;
 mod readings;
 mod refusal;
 mod secrets;
 mod services;
 mod state;
+mod state_backups;
 mod steps;
 mod tasks;
 mod usage;
@@ -48,6 +50,7 @@ use skep_backend::control::{
 };
 use skep_backend::counters::TaskCounters;
 use skep_backend::events::{EventFeed, EventLog};
+use skep_backend::protection::{Protect, Repositories};
 use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::usage::NetworkUsage;
@@ -58,14 +61,15 @@ use skep_proto::model::session::TaskVitals;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{
-    Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, Document, DocumentId, Network, NetworkId, NetworkSpec, Node,
-    NodeId, NodeSpec, Secret, SecretId, SecretSpec, Service, ServiceId, ServiceSpec, TaskId, Version,
+    Clock, Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, Document, DocumentId, Network, NetworkId, NetworkSpec,
+    Node, NodeId, NodeSpec, Secret, SecretId, SecretSpec, Service, ServiceId, ServiceSpec, TaskId, Version,
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::membership::Membership;
 use crate::raft::{Raft, RaftError};
 use crate::store::{Change, Group, Outcome, Propose, Refusal, State, Store};
+use crate::volumes::protection::leases::Grants;
 
 pub use attachment_service::AttachmentService;
 pub use attachments::{AttachError, AttachRequest, Attachment};
@@ -95,6 +99,9 @@ pub struct Parts {
     pub streams: Arc<dyn EngineStreams>,
     pub remote: Arc<dyn RemoteImages>,
     pub vitals: Arc<dyn Vitals>,
+    pub repositories: Arc<dyn Repositories>,
+    pub grants: Arc<Grants>,
+    pub clock: Clock,
     pub events: Arc<EventLog>,
     pub workers: Workers,
 }
@@ -329,6 +336,9 @@ impl ControlPlane for Control {
     }
     async fn move_volume(&self, name: &str, request: MoveRequest) -> Result<MoveRoute, ControlError> {
         self.move_volume(name, request).await
+    }
+    fn protect(&self) -> Result<&dyn Protect, ControlError> {
+        Ok(self)
     }
     async fn forget_volume(&self, name: &str) -> Result<(), ControlError> {
         self.forget_volume(name).await

@@ -320,6 +320,7 @@ fn check_labels(spec: &ServiceSpec) -> Result<(), ControlError> {
         let message = format!("the label {} names the service itself: it would never start", DEPENDS_ON_LABEL);
         return Err(ControlError::InvalidArgument(message));
     }
+    crate::volumes::protection::labels::check(spec).map_err(ControlError::InvalidArgument)?;
     let scheduled = cron::read(labels).map_err(ControlError::InvalidArgument)?;
     if scheduled.is_some() && !spec.mode.is_job() {
         let message =

@@ -7,7 +7,7 @@ use skep_backend::control::ControlError;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::wire::volumes::volumes_server::{Volumes, VolumesServer};
-use skep_proto::wire::volumes::{Names, RemovedResponse};
+use skep_proto::wire::volumes::{LeaseResponse, Names, RemovedResponse};
 use tonic::{Request, Response, Status};
 
 use super::attachment_service::{caller, status};
@@ -70,7 +70,7 @@ impl Control {
     }
 }
 
-fn refused(error: impl std::error::Error) -> ControlError {
+pub(super) fn refused(error: impl std::error::Error) -> ControlError {
     ControlError::FailedPrecondition(error.to_string())
 }
 
@@ -91,6 +91,21 @@ impl Volumes for VolumeService {
         let state = self.0.read().await.map_err(|error| status(&error))?;
         let node = state.nodes().get(node).ok_or_else(|| Status::not_found("the cluster does not know this node"))?;
         Ok(Response::new(Names { names: choice::needed(&state, node, request.into_inner().names) }))
+    }
+
+    async fn lease(&self, request: Request<Names>) -> Result<Response<LeaseResponse>, Status> {
+        let (node, parts) = (caller(&request)?, &self.0.parts);
+        let not_leader = || Status::unavailable("this manager does not lead");
+        let term = parts.raft.term_led().ok_or_else(not_leader)?;
+        self.0.read().await.map_err(|_| not_leader())?;
+        // Otherwise another leader may have answered, which would not know of this grant.
+        if parts.raft.term_led() != Some(term) {
+            return Err(not_leader());
+        }
+        match parts.grants.grant(&parts.store, node, &request.into_inner().names) {
+            true => Ok(Response::new(LeaseResponse {})),
+            false => Err(Status::failed_precondition("the volume is failing over, or is on another node")),
+        }
     }
 
     async fn removed(&self, request: Request<Names>) -> Result<Response<RemovedResponse>, Status> {

@@ -341,6 +341,8 @@ pub(crate) fn cluster() -> Cluster {
         unlock: None,
         rotation: None,
         ingress_removed: false,
+        backup_targets: Vec::new(),
+        state_backups: None,
         infra: None,
     }
 }

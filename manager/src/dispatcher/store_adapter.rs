@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
-use skep_proto::model::transfer::AssignedVolume;
+use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{Cluster, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, TaskStatus, VolumeId};
 use skep_proto::text::clip;
 
@@ -16,7 +16,7 @@ use crate::store::{
     self, Change, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, Propose, ProposeError, Reference, Refusal,
     ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
 };
-use crate::volumes::{mounts, moves};
+use crate::volumes::{mounts, orders};
 
 /// Bytes of text in one proposal of statuses at most: half of an entry, to leave room for the encoding.
 const BATCH_BYTES: usize = store::MAX_ENTRY_BYTES / 2;
@@ -74,8 +74,8 @@ impl ClusterView for State {
         self.row_at(handle).map(|row| mounts::recorded(self, row)).unwrap_or_default()
     }
 
-    fn volumes_of(&self, node: NodeId) -> Vec<AssignedVolume> {
-        moves::assignments::of_node(self, node)
+    fn volumes_of(&self, node: NodeId) -> VolumeOrders {
+        orders::of_node(self, node)
     }
 
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts> {
@@ -294,7 +294,8 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
         networks: ids(Kind::Network).map(NetworkId).collect(),
         nodes: ids(Kind::Node).map(NodeId).collect(),
         cluster: ids(Kind::Cluster).next().is_some(),
-        volumes: ids(Kind::ClusterVolume).any(|id| state.volumes().get(VolumeId(id)).is_none_or(|v| v.epoch > 0)),
+        volumes: ids(Kind::ClusterVolume)
+            .any(|id| state.volumes().get(VolumeId(id)).is_none_or(|v| orders::is_sent(v))),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {
         let services = task.service.map_or_else(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
-use skep_proto::model::transfer::AssignedVolume;
+use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{
     Cluster, Network, NetworkId, Node, NodeDescription, NodeId, NodeState, Service, ServiceId, TaskId, TaskState,
     TaskStatus,
@@ -61,8 +61,8 @@ pub trait ClusterView: Send + Sync {
         Vec::new()
     }
     /// What a node has to do about volumes.
-    fn volumes_of(&self, _node: NodeId) -> Vec<AssignedVolume> {
-        Vec::new()
+    fn volumes_of(&self, _node: NodeId) -> VolumeOrders {
+        VolumeOrders::default()
     }
     /// All tasks of a node, ended ones included.
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts>;

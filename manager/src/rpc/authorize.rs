@@ -56,6 +56,7 @@ pub const RULES: &[(&str, Access)] = &[
     ("/skep.raft.Raft/Propose", Access::Manager),
     ("/skep.session.Dispatcher/Session", Access::Node),
     ("/skep.session.Streams/Attach", Access::Node),
+    ("/skep.volumes.Volumes/Lease", Access::Node),
     ("/skep.volumes.Volumes/Needed", Access::Node),
     ("/skep.volumes.Volumes/Removed", Access::Node),
 ];

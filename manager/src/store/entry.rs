@@ -30,7 +30,11 @@ pub const FORMAT: u8 = 1;
 /// | 4 | records of volumes; the health of nodes; OOM score, swap and SELinux options of services; a first published port replaces tasks |
 /// | 5 | the leader carries out stored applies ([`skep_backend::stacks::APPLIES_VERSION`]) |
 /// | 6 | moves of volumes; after a failed one, a node that is not active may be assigned tasks |
-pub const CLUSTER_VERSION: u32 = 6;
+/// | 7 | backups, standbys, failover and restore of volumes; a change of their labels replaces no task |
+pub const CLUSTER_VERSION: u32 = 7;
+
+/// Since this version managers keep the fields for backups and standbys, and nodes take such orders.
+pub const PROTECTION_VERSION: u32 = 7;
 
 /// Since this version managers keep the fields for moves of volumes, and nodes take part in them.
 pub const MOVES_VERSION: u32 = 6;

@@ -207,7 +207,11 @@ impl State {
         let same_links = |old, new| {
             self.cluster_version() < MESH_LINK_VERSION || uses_mesh_alone(old, is_open) == uses_mesh_alone(new, is_open)
         };
-        let same_tasks = |old, new| same_tasks(old, new) && same_links(old, new);
+        let same_unprotected = |old, new| {
+            self.cluster_version() >= super::PROTECTION_VERSION
+                && super::spec::same_tasks_apart_from_protection(old, new, same_tasks)
+        };
+        let same_tasks = |old, new| (same_tasks(old, new) || same_unprotected(old, new)) && same_links(old, new);
         service.spec_version = match (&old, previous) {
             (Some(old), _) if same_tasks(&old.spec, &service.spec) => old.spec_version,
             // The previous spec is restored, so tasks that were not replaced yet can stay. A job runs again.

@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use std::borrow::Cow;
+
+use skep_proto::model::container::VolumeOptions;
+use skep_proto::model::protection;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{NetworkId, Service, ServiceSpec, TaskSpec};
 
@@ -85,6 +89,41 @@ pub fn same_tasks_apart_from_names(old: &ServiceSpec, new: &ServiceSpec) -> bool
         network.aliases.clone_from(&before.aliases);
     }
     same_tasks(old, &renamed)
+}
+
+/// The spec without the labels of its volumes that only managers read.
+fn without_protection(spec: &ServiceSpec) -> Cow<'_, ServiceSpec> {
+    let mounts = spec.task.containers.iter().flat_map(|container| &container.mounts);
+    let mut keys = mounts.filter_map(|mount| mount.volume.as_ref()).flat_map(|volume| volume.labels.keys());
+    if !keys.any(|key| protection::LABELS.contains(&key.as_str())) {
+        return Cow::Borrowed(spec);
+    }
+    let mut spec = spec.clone();
+    for mount in spec.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
+        mount.volume.iter_mut().for_each(|volume| volume.labels.retain(|key, _| !protection::LABELS.contains(&&**key)));
+    }
+    Cow::Owned(spec)
+}
+
+/// From [`super::PROTECTION_VERSION`] on, tasks also stay if they are the `same` without the labels for the protection
+/// of volumes. A mount has no options before it gets its first label.
+pub fn same_tasks_apart_from_protection(
+    old: &ServiceSpec,
+    new: &ServiceSpec,
+    same: fn(&ServiceSpec, &ServiceSpec) -> bool,
+) -> bool {
+    let specs = [old, new].map(without_protection);
+    if specs.iter().all(|spec| matches!(spec, Cow::Borrowed(_))) {
+        return false;
+    }
+    let [old, new] = specs.map(|spec| {
+        let mut spec = spec.into_owned();
+        for mount in spec.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
+            mount.volume.take_if(|volume| *volume == VolumeOptions::default());
+        }
+        spec
+    });
+    same(&old, &new)
 }
 
 #[cfg(test)]

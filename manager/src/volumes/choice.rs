@@ -8,8 +8,9 @@ use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{ClusterVolume, Node, NodeState, ServiceMode, VolumeId};
 use skep_proto::template::task::{TaskContext, expand_text, is_template};
 
+use super::epochs::Epochs;
 use super::recorder::new_record;
-use super::{location, mounts, moves};
+use super::{location, mounts};
 use crate::store::{Change, MOVES_VERSION, State, VOLUMES_VERSION};
 
 /// Why a choice is refused.
@@ -33,6 +34,8 @@ pub enum ChoiceError {
     InUse { volume: String, node: String, service: String },
     #[error("the volume {0} is being moved: wait for that, or end it with `skep volume move {0} --cancel`")]
     Moving(String),
+    #[error("the volume {0} is being restored or fails over: wait for that, or end it with --cancel")]
+    Recovering(String),
     #[error("no copy of {0} is lost: remove the volume on its node instead")]
     NotLost(String),
     #[error(
@@ -64,6 +67,9 @@ pub fn choose(
     if records.iter().any(|record| record.moving.is_some()) {
         return Err(ChoiceError::Moving(volume));
     }
+    if records.iter().any(|record| record.recovery.is_some()) {
+        return Err(ChoiceError::Recovering(volume));
+    }
     match (node.description.has_volume(name), *empty) {
         (false, false) => return Err(ChoiceError::NoCopy { volume, node: hostname }),
         (true, true) if !node.description.is_volume_empty(name) => {
@@ -77,9 +83,13 @@ pub fn choose(
     let mut chosen = stored.map_or_else(|| new_record(VolumeId::random(rng), name, node), |stored| (**stored).clone());
     chosen.users.extend(given_up.iter().flat_map(|record| record.users.iter().cloned()));
     chosen.may_be_empty = *empty;
+    if let (None, [before]) = (stored, &given_up[..]) {
+        (chosen.labels, chosen.settings) = (before.labels.clone(), before.settings.clone());
+        chosen.backups.clone_from(&before.backups);
+    }
     if state.cluster_version() >= MOVES_VERSION {
         // This opens a copy that was sealed for a move of which the managers know nothing.
-        chosen.epoch = moves::Epochs::of(state).next();
+        chosen.epoch = Epochs::of(state).next();
         chosen.leftovers.extend(given_up.iter().flat_map(|record| record.leftovers.iter().cloned()));
     }
     let put = if stored.is_some() { Change::update(&chosen) } else { Change::create(&chosen) };

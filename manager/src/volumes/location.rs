@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::labels::VOLUME_POLICY_LABEL;
-use skep_proto::model::transfer::explain_moving;
+use skep_proto::labels::{RESTORE_FROM_LABEL, VOLUME_POLICY_LABEL};
+use skep_proto::model::transfer::{explain_moving, explain_recovering};
 use skep_proto::model::volume::EMPTY;
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 
@@ -65,7 +65,7 @@ pub fn explain(state: &State, volume: &TaskVolume, nodes: &[NodeRef], refused: &
         _ => None,
     };
     match record.map(|record| (record, record.failure.as_ref().filter(|failure| !failure.requested))) {
-        Some((record, _)) if record.moving.is_some() || moves::is_due(state, record) => moving(state, record),
+        Some((record, _)) if record.is_busy() || moves::is_due(state, record) => moving(state, record),
         Some((record, Some(failure))) => waiting(
             volume,
             &format!("is on node {}: {refused}, and it was not moved: {}", record.owner_name, failure.reason),
@@ -75,6 +75,9 @@ pub fn explain(state: &State, volume: &TaskVolume, nodes: &[NodeRef], refused: &
 }
 
 fn moving(state: &State, record: &ClusterVolume) -> String {
+    if let Some(recovery) = &record.recovery {
+        return explain_recovering(record.name(), recovery.origin.is_none());
+    }
     if state.nodes().get(record.owner).is_some_and(|node| node.state == NodeState::Down) {
         return format!(
             "the volume {} is on node {}, which went down during its move",
@@ -127,7 +130,8 @@ impl Locator {
         let name = &service.spec.annotations.name;
         let own = records.iter().find(|r| r.users.iter().any(|user| user.slot == slot && user.service == *name));
         let mut candidates = records.iter().filter(|record| own.is_none_or(|own| own.id == record.id));
-        if let Some(record) = candidates.find(|record| moves::is_stopping(record)) {
+        let is_awaited = |record: &ClusterVolume| record.recovery.is_some() && owner(state, record).is_err();
+        if let Some(record) = candidates.find(|record| moves::is_stopping(record) || is_awaited(record)) {
             return Location::Nowhere(moving(state, record));
         }
         match (own, records.is_empty()) {
@@ -152,6 +156,9 @@ impl Locator {
         }
         if !reported.is_empty() {
             return among(query, volume, reported.clone());
+        }
+        if volume.labels.contains_key(RESTORE_FROM_LABEL) {
+            return Location::Nowhere(explain_recovering(&volume.name, false));
         }
         if volume.is_pinned
             && let Some(node) = self.placed(state).get(&volume.name).copied()
@@ -187,7 +194,10 @@ pub(super) fn owner(state: &State, record: &ClusterVolume) -> Result<NodeRef, St
     let found = state.nodes().reference(record.owner).zip(state.nodes().get(record.owner));
     let (reference, node) = found.ok_or_else(|| format!("is on node {name}, which was removed from the cluster"))?;
     if node.state == NodeState::Ready && !record.may_be_empty && node.description.lacks_volume(record.name()) {
-        return Err(format!("was on node {name}, which no longer has it"));
+        return Err(match &record.recovery_failure {
+            Some(failure) => format!("is not on node {name}: {}", failure.reason),
+            None => format!("was on node {name}, which no longer has it"),
+        });
     }
     Ok(reference)
 }

@@ -8,17 +8,19 @@ use std::collections::BTreeMap;
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::volume::{EMPTY, FOLLOW, MANY, MOVE, VolumeUser};
-use skep_proto::model::{Service, TaskSpec, TaskState};
+use skep_proto::model::{Labels, Service, TaskSpec, TaskState, protection};
 use skep_proto::template::task::{TaskContext, expand_text};
 
 use crate::store::{NodeRef, State, TaskRow};
 
 /// A volume of one task.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TaskVolume {
     pub name: String,
     pub is_pinned: bool,
     pub is_written: bool,
+    /// Those for its protection.
+    pub labels: Labels,
 }
 
 impl TaskVolume {
@@ -29,11 +31,11 @@ impl TaskVolume {
     }
 }
 
-fn is_pinned(mount: &Mount) -> bool {
+pub(super) fn is_pinned(mount: &Mount) -> bool {
     mount.volume.as_ref().is_some_and(|volume| volume.pinned)
 }
 
-fn is_local(mount: &Mount) -> bool {
+pub(super) fn is_local(mount: &Mount) -> bool {
     let options = mount.volume.as_ref();
     options.is_none_or(|o| !o.scratch && o.driver.as_ref().is_none_or(|d| d.options.is_empty()))
 }
@@ -58,7 +60,10 @@ pub fn of_slot(spec: &TaskSpec, service: &Service, slot: u32) -> Vec<TaskVolume>
     for mount in on_node(spec) {
         let context = TaskContext::of_slot(&service.spec.annotations.name, slot);
         let Ok(name) = expand_text(&mount.source, &context) else { continue };
-        let volume = volumes.entry(name.clone()).or_insert(TaskVolume { name, is_pinned: false, is_written: false });
+        let volume = volumes.entry(name.clone()).or_insert(TaskVolume { name, ..TaskVolume::default() });
+        let labels = mount.volume.iter().flat_map(|options| &options.labels);
+        let own = labels.filter(|(key, _)| protection::is_reserved(key));
+        volume.labels.extend(own.map(|(key, value)| (key.clone(), value.clone())));
         volume.is_pinned |= is_pinned(mount);
         volume.is_written |= !mount.read_only;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::volume::VolumeUser;
-use skep_proto::model::{ClusterVolume, Meta, Node, NodeState, Service, TaskState, Timestamp, VolumeId};
+use skep_proto::model::{ClusterVolume, Labels, Meta, Node, NodeState, Service, TaskState, Timestamp, VolumeId};
 
 use super::location::REPORTED_WITHIN;
 use super::mounts::{self, TaskVolume};
@@ -101,6 +101,14 @@ pub(super) fn new_record(id: VolumeId, name: &str, node: &Node) -> ClusterVolume
         failure: None,
         interrupted: false,
         leftovers: Vec::new(),
+        labels: Labels::new(),
+        settings: Labels::new(),
+        backups: None,
+        backup_run: None,
+        standbys: Vec::new(),
+        is_leased: false,
+        recovery: None,
+        recovery_failure: None,
     }
 }
 

@@ -18,7 +18,9 @@ record!(Cluster {
     unlock,
     rotation,
     ingress_removed,
-    infra
+    infra,
+    backup_targets,
+    state_backups,
 });
 record!(RootRotation { root, cross_signed, join_tokens });
 record!(Unlock { key });

@@ -16,6 +16,7 @@ mod field;
 mod network;
 mod node;
 mod pod;
+mod protection;
 mod secret;
 mod service;
 mod session;

@@ -87,7 +87,7 @@ impl From<&AssignmentChange> for wire::AssignmentChange {
             AssignmentChange::RemoveEndpoint(id) => Change::RemoveEndpoint(id.to_wire()),
             AssignmentChange::PutFile(file) => Change::PutFile(file.into()),
             AssignmentChange::RemoveFile(id) => Change::RemoveFile(id.into()),
-            AssignmentChange::SetVolumes(all) => Change::SetVolumes(wire::AssignedVolumes { volumes: all.to_wire() }),
+            AssignmentChange::SetVolumes(all) => Change::SetVolumes((&**all).into()),
         };
         Self { change: Some(change) }
     }
@@ -110,7 +110,7 @@ impl TryFrom<wire::AssignmentChange> for AssignmentChange {
             Change::RemoveEndpoint(id) => Self::RemoveEndpoint(Field::from_wire(id).at("remove_endpoint")?),
             Change::PutFile(file) => Self::PutFile(file.try_into().at("put_file")?),
             Change::RemoveFile(id) => Self::RemoveFile(id.try_into().at("remove_file")?),
-            Change::SetVolumes(all) => Self::SetVolumes(Field::from_wire(all.volumes).at("set_volumes")?),
+            Change::SetVolumes(all) => Self::SetVolumes(Field::from_wire(all).at("set_volumes")?),
         })
     }
 }

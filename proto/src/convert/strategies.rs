@@ -9,15 +9,20 @@ use bytes::Bytes;
 use ipnet::IpNet;
 use proptest::prelude::*;
 
+use crate::model::backup::*;
 use crate::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
 use crate::model::container::*;
 use crate::model::isolation::DeviceMapping;
 use crate::model::network::{IpamConfig, Subnet};
 use crate::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
 use crate::model::pod::*;
+use crate::model::protection::{Capture, Hooks};
+use crate::model::recovery::*;
+use crate::model::repository::*;
 use crate::model::secret::SecretData;
 use crate::model::service::*;
 use crate::model::session::*;
+use crate::model::standby::*;
 use crate::model::task::*;
 use crate::model::transfer::*;
 use crate::model::view::*;
@@ -138,6 +143,7 @@ newtype!(
     SecretId,
     ConfigId,
     DocumentId,
+    VolumeId,
     ContainerId,
     Timestamp,
     Version,
@@ -225,7 +231,34 @@ structs! {
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
         transfers
     }
-    TransferReport { name, epoch, stage, error }
+    TransferReport { name, epoch, stage, error, copy, backup }
+    MoveFailure { reason, at, to, attempts, requested }
+    Capture { is_live, max_pause }
+    Hooks { service, container, before, dump, after, timeout }
+    Bucket { name, prefix, endpoint, region, access_key, secret_key, certificates }
+    RepositoryKey { master, file }
+    Retention { last, hourly, daily, weekly, monthly, yearly }
+    BackupTarget { name, place, password }
+    NodeFolder { node, hostname, path }
+    StateBackups { target, schedule, keep, history }
+    BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage }
+    SavedBackup { id, sequence, target, at, size, added }
+    BackupRun { sequence, target, requested, verification, hooks }
+    Verification { part, parts }
+    RepositoryAccess { target, place, node_index, path, key }
+    BackupOrder { sequence, volumes, verification, hooks, capture }
+    OrderedBackup { name, repository, keep }
+    ServedFolder { target, path, clients }
+    FolderClient { node, repository }
+    Standby { node, epoch }
+    PrimaryOrder { volumes, standbys, is_leased, max_pause }
+    StandbyPeer { peer, epoch }
+    StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted }
+    StandbyCopy { epoch, age }
+    Recovery { group, origin, to, is_last, since, requested, accepts_loss, is_node_off }
+    Origin { volume, target, name }
+    RestoreOrder { name, epoch, origin, repository, is_last }
+    VolumeOrders { volumes, primaries, standbys, backups, restores, folders, scheduled }
     AssignedVolume { name, epoch, role, peer, is_last, images }
     TransferPeer { node, index }
     TaskImage { reference, auth, pull }
@@ -238,7 +271,7 @@ structs! {
     NetworkSpec { annotations, driver, ipv6, internal, ingress, attachable, ipam, ipam_options }
     IpamConfig { subnet, range, gateway, reserved }
     Subnet { subnet, range, gateway }
-    Cluster { id, meta, spec, root_ca, join_tokens, address_pools, subnet_size, data_path_port, format, unlock, rotation, ingress_removed, infra }
+    Cluster { id, meta, spec, root_ca, join_tokens, address_pools, subnet_size, data_path_port, format, unlock, rotation, ingress_removed, infra, backup_targets, state_backups }
     Unlock { key }
     RootRotation { root, cross_signed, join_tokens }
     ClusterSpec {
@@ -282,8 +315,8 @@ enums! {
     Pull { Always, IfNotPresent, Never }
     RestartCondition { None, OnFailure, Any }
     MountKind { Bind, Volume, Tmpfs }
-    TransferStage { CaughtUp, Received, Retired, Failed }
-    VolumeRole { Own, Send, Receive, Retire, Discard }
+    TransferStage { CaughtUp, Received, Retired, Failed, Fenced, Done }
+    VolumeRole { Own, Send, Receive, Retire, Discard, SetAside }
     NodeRole { Worker, Manager }
     Availability { Active, Pause, Drain }
     NodeState { Unknown, Down, Ready, Disconnected }
@@ -334,6 +367,18 @@ impl Arb for ManagerMessage {
             arb().prop_map(|key| Self::KeyKnown { key }),
         ]
         .boxed()
+    }
+}
+
+impl Arb for Confidential {
+    fn arb() -> BoxedStrategy<Self> {
+        arb().prop_map(Self).boxed()
+    }
+}
+
+impl Arb for Place {
+    fn arb() -> BoxedStrategy<Self> {
+        prop_oneof![arb().prop_map(Self::Bucket), arb().prop_map(Self::Folder)].boxed()
     }
 }
 

@@ -21,15 +21,23 @@ record!(ClusterVolume {
     failure,
     interrupted,
     leftovers,
+    labels,
+    settings,
+    backups,
+    backup_run,
+    standbys,
+    is_leased,
+    recovery,
+    recovery_failure,
 });
 record!(VolumeUser { service, slot });
 record!(VolumeMove { group, to, phase, since, requested });
 choice!(MovePhase { Waiting, Copying, Stopping });
 record!(MoveFailure { reason, at, to, attempts, requested });
-record!(Leftover { node, epoch, keep });
+record!(Leftover { node, epoch, keep, has_diverged });
 record!(AssignedVolume { name, epoch, role, peer, is_last, images });
-choice!(VolumeRole { Own, Send, Receive, Retire, Discard });
+choice!(VolumeRole { Own, Send, Receive, Retire, Discard, SetAside });
 record!(TransferPeer { node, index });
 record!(TaskImage { reference, auth, pull });
-record!(TransferReport { name, epoch, stage, error });
-choice!(TransferStage { CaughtUp, Received, Retired, Failed });
+record!(TransferReport { name, epoch, stage, error, copy, backup });
+choice!(TransferStage { CaughtUp, Received, Retired, Failed, Fenced, Done });

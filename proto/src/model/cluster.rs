@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::backup::{BackupTarget, StateBackups};
 use super::{Annotations, ClusterId, Meta};
 
 /// The desired state of the cluster (Engine API, `SwarmSpec`).
@@ -78,6 +79,9 @@ pub struct Cluster {
     /// Range of the nodes' own addresses, if the default one was in use; `None` for 100.64.0.0/10, or the one in each
     /// node's configuration.
     pub infra: Option<IpNet>,
+    /// Stored since cluster version 7, like the next field.
+    pub backup_targets: Vec<BackupTarget>,
+    pub state_backups: Option<StateBackups>,
 }
 
 impl Cluster {

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use super::secret::SecretData;
 use super::service::PortConfig;
 use super::task::NetworkAttachment;
-use super::transfer::AssignedVolume;
+use super::transfer::VolumeOrders;
 use super::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use super::{
     ConfigId, ContainerId, Labels, NetworkId, NodeDescription, NodeId, NodeRole, SecretId, ServiceId, TaskId, TaskSpec,
@@ -174,7 +174,7 @@ pub enum AssignmentChange {
     /// A secret or config that they no longer use.
     RemoveFile(FileId),
     /// All that the node has to do about volumes. It is not stored on disk, and only sent since cluster version 6.
-    SetVolumes(Vec<AssignedVolume>),
+    SetVolumes(Box<VolumeOrders>),
 }
 
 /// The id of a secret or config.

@@ -6,8 +6,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::{BackupOrder, SavedBackup, ServedFolder};
 use super::container::RegistryAuth;
 use super::pod::Pull;
+use super::recovery::RestoreOrder;
+use super::standby::{PrimaryOrder, StandbyCopy, StandbyOrder};
 use super::{ContainerSpec, NodeId, Timestamp, VolumeId};
 
 /// A move in progress. Volumes that a task uses together have the same one, and the same epoch.
@@ -53,6 +56,21 @@ pub struct Leftover {
     pub epoch: u64,
     /// The node keeps the data as a replica, so that a later move there sends only differences.
     pub keep: bool,
+    /// The node was the owner before a failover or a restore elsewhere. It keeps its data as a snapshot.
+    pub has_diverged: bool,
+}
+
+/// All that a node has to do about volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct VolumeOrders {
+    pub volumes: Vec<AssignedVolume>,
+    pub primaries: Vec<PrimaryOrder>,
+    pub standbys: Vec<StandbyOrder>,
+    pub backups: Vec<BackupOrder>,
+    pub restores: Vec<RestoreOrder>,
+    pub folders: Vec<ServedFolder>,
+    /// Its volumes with scheduled backups. It keeps the copies that those read.
+    pub scheduled: Vec<String>,
 }
 
 /// What a node has to do about a volume. It has one of these for a name.
@@ -81,6 +99,8 @@ pub enum VolumeRole {
     Retire,
     /// Delete that copy, and the replica.
     Discard,
+    /// Kill the containers that use the volume, and turn it into a snapshot.
+    SetAside,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +125,7 @@ impl From<&ContainerSpec> for TaskImage {
     }
 }
 
-/// How far a node is with an [`AssignedVolume`]; a part of its description.
+/// How far a node is with one of its [`VolumeOrders`]; a part of its description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransferReport {
     pub name: String,
@@ -113,17 +133,36 @@ pub struct TransferReport {
     pub stage: TransferStage,
     /// Why it failed; empty otherwise.
     pub error: String,
+    /// Of a standby that is [`TransferStage::Fenced`].
+    pub copy: Option<StandbyCopy>,
+    /// What a run has saved, even if it failed afterwards.
+    pub backup: Option<SavedBackup>,
+}
+
+impl TransferReport {
+    pub fn new(name: &str, epoch: u64, stage: TransferStage) -> Self {
+        Self { name: name.to_owned(), epoch, stage, error: String::new(), copy: None, backup: None }
+    }
+
+    pub fn failed(name: &str, epoch: u64, error: &str) -> Self {
+        Self { error: crate::text::clip(error).to_owned(), ..Self::new(name, epoch, TransferStage::Failed) }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransferStage {
-    /// The receiver has the images, and more passes would not shorten the last one.
+    /// The receiver has the images, and more passes would not shorten the last one. A standby's latest round has
+    /// succeeded. The data of a restore is on the node.
     CaughtUp,
     /// The receiver's copy is complete, durable and sealed.
     Received,
     /// A [`Leftover`] is cleaned up.
     Retired,
     Failed,
+    /// A standby has stopped granting, and its grants have run out.
+    Fenced,
+    /// A backup or a verification has succeeded.
+    Done,
 }
 
 /// The request of `POST /skep/volumes/NAME/move`.
@@ -186,8 +225,13 @@ pub fn explain_moving(volume: &str, from: &str, to: Option<&str>) -> String {
     format!("the volume {volume} is moving from node {from}{to}")
 }
 
-/// Whether a task's error is a text of [`explain_moving`].
+/// Why a task waits during a failover or a restore of its volume.
+pub fn explain_recovering(volume: &str, is_failover: bool) -> String {
+    format!("the volume {volume} is {}", if is_failover { "moving to a standby" } else { "being restored" })
+}
+
+/// Whether a task's error is a text of [`explain_moving`] or [`explain_recovering`].
 pub fn is_moving(error: &str) -> bool {
     let rest = error.strip_prefix("the volume ").and_then(|rest| rest.split_once(' '));
-    rest.is_some_and(|(_, why)| why.starts_with("is moving "))
+    rest.is_some_and(|(_, why)| why.starts_with("is moving ") || why == "is being restored")
 }

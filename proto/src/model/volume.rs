@@ -2,8 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::{BackupHistory, BackupRun, BackupStatus};
+use super::protection::Protection;
+use super::recovery::{Recovery, RecoveryStatus};
+use super::standby::{Standby, StandbyStatus};
 use super::transfer::{Leftover, MoveFailure, MoveStatus, VolumeMove};
-use super::{Meta, NodeId, VolumeId};
+use super::{Labels, Meta, NodeId, VolumeId};
 
 /// The volume moves when its node is drained or no longer satisfies the constraints. This is the default.
 pub const FOLLOW: &str = "follow";
@@ -49,6 +53,19 @@ pub struct ClusterVolume {
     /// Its tasks were stopped for a move that did not complete. They may start again although the owner is not active.
     pub interrupted: bool,
     pub leftovers: Vec<Leftover>,
+    /// The labels for its [`Protection`] that its services had last. This and the following fields are stored since
+    /// cluster version 7.
+    pub labels: Labels,
+    /// Such labels from `skep volume set`. They take precedence.
+    pub settings: Labels,
+    pub backups: Option<BackupHistory>,
+    pub backup_run: Option<BackupRun>,
+    pub standbys: Vec<Standby>,
+    /// Its containers run under a lease, and a standby takes over without an operator.
+    pub is_leased: bool,
+    pub recovery: Option<Recovery>,
+    /// Why the last failover or restore did not succeed.
+    pub recovery_failure: Option<MoveFailure>,
 }
 
 /// A slot of a service.
@@ -67,6 +84,19 @@ impl ClusterVolume {
     pub fn name(&self) -> &str {
         self.path.rsplit_once('/').map_or(&self.path, |(name, _)| name)
     }
+
+    /// Whether it is being moved, restored or failed over.
+    pub fn is_busy(&self) -> bool {
+        self.moving.is_some() || self.recovery.is_some()
+    }
+
+    pub fn protection_labels(&self) -> Labels {
+        self.labels.iter().chain(&self.settings).map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    pub fn protection(&self) -> Protection {
+        Protection::of(&self.protection_labels())
+    }
 }
 
 /// An operator's decision on the copy of a volume that tasks use from now on (`POST /skep/volumes/NAME/use`).
@@ -82,7 +112,7 @@ pub struct VolumeChoice {
 }
 
 /// A volume on a node (`GET /skep/volumes`). The JSON format is skep's own; fields are only ever added.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct VolumeCopy {
     pub name: String,
@@ -99,9 +129,21 @@ pub struct VolumeCopy {
     /// That move followed a drain or a constraint, so the volume still has to leave its node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub must_move: bool,
+    /// Those for its [`Protection`].
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbyStatus>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryStatus>,
+    /// Why the last failover or restore did not succeed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub recovery_error: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyState {
     Current,
@@ -112,6 +154,7 @@ pub enum CopyState {
     /// Another node has the current copy.
     Outdated,
     /// No record names this volume: no replicated service has run on it.
+    #[default]
     Local,
 }
 

@@ -22,6 +22,9 @@ pub enum Situation {
     TaskWaitsForVolume,
     VolumeMoved,
     MoveEndedAfterStop,
+    FailedOver,
+    FailoverWithdrawn,
+    VolumeRestored,
     UnknownOutcome,
     LateSnapshot,
     PowerLostInWrite,
@@ -66,7 +69,17 @@ impl Situation {
                 _ => {}
             }
         }
-        for old in before.volumes().values().filter(|record| moves::is_stopping(record)) {
+        for old in before.volumes().values() {
+            let Some(recovery) = &old.recovery else { continue };
+            let new =
+                after.volumes().get(old.id).filter(|new| new.epoch != old.epoch && new.recovery_failure.is_none());
+            found.extend(new.map(|new| match recovery.origin {
+                Some(_) => Self::VolumeRestored,
+                None if new.owner == old.owner => Self::FailoverWithdrawn,
+                None => Self::FailedOver,
+            }));
+        }
+        for old in before.volumes().values().filter(|record| record.moving.is_some() && moves::is_stopping(record)) {
             let new = after.volumes().get(old.id).filter(|new| new.epoch != old.epoch);
             found.extend(
                 new.map(|new| if new.owner == old.owner { Self::MoveEndedAfterStop } else { Self::VolumeMoved }),

@@ -8,10 +8,14 @@
 //! volumes/<name>/sealed         the epoch of a move, while no container may use the volume
 //! volumes/<name>/leased         exists if containers may write to the volume only under a lease
 //! volumes/.replicas/<name>/     a copy that is being received, or has moved away
+//! volumes/.snapshots/<name>/<snapshot>/   like a volume's directory, with snapshot.json
+//! volumes/.standbys/<name>/     standby copies of a group of volumes, by its first name
+//! volumes/.mirrors/<name>/      the consistent copy that backups read
 //! volumes/.tmp-<random>         being created or removed; deleted at open
 //! ```
 //! rename(2) creates and removes a volume atomically, so a volume under its name is complete.
 
+mod copies;
 mod lease;
 mod mount;
 mod moves;
@@ -20,6 +24,7 @@ mod plugged;
 mod plugin;
 #[cfg(test)]
 mod plugin_tests;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -39,7 +44,9 @@ use tokio::sync::{Notify, watch};
 
 pub use skep_proto::model::container::ANONYMOUS_VOLUME as ANONYMOUS;
 
+pub use self::copies::Shelf;
 pub use self::lease::Leases;
+pub use self::snapshots::Draft;
 pub use crate::images::Clock;
 use crate::remove::remove_tree;
 
@@ -82,7 +89,11 @@ pub enum VolumeError {
     Sealed(String),
     #[error("the volume {0} has no lease: this node reaches neither the managers nor the volume's standbys")]
     NoLease(String),
-    #[error("the volume {name} cannot move: {why}")]
+    #[error("the volume {volume} has no snapshot {name} on this node")]
+    NoSnapshot { volume: String, name: String },
+    #[error("the volume {volume} has a snapshot {name} already: choose another name")]
+    SnapshotExists { volume: String, name: String },
+    #[error("the volume {name} cannot be moved or copied: {why}")]
     Immovable { name: String, why: &'static str },
     /// The mount that the volume's options describe failed.
     #[error("error while mounting volume '{}': failed to mount local volume: mount {device}:{}{hint}", target.display(), target.display())]
@@ -131,8 +142,10 @@ struct Inner {
     leases: Leases,
     /// A move has brought or taken a volume.
     moved: Notify,
-    /// Of the replicas that are being received.
+    /// Of moves to this node, backups and restores.
     progress: watch::Sender<BTreeMap<String, MoveProgress>>,
+    /// The moments whose data the standby copies have.
+    standbys: watch::Sender<BTreeMap<String, Timestamp>>,
 }
 
 /// The content of `volume.json` and `plugin.json`.
@@ -160,8 +173,19 @@ impl Volumes {
             let plugins = plugin::Places::default();
             let leases = Leases::read(&root, volumes.keys());
             let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
-            let (mounting, moved, progress) = Default::default();
-            Ok(Self(Arc::new(Inner { root, clock, volumes, mounting, plugins, seals, leases, moved, progress })))
+            let (mounting, moved, progress, standbys) = Default::default();
+            Ok(Self(Arc::new(Inner {
+                root,
+                clock,
+                volumes,
+                mounting,
+                plugins,
+                seals,
+                leases,
+                moved,
+                progress,
+                standbys,
+            })))
         })
         .await
     }
@@ -428,7 +452,7 @@ fn read_all(root: &Path) -> Result<BTreeMap<String, Volume>, VolumeError> {
             remove_tree(&entry.path()).map_err(|e| storage("remove", &entry.path(), e))?;
             continue;
         }
-        if name == moves::REPLICAS {
+        if name.starts_with('.') {
             continue;
         }
         let plugged = entry.path().join(PLUGGED);

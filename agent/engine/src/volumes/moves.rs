@@ -8,17 +8,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{MutexGuard, PoisonError};
-use std::time::{Duration, UNIX_EPOCH};
 
+use skep_proto::model::Labels;
 use skep_proto::model::engine::Volume;
 use skep_proto::model::transfer::MoveProgress;
-use skep_proto::model::{Labels, Timestamp};
 
-use super::{CONTENT, DRIVER, Inner, NewVolume, VolumeError, Volumes, create_dir, options, storage, sync};
-use crate::remove::remove_tree;
+use super::{CONTENT, DRIVER, Inner, NewVolume, Shelf, VolumeError, Volumes, create_dir, storage, sync};
 
-/// Within `volumes/`, so that a rename works where that is a file system of its own. No volume's name begins with a dot.
-pub(super) const REPLICAS: &str = ".replicas";
 const SEAL: &str = "sealed";
 
 impl Volumes {
@@ -32,7 +28,7 @@ impl Volumes {
         self.0.moved.notified().await;
     }
 
-    /// How far the replicas are that are being received, by name.
+    /// How far moves to this node, backups and restores are, by name.
     pub fn progress(&self) -> BTreeMap<String, MoveProgress> {
         self.0.progress.borrow().clone()
     }
@@ -95,7 +91,7 @@ impl Volumes {
     /// # Errors
     /// [`VolumeError::InvalidName`], [`VolumeError::Immovable`] if the node has such a volume, [`VolumeError::Storage`].
     pub fn prepare_replica(&self, name: &str) -> Result<PathBuf, VolumeError> {
-        let dir = self.0.replica(name)?;
+        let dir = self.copy_dir(Shelf::Replicas, name)?;
         check_free(&self.0.volumes(), name)?;
         create_dir(&dir)?;
         self.0.touch(&dir)?;
@@ -107,7 +103,7 @@ impl Volumes {
     /// # Errors
     /// As [`Self::prepare_replica`].
     pub fn install_replica(&self, name: &str, epoch: u64, labels: Labels) -> Result<(), VolumeError> {
-        let dir = self.0.replica(name)?;
+        let dir = self.copy_dir(Shelf::Replicas, name)?;
         write_seal(&dir, epoch)?;
         let mut volumes = self.0.volumes();
         check_free(&volumes, name)?;
@@ -125,9 +121,9 @@ impl Volumes {
         if self.sealed_at(name) != Some(epoch) {
             return Ok(());
         }
-        self.remove_replica(name)?;
-        let (dir, replica) = (self.0.root.join(name), self.0.replica(name)?);
-        create_dir(&self.0.root.join(REPLICAS))?;
+        self.remove_copy(Shelf::Replicas, name)?;
+        let (dir, replica) = (self.0.root.join(name), self.copy_dir(Shelf::Replicas, name)?);
+        create_dir(&self.0.shelf(Shelf::Replicas))?;
         self.0.touch(&dir)?;
         let mut volumes = self.0.volumes();
         fs::rename(&dir, &replica).map_err(|e| storage("rename", &dir, e))?;
@@ -136,28 +132,6 @@ impl Volumes {
         self.0.moved.notify_one();
         sync(&self.0.root)
     }
-
-    /// # Errors
-    /// [`VolumeError::InvalidName`], [`VolumeError::Storage`].
-    pub fn remove_replica(&self, name: &str) -> Result<(), VolumeError> {
-        let dir = self.0.replica(name)?;
-        unless_missing(remove_tree(&dir)).map(drop).map_err(|e| storage("remove", &dir, e))
-    }
-
-    /// The names of the replicas, with the time since each was last used.
-    ///
-    /// # Errors
-    /// [`VolumeError::Storage`].
-    pub fn replicas(&self) -> Result<Vec<(String, Duration)>, VolumeError> {
-        let (dir, now) = (self.0.root.join(REPLICAS), (self.0.clock)());
-        let entries = unless_missing(fs::read_dir(&dir)).map_err(|e| storage("read directory", &dir, e))?;
-        let replica = |entry: fs::DirEntry| {
-            let seconds = u64::try_from(entry.metadata().ok()?.mtime()).unwrap_or_default();
-            let name = entry.file_name().into_string().ok().filter(|name| options::check_name(name).is_ok())?;
-            Some((name, now.since(Timestamp(seconds.saturating_mul(1000)))))
-        };
-        Ok(entries.into_iter().flatten().flatten().filter_map(replica).collect())
-    }
 }
 
 impl Inner {
@@ -165,28 +139,19 @@ impl Inner {
         // Changed by single inserts and removals.
         self.seals.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn replica(&self, name: &str) -> Result<PathBuf, VolumeError> {
-        options::check_name(name)?;
-        Ok(self.root.join(REPLICAS).join(name))
-    }
-
-    fn touch(&self, dir: &Path) -> Result<(), VolumeError> {
-        let now = UNIX_EPOCH + Duration::from_millis((self.clock)().0);
-        fs::File::open(dir).and_then(|dir| dir.set_modified(now)).map_err(|e| storage("set the time of", dir, e))
-    }
 }
 
 /// A seal that cannot be read gets the epoch 0, which any owner opens: a crash has interrupted its writing.
 pub(super) fn read_seals<'a>(root: &Path, names: impl Iterator<Item = &'a String>) -> BTreeMap<String, u64> {
-    let read = |name: &String| {
-        let text = unless_missing(fs::read_to_string(root.join(name).join(SEAL))).transpose()?;
-        Some((name.clone(), text.ok().and_then(|text| text.strip_suffix('\n')?.parse().ok()).unwrap_or_default()))
-    };
-    names.filter_map(read).collect()
+    names.filter_map(|name| Some((name.clone(), read_seal(&root.join(name))?))).collect()
 }
 
-fn write_seal(dir: &Path, epoch: u64) -> Result<(), VolumeError> {
+pub(super) fn read_seal(dir: &Path) -> Option<u64> {
+    let text = unless_missing(fs::read_to_string(dir.join(SEAL))).transpose()?;
+    Some(text.ok().and_then(|text| text.strip_suffix('\n')?.parse().ok()).unwrap_or_default())
+}
+
+pub(super) fn write_seal(dir: &Path, epoch: u64) -> Result<(), VolumeError> {
     let path = dir.join(SEAL);
     // In place: a daemon that has restarted writes the same seal again, which must not be missing in between.
     let file = fs::File::options().write(true).create(true).truncate(false).open(&path);
@@ -205,7 +170,7 @@ fn check_free(volumes: &BTreeMap<String, Volume>, name: &str) -> Result<(), Volu
     if volumes.contains_key(name) { Err(VolumeError::Immovable { name: name.to_owned(), why }) } else { Ok(()) }
 }
 
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
@@ -215,6 +180,9 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
+
+    use skep_proto::model::Timestamp;
 
     use super::*;
 
@@ -263,11 +231,14 @@ mod tests {
         volumes.retire("data", 7).unwrap();
 
         let volumes = open(root.path(), 3).await;
-        assert_eq!((volumes.list(), volumes.replicas().unwrap()), (vec![], vec![("data".into(), 2 * HOUR)]));
+        assert_eq!(
+            (volumes.list(), volumes.copies(Shelf::Replicas).unwrap()),
+            (vec![], vec![("data".into(), 2 * HOUR)])
+        );
         assert_eq!(fs::read(volumes.prepare_replica("data").unwrap().join("file")).unwrap(), b"kept");
         volumes.install_replica("data", 9, [("k".into(), "v".into())].into()).unwrap();
         let volumes = open(root.path(), 3).await;
-        assert_eq!((volumes.sealed_at("data"), volumes.replicas().unwrap()), (Some(9), vec![]));
+        assert_eq!((volumes.sealed_at("data"), volumes.copies(Shelf::Replicas).unwrap()), (Some(9), vec![]));
         assert_eq!(volumes.get("data").unwrap().labels["k"], "v");
     }
 
@@ -276,7 +247,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let volumes = with_data(root.path()).await;
         for name in ["../data", "..", "", "a/b"] {
-            assert!(matches!(volumes.remove_replica(name), Err(VolumeError::InvalidName(_))), "{name}");
+            assert!(matches!(volumes.remove_copy(Shelf::Replicas, name), Err(VolumeError::InvalidName(_))), "{name}");
         }
     }
 

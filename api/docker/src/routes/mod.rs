@@ -2,6 +2,7 @@
 //! nothing.
 
 mod ancestors;
+pub(crate) mod backups;
 pub(crate) mod build;
 mod build_output;
 mod build_query;
@@ -22,6 +23,7 @@ pub(crate) mod networks;
 pub(crate) mod nodes;
 pub(crate) mod secrets;
 pub(crate) mod services;
+pub(crate) mod snapshots;
 pub(crate) mod stacks;
 pub(crate) mod swarm;
 pub(crate) mod system;

@@ -1,11 +1,14 @@
 //! `/skep/volumes`, which Docker does not have: the copies of volumes on all nodes, and which one is current.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use http::StatusCode;
+use skep_proto::model::Labels;
+use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::transfer::{MoveProgress, MoveRequest, MoveRoute};
 use skep_proto::model::volume::{VolumeChoice, VolumeCopy};
 
@@ -19,10 +22,12 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/volumes/{name}/use", post(choose))
         .route("/skep/volumes/{name}/forget", post(forget))
         .route("/skep/volumes/{name}/move", post(relocate))
+        .route("/skep/volumes/{name}/labels", post(set_labels))
+        .route("/skep/volumes/{name}/recover", post(recover))
 }
 
 pub(crate) fn node_routes() -> Router<Local> {
-    Router::new().route("/skep/moves/node", post(incoming))
+    Router::new().route("/skep/moves/node", post(incoming)).route("/skep/standbys/node", post(standbys))
 }
 
 /// `GET /skep/volumes`: the copies of volumes that the cluster knows, with their nodes.
@@ -51,7 +56,28 @@ async fn relocate(
     Ok(axum::Json(app.control()?.move_volume(&name, request).await?))
 }
 
-/// `POST /skep/moves/node`: between nodes: how far the volumes are that move to this node.
+/// `POST /skep/volumes/{name}/labels`: sets labels for backups and standbys; an empty value removes one (`skep volume set`).
+async fn set_labels(app: App, Path(name): Path<String>, Json(labels): Json<Labels>) -> Result<StatusCode, ApiError> {
+    app.control()?.protect()?.set_volume(&name, labels).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/volumes/{name}/recover`: begins or cancels a restore or a failover (`skep volume restore`, `failover`).
+async fn recover(
+    app: App,
+    Path(name): Path<String>,
+    Json(request): Json<RecoveryRequest>,
+) -> Result<StatusCode, ApiError> {
+    app.control()?.protect()?.recover_volume(&name, request).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/standbys/node`: between nodes: how old this node's standby copies are.
+async fn standbys(State(local): State<Local>) -> axum::Json<BTreeMap<String, Duration>> {
+    axum::Json(local.engine.standby_ages())
+}
+
+/// `POST /skep/moves/node`: between nodes: how far moves to this node, its backups and its restores are.
 async fn incoming(State(local): State<Local>) -> axum::Json<BTreeMap<String, MoveProgress>> {
     axum::Json(local.engine.incoming_volumes())
 }

@@ -1,6 +1,10 @@
 //! `skep volume`.
 
+pub mod backup;
 pub mod moves;
+mod recover;
+mod snapshot;
+pub mod status;
 
 use clap::{Args, Subcommand};
 use skep_docker_json::types::Empty;
@@ -45,6 +49,29 @@ enum Action {
     /// The data is copied while the tasks run. Then they stop, the rest is copied, and they start on that node. Volumes
     /// that the same tasks use move too.
     Move(moves::MoveArgs),
+    /// Copy a volume as it is at this moment, on its node; list and remove such snapshots
+    ///
+    /// Its containers are frozen for a moment. Volumes that the same tasks use get a snapshot too.
+    Snapshot(snapshot::SnapshotArgs),
+    /// Back up a volume to a target now; list and verify its backups
+    Backup(backup::BackupArgs),
+    /// Replace the data of a volume by a backup or a snapshot, or restore one under another name
+    ///
+    /// The data is fetched while the tasks run. Then they stop, and start again with it. What the volume contained
+    /// before is kept as a snapshot.
+    Restore(recover::RestoreArgs),
+    /// Continue on a standby copy, because the volume's node is lost
+    ///
+    /// What was written since that copy is lost. If the node returns, its data is kept as a snapshot.
+    Failover(recover::FailoverArgs),
+    /// Set labels for the backups and standbys of a volume, whatever its services say
+    Set {
+        /// The volume
+        volume: String,
+        /// Like skep.backup=@daily or skep.standby=1; KEY= removes a setting
+        #[arg(required = true, value_name = "KEY=VALUE")]
+        labels: Vec<String>,
+    },
     /// Make the copy on a node the current one: tasks that use the volume run there from now on
     Use {
         /// The volume
@@ -85,6 +112,17 @@ pub async fn run(command: VolumeCommand, client: &Client) -> anyhow::Result<()> 
             println!("{}", parse::<Volume>(&client.post("/volumes/create", &request).await?)?.name);
         }
         Action::Move(args) => moves::run(args, client).await?,
+        Action::Snapshot(args) => snapshot::run(args, client).await?,
+        Action::Backup(args) => backup::run(args, client).await?,
+        Action::Restore(args) => recover::restore(args, client).await?,
+        Action::Failover(args) => recover::failover(args, client).await?,
+        Action::Set { volume, labels } => {
+            if let Some(wrong) = labels.iter().find(|label| !label.contains('=')) {
+                anyhow::bail!("write KEY=VALUE, or KEY= to remove a setting, not {wrong:?}");
+            }
+            client.post(&format!("/skep/volumes/{}/labels", encode(&volume)), &super::pairs(&labels)).await?;
+            println!("{volume}");
+        }
         Action::Use { volume, node, empty, instead_of } => {
             let choice = VolumeChoice { node, empty, instead_of };
             client.post(&format!("/skep/volumes/{}/use", encode(&volume)), &choice).await?;
@@ -120,10 +158,16 @@ async fn list_copies(client: &Client, format: Option<&str>, quiet: bool) -> anyh
         copies.iter().for_each(|copy| println!("{}", copy.name));
         return Ok(());
     }
-    let mut table = Table::new(&["VOLUME NAME", "NODE", "STATE", "SERVICES", "MOVE"]);
+    let headings = ["VOLUME NAME", "NODE", "STATE", "SERVICES", "MOVE", "STANDBY", "BACKUP"];
+    let is_protected = |copy: &VolumeCopy| !copy.labels.is_empty() || copy.backup.is_some();
+    let columns = if format.is_some() || copies.iter().any(is_protected) { headings.len() } else { 5 };
+    let mut table = Table::new(&headings[..columns]);
     for copy in copies {
-        let moving = moves::describe(&copy);
-        table.row([copy.name, copy.node, copy.state.as_str().to_owned(), copy.services.join(", "), moving]);
+        let moving = status::recovery(&copy).unwrap_or_else(|| moves::describe(&copy));
+        let (standby, backup) = (status::standbys(&copy), status::backup(&copy));
+        let cells =
+            [copy.name, copy.node, copy.state.as_str().into(), copy.services.join(", "), moving, standby, backup];
+        table.row(cells.into_iter().take(columns));
     }
     table.print_as(format.map(Format::parse).transpose()?.as_ref())
 }

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, encode, parse};
 
-const POLL: Duration = Duration::from_millis(200);
+pub(super) const POLL: Duration = Duration::from_millis(200);
 /// Between two lines about the same phase.
-const LINE_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const LINE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the list may fail, as it does while the managers elect a leader.
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::Control;
 use crate::store::State;
-use crate::volumes::moves;
+use crate::volumes::orders;
 
 pub use finder::Finder;
 use finder::Found;
@@ -74,8 +74,12 @@ impl Inner {
     async fn find_for(&self, node: NodeId, reference: &str, shares_pulls: bool) -> Result<(Found, Arc<State>), Status> {
         let Control { parts, images, .. } = &*self.control;
         let state = parts.store.view();
-        // The target of a move fetches the images before its tasks exist.
-        let expected = || moves::assignments::of_node(&state, node).into_iter().flat_map(|volume| volume.images);
+        // The target of a move and a standby fetch the images before their tasks exist.
+        let expected = || {
+            let orders = orders::of_node(&state, node);
+            let of_moves = orders.volumes.into_iter().flat_map(|volume| volume.images);
+            of_moves.chain(orders.standbys.into_iter().flat_map(|standby| standby.images))
+        };
         if !needs(&state, node, reference) && !expected().any(|image| image.reference == reference) {
             return Err(Status::permission_denied(format!("no task of this node has the image {reference}")));
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use skep_proto::model::session::{AssignmentChange, Assignments, SpecKey};
-use skep_proto::model::transfer::AssignedVolume;
+use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{NetworkId, NodeId, NodeState, ServiceId, TaskId, TaskState};
 use skep_proto::wire::session as wire;
 
@@ -45,7 +45,7 @@ pub struct AssignmentSet {
     /// Networks that each own task uses, by position.
     used: HashMap<u32, Vec<NetworkId>>,
     files: SentFiles,
-    volumes: Vec<AssignedVolume>,
+    volumes: VolumeOrders,
     /// Own tasks that the node was sent as running, by position.
     live: HashMap<u32, TaskId>,
     /// Tasks of all nodes that accept no new connections.
@@ -80,7 +80,7 @@ impl AssignmentSet {
             down: BTreeSet::new(),
             used: HashMap::new(),
             files: SentFiles::default(),
-            volumes: Vec::new(),
+            volumes: VolumeOrders::default(),
             live: HashMap::new(),
             unready: Arc::default(),
         }
@@ -213,15 +213,17 @@ impl AssignmentSet {
         }
     }
 
-    /// They also depend on the node's release.
+    /// They also depend on the node's release, on backup targets, on the images of services, and on other nodes.
     fn diff_volumes(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
-        if !(dirty.all || dirty.volumes || dirty.nodes.contains(&self.node)) {
+        let has_others = !(self.volumes.folders.is_empty() && self.volumes.standbys.is_empty());
+        let others_changed = has_others && !(dirty.nodes.is_empty() && dirty.services.is_empty());
+        if !(dirty.all || dirty.volumes || dirty.cluster || dirty.nodes.contains(&self.node) || others_changed) {
             return;
         }
         let volumes = view.volumes_of(self.node);
         if volumes != self.volumes {
             self.volumes.clone_from(&volumes);
-            out.push(AssignmentChange::SetVolumes(volumes));
+            out.push(AssignmentChange::SetVolumes(Box::new(volumes)));
         }
     }
 

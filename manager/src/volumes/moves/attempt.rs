@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_proto::model::transfer::{Leftover, MoveFailure, MovePhase, TransferReport, TransferStage, VolumeMove};
-use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp, VolumeId};
+use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp, VolumeId};
 use skep_proto::text::clip;
 
-use super::group::VolumeGroup;
 use crate::scheduler::targets::Targets;
 use crate::store::{Group, State};
+use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
 
 /// How long a requested move waits for a node that is down.
 const WAITING_LIMIT: Duration = Duration::from_secs(3600);
@@ -139,7 +139,7 @@ impl<'a> Attempt<'a> {
             // A target may have a replica of an attempt before, also while this one waits.
             if !record.leftovers.iter().any(|left| left.node == to) {
                 let keep = keep || is_gone(record.name());
-                record.leftovers.push(Leftover { node: to, epoch: self.epoch, keep });
+                record.leftovers.push(Leftover { node: to, epoch: self.epoch, keep, has_diverged: false });
             }
             record.interrupted |= phase == MovePhase::Stopping;
             (record.epoch, record.moving) = (epoch, next);
@@ -160,16 +160,8 @@ impl<'a> Attempt<'a> {
     }
 
     fn commit(&self, record: &mut ClusterVolume, epoch: u64) {
-        let to = self.moving.to;
-        record.leftovers.push(Leftover { node: record.owner, epoch: self.epoch, keep: true });
-        record.path = ClusterVolume::path(record.name(), to);
-        record.owner = to;
-        record.owner_name =
-            self.group.state.nodes().get(to).map(|node| node.description.hostname.clone()).unwrap_or_default();
-        (record.epoch, record.moving, record.failure, record.interrupted) = (epoch, None, None, false);
+        record.leftovers.push(Leftover { node: record.owner, epoch: self.epoch, keep: true, has_diverged: false });
+        hand_over(self.group.state, record, self.moving.to, epoch);
+        (record.moving, record.failure, record.interrupted) = (None, None, false);
     }
-}
-
-fn is_lost(node: &Node) -> bool {
-    matches!(node.state, NodeState::Down | NodeState::Disconnected)
 }

@@ -10,11 +10,9 @@
 //! | any | a failure, a time limit, a cancellation | at rest, with a new epoch |
 //!
 //! The orchestrator stops the tasks ([`must_stop`]), and the scheduler places none until the move has ended. Nodes act
-//! on [`assignments`]; [`skep_proto::model::transfer`] says why only one of them writes.
+//! on [`super::orders`]; [`skep_proto::model::transfer`] says why only one of them writes.
 
-pub mod assignments;
 mod attempt;
-mod group;
 pub mod request;
 #[cfg(test)]
 mod tests;
@@ -26,7 +24,8 @@ use skep_proto::model::transfer::{MoveFailure, MovePhase, TransferStage};
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, Timestamp};
 
 use self::attempt::{Attempt, Step};
-use self::group::VolumeGroup;
+use super::epochs::Epochs;
+use super::group::VolumeGroup;
 use super::location::REPORTED_WITHIN;
 use super::mounts;
 use crate::reconcile::{Env, Plan, Planner};
@@ -88,7 +87,7 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     for record in state.volumes().values() {
         if let Some(tidied) = tidy(state, record, now, &mut round.plan) {
             round.plan.groups.push(Group::of(Change::update(&tidied)));
-        } else if record.moving.is_none()
+        } else if !record.is_busy()
             && !seen.contains(record.name())
             && let Some(group) = VolumeGroup::leaving(state, record)
         {
@@ -108,8 +107,10 @@ pub fn is_due(state: &State, record: &ClusterVolume) -> bool {
         && VolumeGroup::leaving(state, record).is_some()
 }
 
+/// Whether the volume's tasks have to stop, for the end of a move, a restore or a failover.
 pub fn is_stopping(record: &ClusterVolume) -> bool {
     record.moving.as_ref().is_some_and(|moving| moving.phase == MovePhase::Stopping)
+        || record.recovery.as_ref().is_some_and(|recovery| recovery.is_last)
 }
 
 /// Whether a task must stop, because one of its volumes is about to leave its node.
@@ -126,21 +127,6 @@ fn any_record(state: &State, row: &TaskRow, node: &Node, holds: fn(&ClusterVolum
     let holds =
         |volume: &mounts::TaskVolume| state.volume_on(&volume.name, node.id).is_some_and(|record| holds(record));
     row.slot > 0 && state.volumes().handles() > 0 && mounts::of_task(state, row).iter().any(holds)
-}
-
-/// Issues epochs. They start from the time in milliseconds, so that they also grow for a record that was deleted and
-/// created again, and after the managers were restored from a backup.
-pub(super) struct Epochs(u64);
-
-impl Epochs {
-    pub(super) fn of(state: &State) -> Self {
-        Self(state.volumes().values().map(|record| record.epoch).fold(state.now().0, u64::max))
-    }
-
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 += 1;
-        self.0
-    }
 }
 
 /// The state of one planning round.

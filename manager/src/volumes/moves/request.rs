@@ -7,11 +7,11 @@ use skep_proto::model::transfer::MoveRoute;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Node, VolumeId};
 
-use super::Epochs;
 use super::attempt::{Attempt, Step};
-use super::group::VolumeGroup;
 use crate::scheduler::targets::Targets;
 use crate::store::{Group, MOVES_VERSION, State};
+use crate::volumes::epochs::Epochs;
+use crate::volumes::group::VolumeGroup;
 use crate::volumes::mounts;
 use crate::volumes::recorder::new_record;
 
@@ -47,6 +47,8 @@ pub enum MoveError {
     Unfit(String),
     #[error("the volume {0} is moving to another node: end that with `skep volume move {0} --cancel`")]
     Moving(String),
+    #[error("the volume {0} is being restored or fails over: wait for that")]
+    Recovering(String),
     #[error("the volume {0} is not being moved")]
     AtRest(String),
     #[error(
@@ -77,13 +79,7 @@ pub fn begin(
     if state.cluster_version() < MOVES_VERSION {
         return Err(MoveError::OldManagers);
     }
-    let mut copies = state.volumes_named(name);
-    if copies.is_empty() {
-        // No service has run on it.
-        let holders = state.nodes().values().filter(|node| node.description.has_volume(name));
-        copies.extend(holders.map(|node| Arc::new(new_record(VolumeId::random(rng), name, node))));
-    }
-    let record = with_all_users(state, &*select(copies, name, from)?);
+    let record = find(state, name, from, rng)?;
     let route = MoveRoute { from: record.owner_name.clone(), to: to.description.hostname.clone() };
     if record.moving.as_ref().map_or(record.owner, |moving| moving.to) == to.id {
         return Ok(Accepted { route, changes: None });
@@ -91,6 +87,9 @@ pub fn begin(
     let group = VolumeGroup::of(state, &record);
     if let Some(other) = group.records.iter().find(|record| record.moving.is_some()) {
         return Err(MoveError::Moving(other.name().to_owned()));
+    }
+    if let Some(other) = group.records.iter().find(|record| record.recovery.is_some()) {
+        return Err(MoveError::Recovering(other.name().to_owned()));
     }
     group.check_source()?;
     group.choose_target(&mut Targets::new(state, state.now()), [to].into_iter())?;
@@ -114,6 +113,19 @@ pub fn cancel(state: &State, name: &str, from: Option<&Node>) -> Result<Accepted
     let to = state.nodes().get(attempt.moving.to).map(|node| node.description.hostname.clone()).unwrap_or_default();
     let changes = attempt.take(&Step::Fail("it was cancelled".into()), Epochs::of(state).next(), state.now());
     Ok(Accepted { route: MoveRoute { from: record.owner_name.clone(), to }, changes: Some(changes) })
+}
+
+/// The record of a volume; a new one if no service has run on it.
+///
+/// # Errors
+/// [`MoveError::Unknown`], [`MoveError::NotThere`], [`MoveError::SeveralCopies`].
+pub fn find(state: &State, name: &str, on: Option<&Node>, rng: &mut dyn RngCore) -> Result<ClusterVolume, MoveError> {
+    let mut copies = state.volumes_named(name);
+    if copies.is_empty() {
+        let holders = state.nodes().values().filter(|node| node.description.has_volume(name));
+        copies.extend(holders.map(|node| Arc::new(new_record(VolumeId::random(rng), name, node))));
+    }
+    Ok(with_all_users(state, &*select(copies, name, on)?))
 }
 
 /// A task that ends as soon as it starts is not recorded, but has to follow the volume too.

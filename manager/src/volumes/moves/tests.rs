@@ -6,11 +6,10 @@ use skep_proto::model::transfer::{MovePhase, TransferReport, TransferStage, Volu
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, NodeState, ServiceId, ServiceMode, TaskState};
 
-use super::assignments;
 use super::request::{self, MoveError};
 use crate::store::{CLUSTER_VERSION, MOVES_VERSION};
-use crate::volumes::mounts;
 use crate::volumes::tests::{claim, mount};
+use crate::volumes::{mounts, orders};
 use crate::world::World;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -33,7 +32,7 @@ fn database() -> (World, ServiceId) {
 }
 
 impl World {
-    fn ask(&mut self, volume: &str, to: &str) -> Result<(), MoveError> {
+    pub(in crate::volumes) fn ask(&mut self, volume: &str, to: &str) -> Result<(), MoveError> {
         let state = self.view();
         let accepted =
             request::begin(&state, volume, None, state.nodes().get(self.named(to)).unwrap(), &mut rand::rng());
@@ -48,17 +47,17 @@ impl World {
         Ok(())
     }
 
-    fn set_availability(&mut self, node: &str, availability: Availability) {
+    pub(in crate::volumes) fn set_availability(&mut self, node: &str, availability: Availability) {
         self.update_node(self.named(node), |node| node.spec.availability = availability);
         self.settle();
     }
 
-    fn set_state(&mut self, node: &str, state: NodeState) {
+    pub(in crate::volumes) fn set_state(&mut self, node: &str, state: NodeState) {
         self.update_node(self.named(node), |node| node.state = state);
         self.settle();
     }
 
-    fn record(&self) -> ClusterVolume {
+    pub(in crate::volumes) fn record(&self) -> ClusterVolume {
         (*self.view().volumes_named("data")[0]).clone()
     }
 
@@ -67,13 +66,13 @@ impl World {
     }
 
     fn roles(&self) -> [Vec<VolumeRole>; 3] {
-        NODES.map(|node| assignments::of_node(&self.view(), self.named(node)).iter().map(|v| v.role).collect())
+        NODES.map(|node| orders::of_node(&self.view(), self.named(node)).volumes.iter().map(|v| v.role).collect())
     }
 
     /// Each node does the next thing that it is assigned. With `error`, receivers fail.
     fn nodes_report(&mut self, error: Option<&str>) {
         for node in NODES.map(|node| self.named(node)) {
-            let assigned = assignments::of_node(&self.view(), node);
+            let assigned = orders::of_node(&self.view(), node).volumes;
             self.update_node(node, |node| {
                 let description = &mut node.description;
                 description.transfers.clear();
@@ -83,19 +82,21 @@ impl World {
                         VolumeRole::Receive if error.is_some() => TransferStage::Failed,
                         VolumeRole::Receive if volume.is_last => TransferStage::Received,
                         VolumeRole::Receive => TransferStage::CaughtUp,
-                        VolumeRole::Retire | VolumeRole::Discard => TransferStage::Retired,
+                        VolumeRole::Retire | VolumeRole::Discard | VolumeRole::SetAside => TransferStage::Retired,
                     };
                     description.local_volumes.retain(|name| *name != volume.name);
                     description.local_volumes.extend((stage == TransferStage::Received).then(|| volume.name.clone()));
                     let error = error.unwrap_or_default().to_owned();
-                    description.transfers.push(TransferReport { name: volume.name, epoch: volume.epoch, stage, error });
+                    description
+                        .transfers
+                        .push(TransferReport { error, ..TransferReport::new(&volume.name, volume.epoch, stage) });
                 }
             });
         }
         self.settle();
     }
 
-    fn finish_moves(&mut self) {
+    pub(in crate::volumes) fn finish_moves(&mut self) {
         (0..12).for_each(|_| self.nodes_report(None));
     }
 }
@@ -107,7 +108,7 @@ fn a_task_runs_while_its_volume_is_copied_and_follows_after_the_last_pass() {
     let before = world.running(id);
     world.ask("data", "n3").unwrap();
     assert_eq!((world.roles(), world.running(id)), ([vec![Send], vec![], vec![Receive]], before));
-    let receiver = assignments::of_node(&world.view(), world.named("n3")).remove(0);
+    let receiver = orders::of_node(&world.view(), world.named("n3")).volumes.remove(0);
     assert_eq!(receiver.images[0].reference, world.running(id)[0].spec.containers[0].image);
 
     world.nodes_report(None);
@@ -172,7 +173,7 @@ fn the_volumes_of_a_task_and_the_tasks_of_a_volume_move_together() {
     assert_eq!(world.roles()[2].len(), 3);
     world.nodes_report(None);
     // One of them is late.
-    let late = assignments::of_node(&world.view(), world.named("n3")).remove(0);
+    let late = orders::of_node(&world.view(), world.named("n3")).volumes.remove(0);
     world.update_node(world.named("n3"), |node| {
         node.description.local_volumes = vec![late.name];
         node.description.transfers[0].stage = TransferStage::Received;
@@ -234,7 +235,7 @@ fn a_copy_that_is_completed_after_its_move_was_cancelled_is_never_used() {
     assert_eq!(world.homes(id), ["n1"]);
     world.update_node(world.named("n2"), |node| {
         let stage = TransferStage::Received;
-        node.description.transfers = vec![TransferReport { name: "data".into(), epoch, stage, error: String::new() }];
+        node.description.transfers = vec![TransferReport::new("data", epoch, stage)];
         node.description.local_volumes = vec!["data".into()];
     });
     world.settle();

@@ -12,6 +12,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use skep_manager::store::CLUSTER_VERSION;
+use skep_proto::model::standby::LEASE_WAIT;
 use turmoil::Sim;
 
 use crate::machine::clock::WallClock;
@@ -82,14 +83,19 @@ pub struct Faults {
 
 impl Faults {
     pub fn cause(&mut self, fault: Fault, sim: &mut Sim<'_>, world: &mut World, rng: &mut StdRng) -> io::Result<()> {
-        // Half of the faults hit the leader.
         let all = world.machines.clone();
         let any = all.choose(rng).expect("there are machines");
         let is_old = |machine: &&Arc<Machine>| machine.version.load(Ordering::Relaxed) < CLUSTER_VERSION;
         let next = all.iter().find(is_old).filter(|_| fault == Fault::Upgrade);
-        let one = Arc::clone(next.or(world.leader().filter(|_| rng.random())).unwrap_or(any));
+        // A quarter of the faults hit a node with a lease, for about as long as a failover needs. Half of the others hit
+        // the leader.
+        let is_leased = |machine: &&Arc<Machine>| !machine.containers.disk.leased().is_empty();
+        let leased = all.iter().find(is_leased).filter(|_| rng.random_ratio(1, 4));
+        let one = Arc::clone(next.or(leased).or(world.leader().filter(|_| rng.random())).unwrap_or(any));
         let others: Vec<_> = all.iter().filter(|other| other.name != one.name).collect();
-        let (other, duration) = (*others.choose(rng).expect("there are several machines"), draw_duration(rng));
+        let other = *others.choose(rng).expect("there are several machines");
+        let duration =
+            if leased.is_some() { LEASE_WAIT.mul_f64(rng.random_range(0.7..1.6)) } else { draw_duration(rng) };
         let target = match fault {
             Fault::Blackout | Fault::Partition => String::new(),
             Fault::StalledLink | Fault::BrokenLink | Fault::OneWayLink => format!(" {} to {}", one.name, other.name),

@@ -7,7 +7,8 @@ use skep_backend::Swarm;
 use skep_backend::control::LocalState;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::{NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
+use skep_proto::model::transfer::TransferStage;
+use skep_proto::model::{Node, NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
 
 use super::own_secrets;
 use crate::machine::Machine;
@@ -25,7 +26,8 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     world.members().try_for_each(|(machine, node)| member(world, machine, node, state, &tasks))?;
     state.services().values().try_for_each(|one| service(world, state, one))?;
     for record in state.volumes().values() {
-        ensure!(record.moving.is_none() && record.leftovers.is_empty(), "a move has not ended: {record:?}");
+        let is_at_rest = !record.is_busy() && record.backup_run.is_none() && record.leftovers.is_empty();
+        ensure!(is_at_rest, "the work on a volume has not ended: {record:?}");
     }
     manifests(state)
 }
@@ -57,7 +59,7 @@ fn member(world: &World, machine: &Machine, id: NodeId, state: &Observed, runnin
     let name = &machine.name;
     let node = state.nodes().get(id).with_context(|| format!("{name} has no record"))?;
     ensure!(node.state == NodeState::Ready, "{name} is {:?}: {}", node.state, node.message);
-    ensure!(node.description.transfers.is_empty(), "{name} reports {:?}", node.description.transfers);
+    volumes(machine, node, state)?;
     ensure!(world.has_left(name) || !machine.containers.disk.has_sealed(), "{name} has a sealed volume");
     ensure!(node.description.problems().is_empty(), "{name} has {:?}", node.description.problems());
     ensure!((node.spec.role == NodeRole::Manager) == machine.manager().is_some(), "{name} is no {:?}", node.spec.role);
@@ -80,6 +82,26 @@ fn member(world: &World, machine: &Machine, id: NodeId, state: &Observed, runnin
     }
     let stale = routed.iter().find(|id| running.iter().all(|task| task.id != **id));
     ensure!(stale.is_none(), "{name} routes to {stale:?}");
+    Ok(())
+}
+
+/// A standby is up to date if it has an owner, and no volume is frozen.
+fn volumes(machine: &Machine, node: &Node, state: &Observed) -> anyhow::Result<()> {
+    let (name, mut reports) = (&machine.name, node.description.transfers.clone());
+    for record in state.volumes().values() {
+        let Some(standby) = record.standbys.iter().find(|standby| standby.node == node.id) else { continue };
+        let stage = node.description.transfer(record.name(), standby.epoch).map(|report| report.stage);
+        let has_owner =
+            state.nodes().get(record.owner).is_some_and(|owner| owner.description.has_volume(record.name()));
+        ensure!(!has_owner || stage == Some(TransferStage::CaughtUp), "the standby on {name} is {stage:?}");
+        reports.retain(|report| report.epoch != standby.epoch);
+    }
+    ensure!(reports.is_empty(), "{name} reports {reports:?}");
+    for volume in machine.containers.volumes() {
+        let (disk, is_leased) =
+            (&machine.containers.disk, state.volume_on(&volume, node.id).is_some_and(|v| v.is_leased));
+        ensure!(!disk.is_frozen(&volume) && disk.leased().contains(&volume) == is_leased, "{name} has the wrong lease");
+    }
     Ok(())
 }
 

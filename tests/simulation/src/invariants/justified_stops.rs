@@ -82,9 +82,6 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
     };
     task.spec_version != service.spec_version
         || must_leave
-        || state
-            .volumes()
-            .values()
-            .any(|record| record.moving.is_some() && volumes_of(&task.spec).any(|v| v == record.name()))
+        || state.volumes().values().any(|record| record.is_busy() && volumes_of(&task.spec).any(|v| v == record.name()))
         || matches!(service.spec.mode, ServiceMode::Replicated { replicas } if is_surplus(replicas))
 }

@@ -1,18 +1,20 @@
-//! A volume has one writer, and no task starts on an empty, older or torn copy.
+//! A volume has one writer that is not frozen, and no task starts on an empty or torn copy. It starts on an older one
+//! only after a failover or a restore. The epoch of a record never falls.
 //!
 //! Data counts once the managers know of it: a node that is lost in the second before it reports a new volume
 //! takes that volume with it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use skep_manager::store::VOLUMES_VERSION;
 use skep_proto::model::{TaskId, TaskState};
 
 use super::Invariant;
-use crate::machine::Machine;
 use crate::machine::containers::{Deed, volumes_of};
 use crate::machine::volumes::Content;
+use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::world::World;
 
@@ -24,6 +26,8 @@ pub struct Volumes {
     writers: BTreeMap<(String, String), TaskId>,
     /// Tasks of a time when some manager was of a release that knows nothing of volumes.
     unprotected: BTreeSet<TaskId>,
+    /// Tasks that were frozen when another one started with their volume.
+    failed_over: BTreeSet<(String, TaskId)>,
 }
 
 impl Invariant for Volumes {
@@ -31,7 +35,11 @@ impl Invariant for Volumes {
         "a volume has one writer and keeps its data"
     }
 
-    fn on_state(&mut self, _: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
+    fn on_state(&mut self, _: &World, before: &Observed, state: &Observed) -> anyhow::Result<()> {
+        for old in before.volumes().values() {
+            let epoch = state.volumes().get(old.id).map_or(old.epoch, |new| new.epoch);
+            ensure!(epoch >= old.epoch, "the epoch of {} fell", old.name());
+        }
         if state.cluster_version() < VOLUMES_VERSION {
             self.homes.clear();
             self.unprotected.extend(state.tasks().map(|task| task.id));
@@ -48,6 +56,21 @@ impl Invariant for Volumes {
         Ok(())
     }
 
+    /// A thaw is no start, so this is looked at all the time. Managers that have forgotten a failover may cause one.
+    fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
+        for volume in self.homes.keys().filter(|_| !self.failed_over.is_empty() && !lock(&world.ledger).is_rewound) {
+            let writes = |machine: &&Arc<Machine>| {
+                let is_writer = |task| self.failed_over.contains(&(volume.clone(), task));
+                !machine.containers.disk.is_frozen(volume)
+                    && machine.containers.running().iter().any(|unit| is_writer(unit.task.id))
+            };
+            if let Some(machine) = world.machines.iter().find(writes) {
+                bail!("{} writes to {volume} after its failover", machine.name);
+            }
+        }
+        Ok(())
+    }
+
     fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         let Deed::Started(unit) = deed else { return Ok(()) };
         let (here, task) = (&machine.name, unit.task.id);
@@ -58,7 +81,7 @@ impl Invariant for Volumes {
             let is_protected = !self.unprotected.contains(&task);
             if let Some(known) = self.homes.get_mut(volume) {
                 let (found, wanted) = (machine.containers.disk.found_by(task, volume), latest.map(Content::WrittenBy));
-                if wanted.map_or(home == *here, |wanted| wanted == found) {
+                if matches!(found, Content::Recovered(_)) || wanted.map_or(home == *here, |wanted| wanted == found) {
                     known.clone_from(here);
                 } else if is_protected {
                     bail!("task {task} found {found:?} in {volume} on {here}, but {home} has {wanted:?}");
@@ -70,6 +93,10 @@ impl Invariant for Volumes {
             for host in world.machines.iter().filter(|host| [here, &home].contains(&&host.name)) {
                 for other in host.containers.running().iter().filter(|other| other.task.id != task) {
                     let is_writer = volumes_of(&other.spec.task).any(|name| name == volume);
+                    if is_writer && host.containers.disk.is_frozen(volume) {
+                        self.failed_over.insert((volume.clone(), other.task.id));
+                        continue;
+                    }
                     ensure!(
                         !is_writer,
                         "tasks {task} on {here} and {} on {} write to {volume}",

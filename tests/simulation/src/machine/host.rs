@@ -13,6 +13,7 @@ use skep_agent::executor::files::Files;
 use skep_agent::session::streams::StreamService;
 use skep_backend::BoxDuplex;
 use skep_backend::control::Resolve;
+use skep_backend::protection::Repositories;
 use skep_backend::stacks::PinImages;
 use skep_daemon::swarm::addresses::Local;
 use skep_daemon::swarm::host::{AgentParts, Host, Membership, Ranges};
@@ -26,6 +27,7 @@ use skep_proto::model::task::Platform;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
 use tokio::task::JoinSet;
 
+use super::copies::{Bucket, Copies};
 use super::{Machine, disk, lock};
 
 /// As in the daemon.
@@ -36,11 +38,13 @@ struct Boot {
     machine: Arc<Machine>,
     version: u32,
     instance: u64,
+    copies: Arc<Copies>,
 }
 
 pub fn of(machine: &Arc<Machine>) -> Arc<dyn Host> {
     let version = machine.version.load(Ordering::Relaxed);
-    Arc::new(Boot { machine: Arc::clone(machine), version, instance: rand::random() })
+    let copies = Arc::new(Copies::new(machine.containers.disk.clone(), lock(&machine.tcp).clone()));
+    Arc::new(Boot { machine: Arc::clone(machine), version, instance: rand::random(), copies })
 }
 
 #[async_trait]
@@ -78,6 +82,10 @@ impl Host for Boot {
         Arc::new(Absent)
     }
 
+    fn repositories(&self) -> Arc<dyn Repositories> {
+        Arc::new(Bucket)
+    }
+
     fn free_ranges(&self) -> anyhow::Result<Ranges> {
         Ok(Ranges { pool: "10.0.0.0/20".parse()?, infra: None })
     }
@@ -113,13 +121,17 @@ impl Host for Boot {
             network: self.machine.routes.clone(),
             streams: Arc::new(Absent),
             volumes: Arc::new(self.machine.containers.disk.clone()),
+            copies: self.copies.clone(),
             instance: self.instance,
             commits: disk::WORKERS,
         }
     }
 
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
-        let Membership { describe, stop, .. } = membership;
+        let Membership { live, describe, stop, .. } = membership;
+        let (serve, served) =
+            (Arc::clone(&self.copies).serve_peers(live.identity().node, self.machine.address), stop.clone());
+        parts.spawn(async move { served.run_until_cancelled(serve).await.unwrap_or_default() });
         let announce = async move {
             loop {
                 tokio::time::sleep(VOLUMES_INTERVAL).await;

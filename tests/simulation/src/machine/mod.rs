@@ -2,6 +2,7 @@
 
 pub mod clock;
 pub mod containers;
+mod copies;
 pub mod disk;
 mod host;
 mod net;

@@ -3,10 +3,12 @@
 //! The connections belong to a host of turmoil, which stands for the kernel, and the daemon gets pipes to them. So they
 //! stay open and buffer while the daemon is paused, and are closed when it is killed.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use async_trait::async_trait;
+use futures_util::future::select_all;
 use skep_identity::{Dialer, Stream};
 use skep_manager::rpc::Listener;
 use tokio::io::DuplexStream;
@@ -21,6 +23,7 @@ const BUFFER: usize = 256 << 10;
 const BACKLOG: usize = 4096;
 
 type Accepted = (DuplexStream, SocketAddr);
+type Bound = (TcpListener, mpsc::Sender<Accepted>);
 
 pub enum Call {
     Dial(SocketAddr, oneshot::Sender<io::Result<DuplexStream>>),
@@ -41,7 +44,6 @@ impl Tcp {
         (Self(sender), calls)
     }
 
-    /// A machine has one port at a time.
     pub fn listen(&self, port: u16) -> Port {
         let (sender, accepted) = mpsc::channel(BACKLOG);
         self.call(Call::Listen(port, sender));
@@ -78,29 +80,35 @@ impl Listener for Port {
 
 /// The kernel's side.
 pub async fn serve(mut calls: mpsc::Receiver<Call>) -> turmoil::Result {
-    let (mut connections, mut port) = (JoinSet::new(), None);
+    let (mut connections, mut ports) = (JoinSet::new(), BTreeMap::new());
     loop {
         tokio::select! {
             Some(call) = calls.recv() => match call {
                 Call::Dial(to, reply) => drop(connections.spawn(dial(to, reply))),
                 Call::Listen(number, daemon) => {
-                    drop(port.take());
-                    port = Some((TcpListener::bind((Ipv4Addr::UNSPECIFIED, number)).await?, daemon));
+                    drop(ports.remove(&number));
+                    ports.insert(number, (TcpListener::bind((Ipv4Addr::UNSPECIFIED, number)).await?, daemon));
                 }
                 Call::Reset => connections.abort_all(),
             },
-            accepted = accept(port.as_ref()) => match accepted {
+            (number, accepted) = accept_any(&ports) => match accepted {
                 Some((stream, pipe)) => drop(connections.spawn(carry(stream, pipe))),
-                None => port = None,
+                None => drop(ports.remove(&number)),
             },
             Some(_) = connections.join_next() => {}
         }
     }
 }
 
+async fn accept_any(ports: &BTreeMap<u16, Bound>) -> (u16, Option<(TcpStream, DuplexStream)>) {
+    if ports.is_empty() {
+        return std::future::pending().await;
+    }
+    select_all(ports.iter().map(|(number, port)| Box::pin(async move { (*number, accept(port).await) }))).await.0
+}
+
 /// `None` when the daemon has closed the port.
-async fn accept(port: Option<&(TcpListener, mpsc::Sender<Accepted>)>) -> Option<(TcpStream, DuplexStream)> {
-    let Some((listener, daemon)) = port else { return std::future::pending().await };
+async fn accept((listener, daemon): &Bound) -> Option<(TcpStream, DuplexStream)> {
     let (stream, from) = tokio::select! {
         () = daemon.closed() => None,
         accepted = listener.accept() => accepted.ok(),

@@ -2,18 +2,21 @@
 //! task ran, differs from a good one. Copies go from memory to memory, and fail at random.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_agent::executor::Exit;
 use skep_agent::executor::fake::FakeNode;
-use skep_agent::volumes::store::{Download, TransferError, VolumeStore};
+use skep_agent::volumes::TransferError;
+use skep_agent::volumes::moves::store::{Download, VolumeStore};
 use skep_proto::model::transfer::TransferPeer;
 use skep_proto::model::{NodeId, TaskId};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::sleep;
 
 use super::lock;
+use crate::sys;
 
 /// The offers of all machines, by name and epoch. A process runs one seed.
 static OFFERS: Mutex<BTreeMap<(String, u64), Weak<Disk>>> = Mutex::new(BTreeMap::new());
@@ -23,6 +26,8 @@ pub enum Content {
     #[default]
     Empty,
     WrittenBy(TaskId),
+    /// What that task had written, from a standby or a backup. Later writes may be lost.
+    Recovered(TaskId),
     Torn,
 }
 
@@ -36,10 +41,22 @@ struct Disk {
     volumes: Mutex<BTreeMap<String, Volume>>,
     /// What each task found at its start.
     found: Mutex<BTreeMap<(TaskId, String), Content>>,
+    standbys: Mutex<BTreeMap<String, Generation>>,
+}
+
+/// The standby copy of a volume.
+#[derive(Clone, Copy)]
+pub struct Generation {
+    pub content: Content,
+    pub epoch: u64,
+    pub at: Duration,
 }
 
 #[derive(Clone, Default)]
 struct Volume {
+    is_leased: bool,
+    /// The end of its lease.
+    lease: Duration,
     content: Content,
     sealed: Option<u64>,
     /// The tasks whose containers were created with it.
@@ -48,7 +65,8 @@ struct Volume {
 
 impl Volumes {
     pub fn new(node: Arc<FakeNode>) -> Self {
-        Self(Arc::new(Disk { node, starts: RwLock::default(), volumes: Mutex::default(), found: Mutex::default() }))
+        let (starts, volumes, found, standbys) = Default::default();
+        Self(Arc::new(Disk { node, starts, volumes, found, standbys }))
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -63,11 +81,13 @@ impl Volumes {
         lock(&self.0.volumes).entry(name.to_owned()).or_default().users.push(user);
     }
 
-    /// `None` if one of the volumes is sealed or missing. Nothing is sealed until the guard is dropped.
+    /// `None` if one of the volumes is sealed, missing or without its lease. Nothing is sealed until the guard is dropped.
     pub async fn mount(&self, mut names: impl Iterator<Item = &String>) -> Option<RwLockReadGuard<'_, ()>> {
         let guard = self.0.starts.read().await;
         let volumes = lock(&self.0.volumes);
-        names.all(|name| volumes.get(name).is_some_and(|volume| volume.sealed.is_none())).then_some(guard)
+        names
+            .all(|name| volumes.get(name).is_some_and(|volume| volume.sealed.is_none() && !volume.is_frozen()))
+            .then_some(guard)
     }
 
     pub fn write(&self, name: &str, task: TaskId) {
@@ -79,6 +99,64 @@ impl Volumes {
 
     pub fn found_by(&self, task: TaskId, name: &str) -> Content {
         lock(&self.0.found).get(&(task, name.to_owned())).copied().unwrap_or_default()
+    }
+
+    /// Whether the shims keep the volume's containers from running.
+    pub fn is_frozen(&self, name: &str) -> bool {
+        lock(&self.0.volumes).get(name).is_some_and(Volume::is_frozen)
+    }
+
+    pub fn leased(&self) -> Vec<String> {
+        lock(&self.0.volumes).iter().filter(|(_, volume)| volume.is_leased).map(|(name, _)| name.clone()).collect()
+    }
+
+    pub fn require_lease(&self, name: &str, is_required: bool) -> Result<(), TransferError> {
+        let found = lock(&self.0.volumes).get_mut(name).map(|volume| volume.is_leased = is_required);
+        found.or((!is_required).then_some(())).ok_or_else(missing)
+    }
+
+    pub fn renew_lease(&self, name: &str, until: Duration) {
+        lock(&self.0.volumes).entry(name.to_owned()).and_modify(|volume| volume.lease = volume.lease.max(until));
+    }
+
+    pub fn kill_users(&self, name: &str) {
+        let users = lock(&self.0.volumes).get(name).map(|volume| volume.users.clone()).unwrap_or_default();
+        for task in users.into_iter().filter(|task| self.0.node.is_running(task.0)) {
+            self.0.node.end(task, Exit { code: 137, ..Exit::default() });
+        }
+    }
+
+    /// What a frozen copy has.
+    pub fn capture(&self, name: &str) -> Result<Content, TransferError> {
+        Ok(match lock(&self.0.volumes).get(name).ok_or_else(missing)?.content {
+            Content::WrittenBy(task) => Content::Recovered(task),
+            other => other,
+        })
+    }
+
+    pub fn standbys(&self) -> MutexGuard<'_, BTreeMap<String, Generation>> {
+        lock(&self.0.standbys)
+    }
+
+    /// Makes what `content` returns the volume, sealed at `epoch`. `false` while a container runs with it.
+    pub async fn replace(&self, name: &str, epoch: u64, content: impl FnOnce() -> Content) -> bool {
+        let _starts = self.0.starts.write().await;
+        let mut volumes = lock(&self.0.volumes);
+        let old = volumes.get(name).cloned().unwrap_or_default();
+        if old.sealed != Some(epoch) && !self.0.is_written(&old) {
+            // Containers that were created before may still start with it.
+            volumes.insert(
+                name.to_owned(),
+                Volume { content: content(), sealed: Some(epoch), users: old.users, ..Volume::default() },
+            );
+        }
+        volumes.get(name).is_some_and(|volume| volume.sealed == Some(epoch))
+    }
+}
+
+impl Volume {
+    fn is_frozen(&self) -> bool {
+        self.is_leased && self.lease <= sys::elapsed()
     }
 }
 
@@ -97,7 +175,7 @@ fn missing() -> TransferError {
 }
 
 /// Takes up to that time.
-async fn work(milliseconds: u64) {
+pub async fn work(milliseconds: u64) {
     sleep(Duration::from_millis(rand::random_range(0..milliseconds))).await;
 }
 
@@ -150,6 +228,14 @@ impl VolumeStore for Volumes {
         Ok(())
     }
 
+    async fn set_aside(&self, name: &str, _: u64) -> Result<(), TransferError> {
+        work(200).await;
+        let _starts = self.0.starts.write().await;
+        self.kill_users(name);
+        lock(&self.0.volumes).remove(name);
+        Ok(())
+    }
+
     async fn collect(&self, _: BTreeSet<String>) -> Result<Option<Duration>, TransferError> {
         Ok(None)
     }
@@ -195,7 +281,7 @@ impl Download for Copying {
         if volumes.contains_key(name) {
             return Err(TransferError::Permanent("the target has a volume of that name".into()));
         }
-        volumes.insert(name.clone(), Volume { content, sealed: Some(*epoch), users: Vec::new() });
+        volumes.insert(name.clone(), Volume { content, sealed: Some(*epoch), ..Volume::default() });
         Ok(())
     }
 }

@@ -49,6 +49,8 @@ pub enum Operation {
     Apply,
     /// Asks for a move, and sometimes cancels it.
     MoveVolume,
+    /// Changes the standbys of a volume, backs it up, restores it, or asks for its failover.
+    ProtectVolume,
     /// Drains, pauses or activates a node.
     Availability,
     /// Promotes or demotes a node.
@@ -72,8 +74,8 @@ pub struct Ledger {
     /// Whether the set of managers was asked to change.
     pub changes_roles: bool,
     pub apply: Option<Applied>,
-    /// The managers may have forgotten moves of volumes.
-    is_rewound: bool,
+    /// The managers may have forgotten moves and failovers of volumes.
+    pub is_rewound: bool,
 }
 
 impl Ledger {
@@ -137,6 +139,7 @@ impl Client {
             Operation::ReplaceSecret => self.replace_secret().await,
             Operation::Manifest => self.apply_manifest().await,
             Operation::MoveVolume => self.move_volume().await,
+            Operation::ProtectVolume => self.protect_volume().await,
             Operation::Availability => self.set_availability().await,
             Operation::Role => self.change_role().await,
             Operation::RotateRoot => self.rotate_root().await,

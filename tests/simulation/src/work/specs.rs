@@ -6,12 +6,13 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::json;
-use skep_proto::model::container::{FileTarget, Mount, MountKind, SecretReference};
+use skep_proto::labels::{FAILOVER_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL};
+use skep_proto::model::container::{FileTarget, Mount, MountKind, SecretReference, VolumeOptions};
 use skep_proto::model::service::{
     EndpointSpec, FailureAction, PortConfig, Protocol, PublishMode, UpdateConfig, UpdateOrder,
 };
 use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
-use skep_proto::model::{Annotations, ContainerSpec, Secret, ServiceMode, ServiceSpec, TaskSpec};
+use skep_proto::model::{Annotations, ContainerSpec, Labels, Secret, ServiceMode, ServiceSpec, TaskSpec};
 
 use crate::machine::containers::Program;
 
@@ -41,7 +42,7 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
     let program = if mode.is_job() { Program::Completes } else { pick(&Program::GOOD, rng) };
     let container = ContainerSpec {
         image: image(program, rng),
-        mounts: Vec::from_iter((name == "db").then(volume)),
+        mounts: Vec::from_iter((name == "db").then(|| volume(rng))),
         secrets: Vec::from_iter(secret.map(reference)),
         ..ContainerSpec::default()
     };
@@ -69,7 +70,16 @@ pub fn reference(secret: &Secret) -> SecretReference {
     SecretReference { id: secret.id, name: secret.spec.annotations.name.clone(), file: Some(file) }
 }
 
-fn volume() -> Mount {
+/// Labels for standbys, mostly with automatic failover; or for none.
+pub fn protection(rng: &mut StdRng) -> Labels {
+    let standbys = pick(&["0", "1", "1", "2"], rng);
+    let failover = if standbys != "0" && rng.random_ratio(3, 4) { "auto" } else { "manual" };
+    let labels =
+        [(STANDBY_LABEL, standbys), (STANDBY_INTERVAL_LABEL, pick(&["1s", "4s"], rng)), (FAILOVER_LABEL, failover)];
+    labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+}
+
+fn volume(rng: &mut StdRng) -> Mount {
     Mount {
         kind: MountKind::Volume,
         source: "data".into(),
@@ -77,7 +87,7 @@ fn volume() -> Mount {
         read_only: false,
         consistency: String::new(),
         bind: None,
-        volume: None,
+        volume: Some(VolumeOptions { labels: protection(rng), ..VolumeOptions::default() }),
         tmpfs: None,
     }
 }

@@ -1,16 +1,20 @@
 //! Operations on volumes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use skep_backend::ControlError;
 use skep_proto::model::NodeId;
+use skep_proto::model::backup::{BackupRequest, NewTarget};
+use skep_proto::model::recovery::{Origin, RecoveryRequest};
+use skep_proto::model::repository::Confidential;
 use skep_proto::model::transfer::MoveRequest;
 use skep_proto::model::volume::VolumeChoice;
 
-use super::Client;
+use super::{Client, specs};
 use crate::machine::lock;
 use crate::world::World;
 
@@ -36,6 +40,35 @@ impl Client {
             self.control.move_volume(name, MoveRequest { cancel: true, ..MoveRequest::default() }).await?;
         }
         Ok(())
+    }
+
+    /// Nobody says that a node is off, so only a lease permits a failover.
+    pub(super) async fn protect_volume(&mut self) -> Result<(), ControlError> {
+        let (control, volumes) = (Arc::clone(&self.control), self.control.state().volumes());
+        let Some(name) = volumes.choose(&mut self.rng).map(|record| record.name()) else { return Ok(()) };
+        let protect = control.protect()?;
+        match self.rng.random_range(0..4) {
+            0 => {
+                let labels = specs::protection(&mut self.rng);
+                self.announce(format_args!("{name} gets {labels:?}"));
+                protect.set_volume(name, labels).await
+            }
+            1 => {
+                self.announce(format_args!("{name} fails over"));
+                protect.recover_volume(name, RecoveryRequest::default()).await
+            }
+            _ => {
+                self.announce(format_args!("{name} is backed up and restored"));
+                let keys = Confidential("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b".into());
+                protect
+                    .add_target(NewTarget { name: "far".into(), url: "s3://far".into(), keys, ..NewTarget::default() })
+                    .await?;
+                protect.back_up_volume(name, BackupRequest::default()).await?;
+                tokio::time::sleep(Duration::from_millis(self.rng.random_range(0..6000))).await;
+                let origin = Some(Origin { volume: name.to_owned(), target: "far".into(), name: String::new() });
+                protect.recover_volume(name, RecoveryRequest { origin, ..RecoveryRequest::default() }).await
+            }
+        }
     }
 
     /// Tells managers that were restored where the volumes have moved since the backup.

@@ -196,6 +196,8 @@ impl World {
                 unlock: None,
                 rotation: None,
                 ingress_removed: false,
+                backup_targets: Vec::new(),
+                state_backups: None,
                 infra: None,
             });
         }

@@ -8,8 +8,10 @@ use skep_proto::model::transfer::{AssignedVolume, TransferStage};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use super::store::{Download, TransferError};
+use super::store::Download;
 use super::{Mover, peer};
+use crate::volumes::TransferError;
+use crate::volumes::workers::Report;
 
 /// Passes while the tasks run, at most.
 const PASSES: usize = 5;
@@ -23,14 +25,14 @@ const RECONNECT: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Mover {
-    pub(super) async fn receive(&self, volume: &AssignedVolume) -> Result<(), TransferError> {
+    pub(super) async fn receive(&self, volume: &AssignedVolume, report: &Report) -> Result<(), TransferError> {
         if self.store.is_sealed(&volume.name, volume.epoch).await {
             return Ok(());
         }
         let mut failing: Option<(Instant, u32)> = None;
         loop {
             let began = Instant::now();
-            let error = match self.download(volume, &mut failing).await {
+            let error = match self.download(volume, report, &mut failing).await {
                 Err(error @ TransferError::Connection(_)) => error,
                 ended => return ended,
             };
@@ -49,6 +51,7 @@ impl Mover {
     async fn download(
         &self,
         volume: &AssignedVolume,
+        report: &Report,
         failing: &mut Option<(Instant, u32)>,
     ) -> Result<(), TransferError> {
         let mut download = self.store.download(&volume.name, volume.epoch, peer(volume)?).await?;
@@ -57,7 +60,7 @@ impl Mover {
             self.fetch_images(volume).await?;
             catch_up(&mut *download).await?;
             *failing = None;
-            self.report(volume, TransferStage::CaughtUp, "");
+            report.stage(TransferStage::CaughtUp);
         }
         while tokio::time::timeout(IDLE, self.last_pass_due(volume)).await.is_err() {
             download.pass().await?;

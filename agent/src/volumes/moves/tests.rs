@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_proto::model::NodeId;
+use skep_proto::model::transfer::VolumeOrders;
 use tokio::time::Instant;
 
 use super::store::Download;
@@ -39,6 +41,9 @@ impl VolumeStore for Store {
     async fn retire(&self, _: &str, _: u64, _: bool) -> Result<(), TransferError> {
         Ok(())
     }
+    async fn set_aside(&self, _: &str, _: u64) -> Result<(), TransferError> {
+        Ok(())
+    }
     async fn collect(&self, _: BTreeSet<String>) -> Result<Option<Duration>, TransferError> {
         Ok(None)
     }
@@ -61,12 +66,13 @@ async fn first_report(store: Store) -> (TransferStage, u64) {
     let peer = Some(TransferPeer { node: NodeId(2), index: 2 });
     let role = VolumeRole::Receive;
     let volume = AssignedVolume { name: "data".into(), epoch: 7, role, peer, is_last: false, images: Vec::new() };
-    let (assign, assigned) = watch::channel(Arc::new(vec![volume]));
+    let orders = VolumeOrders { volumes: vec![volume], ..VolumeOrders::default() };
+    let (assign, orders) = watch::channel(Some(Arc::new(orders)));
     let (describe, mut description) = watch::channel(NodeDescription::default());
-    let mover = Mover { store: Arc::new(store), executor: FakeNode::new(Duration::ZERO), assigned, describe };
+    let mover = Mover { store: Arc::new(store), executor: FakeNode::new(Duration::ZERO), orders, describe };
     let (_running, began) = (AbortOnDropHandle::new(tokio::spawn(mover.run(CancellationToken::new()))), Instant::now());
     let stage = description.wait_for(|d| d.transfer("data", 7).is_some()).await.unwrap().transfers[0].stage;
-    assign.send_replace(Arc::default());
+    assign.send_replace(Some(Arc::default()));
     description.wait_for(|d| d.transfers.is_empty()).await.unwrap();
     (stage, began.elapsed().as_secs())
 }

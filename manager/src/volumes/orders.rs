@@ -2,18 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::model::transfer::{AssignedVolume, MovePhase, TransferPeer, VolumeRole};
+use skep_proto::model::transfer::{AssignedVolume, MovePhase, TransferPeer, VolumeOrders, VolumeRole};
 use skep_proto::model::{ClusterVolume, NodeId};
 
 use super::group::VolumeGroup;
-use super::is_stopping;
-use crate::store::{MOVES_VERSION, State};
+use super::moves::is_stopping;
+use super::protection;
+use crate::store::{MOVES_VERSION, PROTECTION_VERSION, State};
 
-/// By name. A node is sent nothing about a volume that has never been moved or chosen.
-pub fn of_node(state: &State, node: NodeId) -> Vec<AssignedVolume> {
-    if state.nodes().get(node).is_none_or(|node| node.description.cluster_version < MOVES_VERSION) {
-        return Vec::new();
+/// Only what the node's release can read.
+pub fn of_node(state: &State, node: NodeId) -> VolumeOrders {
+    let version = state.nodes().get(node).map_or(0, |node| node.description.cluster_version);
+    let mut orders = VolumeOrders::default();
+    if version >= MOVES_VERSION {
+        orders.volumes = roles(state, node);
     }
+    if version >= PROTECTION_VERSION {
+        protection::orders::add(state, node, &mut orders);
+    } else {
+        orders.volumes.retain(|volume| volume.role != VolumeRole::SetAside);
+    }
+    orders
+}
+
+/// Whether a change of the record may change the orders of a node.
+pub fn is_sent(record: &ClusterVolume) -> bool {
+    record.epoch > 0 || record.backups.is_some() || record.backup_run.is_some()
+}
+
+/// By name. A node is sent nothing about a volume that has never been moved, chosen or copied.
+fn roles(state: &State, node: NodeId) -> Vec<AssignedVolume> {
     let mut all: BTreeMap<&str, AssignedVolume> = BTreeMap::new();
     for record in state.volumes().values().filter(|record| record.epoch > 0) {
         // Where replicas have a record each, owning a copy comes before cleaning up after another.
@@ -42,7 +60,12 @@ fn of_record(state: &State, record: &ClusterVolume, node: NodeId) -> Option<Assi
         None if record.owner == node => Some(plain(VolumeRole::Own, record.epoch)),
         Some(_) | None => {
             let left = record.leftovers.iter().find(|left| left.node == node)?;
-            Some(plain(if left.keep { VolumeRole::Retire } else { VolumeRole::Discard }, left.epoch))
+            let role = match (left.has_diverged, left.keep) {
+                (true, _) => VolumeRole::SetAside,
+                (false, true) => VolumeRole::Retire,
+                (false, false) => VolumeRole::Discard,
+            };
+            Some(plain(role, left.epoch))
         }
     }
 }

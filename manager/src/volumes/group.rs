@@ -1,4 +1,4 @@
-//! Volumes that move together, and the nodes that can take them.
+//! Volumes that are moved and copied together, and the nodes that can take them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use skep_proto::model::transfer::{MovePhase, TaskImage, VolumeMove};
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
 
-use super::request::MoveError;
+use super::moves::request::MoveError;
 use crate::scheduler::filter::satisfies_placement;
 use crate::scheduler::targets::Targets;
 use crate::store::{Change, Group, MOVES_VERSION, ServiceRef, State, TaskRow};
@@ -80,7 +80,7 @@ impl<'a> VolumeGroup<'a> {
         let node = state.nodes().get(record.owner).filter(|node| node.state == NodeState::Ready)?;
         let is_candidate = users(state, record).any(|user| user.is_unwanted_on(state, node));
         let group = is_candidate.then(|| Self::of(state, record))?;
-        (group.is_unwanted() && group.records.iter().all(|record| record.moving.is_none())).then_some(group)
+        (group.is_unwanted() && group.records.iter().all(|record| !record.is_busy())).then_some(group)
     }
 
     pub fn owner(&self) -> NodeId {
@@ -89,6 +89,11 @@ impl<'a> VolumeGroup<'a> {
 
     fn users(&self) -> impl Iterator<Item = User<'a>> {
         self.records.iter().flat_map(|record| users(self.state, record))
+    }
+
+    pub fn services(&self) -> impl Iterator<Item = &'a Service> {
+        let by_id: BTreeMap<_, _> = self.users().map(|user| (user.service.id, user.service)).collect();
+        by_id.into_values()
     }
 
     /// Whether a task cannot stay on the node, and all services let their volumes follow.
@@ -158,7 +163,7 @@ impl<'a> VolumeGroup<'a> {
         targets.best(&able, &self.tasks()).map_err(MoveError::Unfit)
     }
 
-    fn check_target(&self, node: &Node) -> Result<(), MoveError> {
+    pub fn check_target(&self, node: &Node) -> Result<(), MoveError> {
         check_node(node)?;
         self.check_not_owned(node)?;
         let has_leftover = |record: &ClusterVolume| record.leftovers.iter().any(|left| left.node == node.id);
@@ -204,6 +209,19 @@ impl<'a> VolumeGroup<'a> {
         };
         self.records.iter().map(changed).collect::<Vec<_>>().into()
     }
+}
+
+/// Makes `to` the owner, with new data. The standbys get new epochs from their planner.
+pub(super) fn hand_over(state: &State, record: &mut ClusterVolume, to: NodeId, epoch: u64) {
+    record.path = ClusterVolume::path(record.name(), to);
+    record.owner_name = state.nodes().get(to).map(|node| node.description.hostname.clone()).unwrap_or_default();
+    (record.owner, record.epoch, record.may_be_empty) = (to, epoch, false);
+    record.standbys.retain(|standby| standby.node != to);
+    record.standbys.iter_mut().for_each(|standby| standby.epoch = 0);
+}
+
+pub(super) fn is_lost(node: &Node) -> bool {
+    matches!(node.state, NodeState::Down | NodeState::Disconnected)
 }
 
 fn check_node(node: &Node) -> Result<(), MoveError> {

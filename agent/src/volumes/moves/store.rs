@@ -7,6 +7,8 @@ use async_trait::async_trait;
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::TransferPeer;
 
+use crate::volumes::TransferError;
+
 /// The volumes of a node, and their copying. A *replica* is a copy that is no volume: no container or manager sees it.
 ///
 /// Each operation can be repeated, and is durable when it returns. One whose future is dropped may still complete, but
@@ -30,6 +32,9 @@ pub trait VolumeStore: Send + Sync + 'static {
     /// Turns the volume into a replica, if it is sealed at `epoch`. Unless `keep` is set, deletes the replica.
     async fn retire(&self, name: &str, epoch: u64, keep: bool) -> Result<(), TransferError>;
 
+    /// Kills the containers that use the volume, and turns it into a snapshot. Another node has taken over at `epoch`.
+    async fn set_aside(&self, name: &str, epoch: u64) -> Result<(), TransferError>;
+
     /// Deletes old replicas, except those of these names. Returns the time until the next one is old.
     async fn collect(&self, in_use: BTreeSet<String>) -> Result<Option<Duration>, TransferError>;
 }
@@ -42,14 +47,4 @@ pub trait Download: Send {
     /// Fetches the rest once the source is sealed, verifies the replica, and makes it a volume that is sealed at the
     /// same epoch.
     async fn finish(self: Box<Self>) -> Result<(), TransferError>;
-}
-
-/// `skep volume ls --cluster` shows the text.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TransferError {
-    /// Another connection may succeed.
-    #[error("{0}")]
-    Connection(String),
-    #[error("{0}")]
-    Permanent(String),
 }

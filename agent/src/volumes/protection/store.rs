@@ -1,0 +1,71 @@
+//! The border between the protection of volumes and the node's disk, containers and network.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_proto::model::backup::{BackupOrder, ServedFolder};
+use skep_proto::model::recovery::RestoreOrder;
+use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
+use skep_proto::model::transfer::{TransferPeer, TransferReport, VolumeOrders};
+
+use super::StandbyGrants;
+use crate::volumes::TransferError;
+
+/// The copies of volumes that protect them. `volumes` is a group, sorted and not empty.
+///
+/// Each operation can be repeated, and is durable when it returns. One whose future is dropped may still complete, but
+/// does so before the next one on the same names begins.
+#[async_trait]
+pub trait CopyStore: Send + Sync + 'static {
+    /// The clock of leases. It also counts while the host is suspended.
+    fn boot_time(&self) -> Duration;
+    /// The volumes whose containers run only under a lease.
+    async fn leased(&self) -> Vec<String>;
+    /// Applies to running containers too, and holds after a restart.
+    async fn require_lease(&self, name: &str, is_required: bool) -> Result<(), TransferError>;
+    async fn renew_lease(&self, name: &str, until: Duration);
+    /// Kills the containers that use the volume, without letting frozen ones run.
+    async fn kill_users(&self, name: &str) -> Result<(), TransferError>;
+    /// Lets a standby fetch rounds until the result is dropped.
+    fn offer_rounds(&self, volumes: &[String], standby: StandbyPeer, max_pause: Duration) -> Box<dyn Send>;
+    /// Whether the standby grants a lease.
+    async fn ask_standby(&self, standby: StandbyPeer) -> bool;
+
+    /// What answers such requests of other nodes.
+    fn grants(&self) -> &StandbyGrants;
+    /// Connects this node's standby copies to their owner.
+    async fn follow(
+        &self,
+        volumes: &[String],
+        epoch: u64,
+        owner: TransferPeer,
+    ) -> Result<Box<dyn Follower>, TransferError>;
+    /// The latest complete round, if it has all these volumes.
+    async fn standby_copy(&self, volumes: &[String]) -> Result<Option<StandbyCopy>, TransferError>;
+    /// Turns the standby copies into volumes that are sealed at `epoch`.
+    async fn promote(&self, volumes: &[String], epoch: u64) -> Result<(), TransferError>;
+
+    /// Returns a report for each volume.
+    async fn back_up(&self, order: &BackupOrder) -> Vec<TransferReport>;
+    /// Brings the data of a restore to this node, beside the volume.
+    async fn fetch(&self, order: &RestoreOrder) -> Result<(), TransferError>;
+    /// Makes that data the volume, sealed at `epoch`, and the old data a snapshot. `false` while a container runs.
+    async fn replace(&self, name: &str, epoch: u64) -> Result<bool, TransferError>;
+    /// Sets the backup targets that other nodes may use.
+    fn serve(&self, folders: &[ServedFolder]);
+
+    /// Deletes old copies that the orders do not need. Returns the time until the next one is old.
+    async fn collect_copies(&self, orders: &VolumeOrders) -> Result<Option<Duration>, TransferError>;
+}
+
+#[async_trait]
+pub trait Follower: Send {
+    /// Brings the copies to the present. After a failure they are as before.
+    async fn round(&mut self) -> Result<(), TransferError>;
+}
+
+#[async_trait]
+pub trait Leader: Send + Sync + 'static {
+    /// Whether the leader grants this node a lease for these volumes.
+    async fn grants_lease(&self, volumes: &[String]) -> bool;
+}

@@ -1,0 +1,137 @@
+//! `skep backup-target`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use http::Method;
+use skep_proto::model::backup::{NewTarget, TargetPassword, TargetSummary};
+use skep_proto::model::repository::Confidential;
+
+use super::each;
+use crate::client::{Client, encode, parse};
+use crate::output::format::Format;
+use crate::output::table::Table;
+
+/// Manage the places to which volumes and the cluster's state are backed up
+#[derive(Debug, Args)]
+pub struct TargetCommand {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Add a target, or change the keys of one; prints its recovery password
+    ///
+    /// A test object is written and read first. Keep the password outside the cluster: nothing else opens the backups
+    /// when the managers are lost.
+    Add {
+        /// The name by which labels and commands refer to it
+        name: String,
+        /// s3://BUCKET/PREFIX, or node://NODE/PATH for a folder on a node
+        url: String,
+        #[command(flatten)]
+        bucket: BucketFlags,
+        /// The secret of the cluster that has the keys, instead of a file
+        #[arg(long, conflicts_with = "keys_file")]
+        secret: Option<String>,
+        /// File with the recovery password, if the target has backups already
+        #[arg(long)]
+        password_file: Option<PathBuf>,
+    },
+    /// List targets
+    #[command(alias = "list")]
+    Ls {
+        /// json, or a text with fields such as {{.Name}}
+        #[arg(long)]
+        format: Option<String>,
+    },
+    /// Print the recovery password of a target
+    Password {
+        /// The target
+        name: String,
+    },
+    /// Forget targets; their backups stay where they are
+    #[command(alias = "remove")]
+    Rm {
+        /// The targets
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Also if scheduled backups use them
+        #[arg(short, long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct BucketFlags {
+    /// URL of the server, unless it is Amazon's
+    #[arg(long)]
+    endpoint: Option<String>,
+    /// Region of the bucket [default: us-east-1]
+    #[arg(long)]
+    region: Option<String>,
+    /// File with lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…
+    #[arg(long)]
+    keys_file: Option<PathBuf>,
+    /// File with the certificate of the authority that has signed the server's, in PEM
+    #[arg(long)]
+    ca_file: Option<PathBuf>,
+}
+
+impl BucketFlags {
+    /// A request without a name.
+    pub fn read(self, url: String) -> anyhow::Result<NewTarget> {
+        Ok(NewTarget {
+            url,
+            endpoint: self.endpoint.unwrap_or_default(),
+            region: self.region.unwrap_or_default(),
+            keys: Confidential(read(self.keys_file.as_deref())?),
+            certificates: read(self.ca_file.as_deref())?,
+            ..NewTarget::default()
+        })
+    }
+}
+
+pub async fn run(command: TargetCommand, client: &Client) -> anyhow::Result<()> {
+    match command.action {
+        Action::Add { name, url, bucket, secret, password_file } => {
+            let (secret, password) = (secret.unwrap_or_default(), Confidential(read(password_file.as_deref())?));
+            anyhow::ensure!(password_file.is_none() || !password.0.trim().is_empty(), "the password file is empty");
+            let new = NewTarget { name, secret, password, ..bucket.read(url)? };
+            let TargetPassword { password } = parse(&client.post("/skep/backup-targets", &new).await?)?;
+            eprintln!("Keep this recovery password outside the cluster. Without it, no backup outlives the managers:");
+            println!("{}", password.0);
+        }
+        Action::Ls { format } => {
+            let mut table = Table::new(&["NAME", "URL", "ENDPOINT"]);
+            for TargetSummary { name, url, endpoint } in client.get::<Vec<_>>("/skep/backup-targets").await? {
+                table.row([name, url, endpoint]);
+            }
+            table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
+        }
+        Action::Password { name } => {
+            let TargetPassword { password } =
+                client.get(&format!("/skep/backup-targets/{}/password", encode(&name))).await?;
+            println!("{}", password.0);
+        }
+        Action::Rm { names, force } => {
+            let remove = async |name: &str| {
+                client
+                    .call(Method::DELETE, &format!("/skep/backup-targets/{}?force={force}", encode(name)), None)
+                    .await?;
+                println!("{name}");
+                Ok(())
+            };
+            each(&names, remove).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Empty without a file.
+fn read(file: Option<&Path>) -> anyhow::Result<String> {
+    let read = |file: &Path| std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
+    Ok(file.map(read).transpose()?.unwrap_or_default())
+}

@@ -1,0 +1,170 @@
+//! `skep volume backup`, and lists of backups.
+
+use anyhow::{Context, bail, ensure};
+use clap::{Args, Subcommand};
+use skep_proto::command_line::quote;
+use skep_proto::model::Timestamp;
+use skep_proto::model::backup::{BackupList, BackupRequest, BackupStatus};
+use skep_proto::model::repository::Backup;
+use skep_proto::model::volume::VolumeCopy;
+use skep_proto::quantity::bytes;
+use skep_proto::text::printable;
+
+use super::status::{self, time};
+use crate::client::{Client, encode};
+use crate::output::format::Format;
+use crate::output::table::Table;
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// The volume
+    #[arg(required = true)]
+    volume: Option<String>,
+    /// The target [default: the volume's, or the only one]
+    #[arg(long, value_name = "TARGET")]
+    to: Option<String>,
+    /// End the backup or verification that is running
+    #[arg(long, conflicts_with = "to")]
+    cancel: bool,
+    /// Do not wait for the backup to end
+    #[arg(short, long)]
+    detach: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the backups of a volume, which need not exist any longer
+    #[command(alias = "list")]
+    Ls {
+        /// The volume
+        volume: String,
+        /// The target [default: the volume's, or the only one]
+        #[arg(long)]
+        target: Option<String>,
+        /// json, or a text with fields such as {{.ID}}
+        #[arg(long)]
+        format: Option<String>,
+    },
+    /// Read all backups of a volume, and check them
+    Verify {
+        /// The volume
+        volume: String,
+        /// The target [default: the volume's, or the only one]
+        #[arg(long)]
+        target: Option<String>,
+    },
+}
+
+pub async fn run(args: BackupArgs, client: &Client) -> anyhow::Result<()> {
+    match args.action {
+        Some(Action::Ls { volume, target, format }) => {
+            print(list(client, &volume, target.as_deref()).await?, format.as_deref())
+        }
+        Some(Action::Verify { volume, target }) => {
+            request(client, &volume, BackupRequest { target: target.unwrap_or_default(), verify: true, cancel: false })
+                .await?;
+            let damage = wait(client, &volume).await?.damage;
+            ensure!(damage.is_empty(), "the verification of {volume} has failed: {}", printable(&damage));
+            println!("{volume}");
+            Ok(())
+        }
+        None => {
+            let (volume, target) = (args.volume.unwrap_or_default(), args.to.unwrap_or_default());
+            request(client, &volume, BackupRequest { target, verify: false, cancel: args.cancel }).await?;
+            if args.cancel || args.detach {
+                println!("{volume}");
+                return Ok(());
+            }
+            let BackupStatus { last, error, .. } = wait(client, &volume).await?;
+            let Some(last) = last.filter(|_| error.is_empty()) else {
+                bail!("the backup of {volume} has failed: {}", printable(&error))
+            };
+            eprintln!("Saved {} to {}, which has grown by {}.", bytes(last.size), last.target, bytes(last.added));
+            println!("{}", short(&last.id));
+            Ok(())
+        }
+    }
+}
+
+async fn request(client: &Client, volume: &str, request: BackupRequest) -> anyhow::Result<()> {
+    client.post(&format!("/skep/volumes/{}/backups", encode(volume)), &request).await.map(drop)
+}
+
+async fn wait(client: &Client, volume: &str) -> anyhow::Result<BackupStatus> {
+    let is_running = |copy: &VolumeCopy| copy.backup.as_ref().is_some_and(|backup| backup.is_running);
+    Ok(status::wait(client, volume, is_running, status::backup).await?.backup.unwrap_or_default())
+}
+
+pub async fn list(client: &Client, volume: &str, target: Option<&str>) -> anyhow::Result<BackupList> {
+    client.get(&format!("/skep/volumes/{}/backups?target={}", encode(volume), encode(target.unwrap_or_default()))).await
+}
+
+pub fn print(list: BackupList, format: Option<&str>) -> anyhow::Result<()> {
+    let mut table = Table::new(&["ID", "TIME", "FILES", "SIZE", "ADDED"]);
+    for backup in &list.backups {
+        table.row([
+            short(&backup.id),
+            time(backup.at),
+            backup.files.to_string(),
+            bytes(backup.size),
+            bytes(backup.added),
+        ]);
+    }
+    table.print_as(format.map(Format::parse).transpose()?.as_ref())?;
+    if format.is_none() && !list.backups.is_empty() {
+        let place = if list.node.is_empty() { String::new() } else { format!(" on node {}", list.node) };
+        let command = format!("restic --repo {} restore ID:/data --sparse --target FOLDER", quote(&list.repository));
+        eprintln!("\nWithout skep{}, with the recovery password: {}", printable(&place), printable(&command));
+    }
+    Ok(())
+}
+
+/// The backup whose id begins with `id`, or else the latest one, which must not be later than `at`.
+pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>, at: Option<&str>) -> anyhow::Result<Option<&'a Backup>> {
+    let at = at.map(parse_time).transpose()?;
+    let mut fitting = backups.iter().rev().filter(|backup| {
+        id.is_none_or(|id| id.len() >= 4 && backup.id.starts_with(id))
+            && at.is_none_or(|at| backup.at.0 / 1000 <= at.0 / 1000)
+    });
+    let chosen = fitting.next();
+    ensure!(id.is_none() || fitting.next().is_none(), "several backups have such an id: give more of it");
+    Ok(chosen)
+}
+
+/// RFC 3339, or a date and a time in this machine's zone.
+fn parse_time(text: &str) -> anyhow::Result<Timestamp> {
+    let local =
+        || text.parse::<jiff::civil::DateTime>()?.to_zoned(jiff::tz::TimeZone::system()).map(|at| at.timestamp());
+    let at = text
+        .parse::<jiff::Timestamp>()
+        .or_else(|_| local())
+        .ok()
+        .and_then(|at| u64::try_from(at.as_millisecond()).ok());
+    at.map(Timestamp)
+        .with_context(|| format!("write a time like 2026-03-01T03:00:00Z or \"2026-03-01 04:00\", not {text:?}"))
+}
+
+pub fn short(id: &str) -> String {
+    printable(id).chars().take(8).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_chosen_by_its_id_or_as_the_latest_up_to_a_time() {
+        let backup =
+            |id: &str, seconds: u64| Backup { id: id.into(), at: Timestamp(seconds * 1000 + 500), ..Backup::default() };
+        let all = [backup("aaaa01", 60), backup("aaaa02", 120), backup("bbbb03", 180)];
+        let choose = |id, at| choose(&all, id, at).map(|chosen| chosen.map(|backup| &*backup.id)).ok();
+        assert_eq!(choose(None, None), Some(Some("bbbb03")));
+        assert_eq!(choose(Some("aaaa01"), None), Some(Some("aaaa01")));
+        assert_eq!(choose(None, Some("1970-01-01T00:02:00Z")), Some(Some("aaaa02")));
+        assert_eq!(choose(None, Some("1970-01-01T00:00:59Z")), Some(None));
+        assert_eq!([choose(Some("aaaa"), None), choose(None, Some("yesterday"))], [None, None]);
+    }
+}

@@ -1,0 +1,128 @@
+//! `skep volume restore` and `skep volume failover`.
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use skep_proto::model::recovery::{Origin, RecoveryRequest, SnapshotList};
+use skep_proto::text::printable;
+
+use super::status::{self, time};
+use super::{backup, moves};
+use crate::client::{Client, encode};
+use crate::commands::confirm;
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The volume
+    volume: String,
+    /// A snapshot's name or a backup's id [default: the latest backup]
+    #[arg(long, value_name = "SNAPSHOT|BACKUP", conflicts_with = "at")]
+    from: Option<String>,
+    /// Take the latest backup up to this time, like "2026-03-01 04:00"
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// The target that has the backup [default: the volume's, or the only one]
+    #[arg(long)]
+    target: Option<String>,
+    /// Restore into this volume, and leave the original as it is
+    #[arg(long = "as", value_name = "VOLUME")]
+    into: Option<String>,
+    /// The node for a new volume, or for one whose node is lost [default: one that can run its tasks]
+    #[arg(long)]
+    node: Option<String>,
+    /// Do not ask before replacing data
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Args)]
+pub struct FailoverArgs {
+    /// The volume
+    volume: String,
+    /// Take a copy that is older than the volume's label skep.failover.max-loss allows
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Args)]
+struct Common {
+    /// You have made sure that the volume's node is off, and not only cut off
+    #[arg(long)]
+    node_is_off: bool,
+    /// End what is in progress: the volume stays as it is
+    #[arg(long)]
+    cancel: bool,
+    /// Do not wait for the end
+    #[arg(short, long)]
+    detach: bool,
+}
+
+pub async fn failover(args: FailoverArgs, client: &Client) -> anyhow::Result<()> {
+    let request = RecoveryRequest { accept_loss: args.accept_loss, ..RecoveryRequest::default() };
+    recover(client, &args.volume, request, &args.common).await
+}
+
+pub async fn restore(args: RestoreArgs, client: &Client) -> anyhow::Result<()> {
+    let into = args.into.as_ref().unwrap_or(&args.volume);
+    if args.common.cancel {
+        return recover(client, into, RecoveryRequest::default(), &args.common).await;
+    }
+    let (request, what) = find(&args, client).await?;
+    if !args.yes && moves::copies(client).await?.iter().any(|copy| copy.name == *into) {
+        let warning =
+            format!("The tasks of {into} will restart with {what}. Its present data will be kept as a snapshot.");
+        ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
+    } else {
+        eprintln!("Restoring {}.", printable(&what));
+    }
+    recover(client, into, request, &args.common).await
+}
+
+/// The request for the snapshot or backup that the flags name, and that in words.
+async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRequest, String)> {
+    let (volume, node) = (args.volume.clone(), args.node.clone().unwrap_or_default());
+    let request = |origin, node| RecoveryRequest { origin: Some(origin), node, ..RecoveryRequest::default() };
+    if let (Some(name), None) = (&args.from, &args.target) {
+        let snapshots: SnapshotList = client.get("/skep/snapshots").await?;
+        match snapshots.find(&volume, name, &node) {
+            Ok(found) => {
+                ensure!(
+                    node.is_empty() || node == found.node,
+                    "the snapshot is on node {}, and is restored there",
+                    printable(&found.node)
+                );
+                let what = format!("the snapshot {name} of {}", time(found.at));
+                return Ok((request(Origin { volume, target: String::new(), name: found.name }, found.node), what));
+            }
+            Err(why) if !name.chars().all(|c| c.is_ascii_hexdigit()) => bail!("{}", printable(&why)),
+            Err(_) => {}
+        }
+    }
+    let list = backup::list(client, &volume, args.target.as_deref()).await?;
+    let found = backup::choose(&list.backups, args.from.as_deref(), args.at.as_deref())?;
+    let found =
+        found.with_context(|| format!("{} has no such backup: see `skep volume backup ls {volume}`", list.target))?;
+    let what = format!("the backup {} of {}", backup::short(&found.id), time(found.at));
+    Ok((request(Origin { volume, target: list.target.clone(), name: found.id.clone() }, node), what))
+}
+
+async fn recover(client: &Client, volume: &str, request: RecoveryRequest, flags: &Common) -> anyhow::Result<()> {
+    let request = RecoveryRequest { node_is_off: flags.node_is_off, cancel: flags.cancel, ..request };
+    client.post(&format!("/skep/volumes/{}/recover", encode(volume)), &request).await?;
+    if !(flags.cancel || flags.detach) {
+        let copy = status::wait(
+            client,
+            volume,
+            |copy| copy.recovery.is_some(),
+            |copy| status::recovery(copy).unwrap_or_default(),
+        )
+        .await?;
+        ensure!(copy.recovery_error.is_empty(), "{volume} stays as it was: {}", printable(&copy.recovery_error));
+        eprintln!("{volume} is on node {}.", printable(&copy.node));
+    }
+    println!("{volume}");
+    Ok(())
+}

@@ -1,0 +1,245 @@
+//! Saves volumes to their repositories, verifies those, and fetches the data of restores.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use skep_agent::volumes::TransferError;
+use skep_backend::protection::Repositories;
+use skep_backup::{Job, Outcome, Save, Stability};
+use skep_containers::capture::{self, Cancel};
+use skep_engine::volumes::{Shelf, Volumes};
+use skep_mirror::{LocalCopy, Pass};
+use skep_proto::chain;
+use skep_proto::model::Labels;
+use skep_proto::model::backup::{BackupOrder, OrderedBackup, RepositoryAccess, SavedBackup, Verification};
+use skep_proto::model::recovery::RestoreOrder;
+use skep_proto::model::transfer::{MoveProgress, TransferReport, TransferStage};
+use tokio::time::Instant;
+
+use super::copies::NodeCopies;
+use super::hooks::{After, Hooked};
+use super::repository::{JobError, fixed};
+use super::store::{blocking, is_in_use, permanent};
+
+/// Publishes the progress of a job while it exists.
+struct Shown<'a> {
+    volumes: &'a Volumes,
+    name: &'a str,
+    began: Instant,
+}
+
+impl Shown<'_> {
+    fn update(&self, bytes: u64, size: u64) {
+        let milliseconds = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(0).max(1);
+        let bytes_per_second = bytes.saturating_mul(1000) / milliseconds;
+        self.volumes
+            .show_progress(self.name, Some(MoveProgress { bytes, size, bytes_per_second, pass_milliseconds: None }));
+    }
+}
+
+impl Drop for Shown<'_> {
+    fn drop(&mut self) {
+        self.volumes.show_progress(self.name, None);
+    }
+}
+
+impl NodeCopies {
+    pub(super) async fn run_backup(&self, order: &BackupOrder) -> Vec<TransferReport> {
+        let one_at_a_time = Arc::new(Arc::clone(&self.backups).lock_owned().await);
+        let results = match order.verification {
+            Some(verification) => self.verify(order, verification).await,
+            None => self
+                .save_all(order, one_at_a_time.clone())
+                .await
+                .unwrap_or_else(|why| vec![(None, Err(why)); order.volumes.len()]),
+        };
+        let report = |(volume, (backup, result)): (&OrderedBackup, (_, Result<(), String>))| {
+            let done = TransferReport::new(&volume.name, order.sequence, TransferStage::Done);
+            TransferReport {
+                backup,
+                ..result.map_or_else(|why| TransferReport::failed(&volume.name, order.sequence, &why), |()| done)
+            }
+        };
+        order.volumes.iter().zip(results).map(report).collect()
+    }
+
+    async fn verify(&self, order: &BackupOrder, Verification { part, parts }: Verification) -> Vec<Saved> {
+        let mut results = Vec::new();
+        for volume in &order.volumes {
+            let verified = self.job(&volume.name, &volume.repository, &Job::Verify { part, parts }).await;
+            results.push((None, verified.map(drop).map_err(|error| error.to_string())));
+        }
+        results
+    }
+
+    /// `held` is kept by threads that outlast a cancellation.
+    async fn save_all(&self, order: &BackupOrder, held: Arc<impl Send + Sync + 'static>) -> Result<Vec<Saved>, String> {
+        let runner = &self.volumes.runner;
+        let names: Vec<String> = order.volumes.iter().map(|volume| volume.name.clone()).collect();
+        let mut saves = Vec::new();
+        for name in &names {
+            let volume = runner.volumes.movable(name).map_err(|error| chain(&error))?;
+            saves.push(fixed(&volume.mountpoint, order.sequence, volume.labels));
+        }
+        // A volume at rest needs no copy, unless a container starts meanwhile.
+        if let ([volume], [save]) = (&order.volumes[..], &saves[..])
+            && !is_in_use(runner, &volume.name)
+        {
+            match self.save(volume, save.clone()).await {
+                Err(JobError::Job(error)) if error.is_changed() => {}
+                saved => return Ok(vec![self.conclude(volume, saved).await]),
+            }
+        }
+        let mut after = After::default();
+        let mut dumps = self.run_hooks(order, &names, &mut after).await?;
+        let at = crate::node::now();
+        if !order.capture.is_live {
+            let mirrors = self.mirror(order, held).await?;
+            saves.iter_mut().zip(mirrors).for_each(|(save, mirror)| save.folder = mirror);
+            after.run().await?;
+        }
+        let mut results = Vec::new();
+        for (volume, save) in order.volumes.iter().zip(saves) {
+            let stability = if order.capture.is_live { Stability::Live } else { Stability::Fixed };
+            let dump = dumps.remove(&volume.name);
+            let saved = self
+                .save(volume, Save { at, stability, dump: dump.as_ref().map(|file| file.to_path_buf()), ..save })
+                .await;
+            results.push(self.conclude(volume, saved).await);
+        }
+        let ended = after.run().await;
+        Ok(results.into_iter().map(|(backup, result)| (backup, result.and(ended.clone()))).collect())
+    }
+
+    /// Runs the commands before a backup. Returns the dumps, by volume.
+    async fn run_hooks(
+        &self,
+        order: &BackupOrder,
+        names: &[String],
+        after: &mut After,
+    ) -> Result<BTreeMap<String, tempfile::TempPath>, String> {
+        let (runner, mut dumps) = (&self.volumes.runner, BTreeMap::new());
+        for hooks in &order.hooks {
+            let Some(hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, names)? else { continue };
+            after.0.push(hooked.clone());
+            hooked.before().await?;
+            if !hooks.dump.is_empty() {
+                let dir = runner.volumes.use_copy(Shelf::Mirrors, &hooked.volume).map_err(|error| chain(&error))?;
+                let file = tempfile::TempPath::try_from_path(dir.join("dump")).map_err(|error| error.to_string())?;
+                hooked.dump(&file).await?;
+                if dumps.insert(hooked.volume.clone(), file).is_some() {
+                    return Err(format!("several services make a dump of {}, and a backup holds one", hooked.volume));
+                }
+            }
+        }
+        Ok(dumps)
+    }
+
+    /// Copies the volumes at one moment. Returns the folders of the copies.
+    async fn mirror(&self, order: &BackupOrder, held: Arc<impl Send + Sync + 'static>) -> Result<Vec<PathBuf>, String> {
+        let (runner, order, cancel) = (self.volumes.runner.clone(), order.clone(), Cancel::default());
+        let progress = Arc::clone(&cancel.0);
+        let copy = blocking(move || {
+            let _held = held;
+            let dir = |volume: &OrderedBackup| {
+                Ok((volume.name.clone(), runner.volumes.use_copy(Shelf::Mirrors, &volume.name).map_err(permanent)?))
+            };
+            let copies = order.volumes.iter().map(dir).collect::<Result<Vec<_>, TransferError>>()?;
+            capture::copy(&runner, &copies, order.capture, true, &progress).map_err(permanent)?;
+            Ok(copies.into_iter().map(|(_, dir)| dir.join("_data")).collect())
+        });
+        copy.await.map_err(|error| error.to_string())
+    }
+
+    async fn save(&self, volume: &OrderedBackup, save: Save) -> Result<SavedBackup, JobError> {
+        match self.job(&volume.name, &volume.repository, &Job::Save(save)).await? {
+            Outcome::Saved(backup) => Ok(SavedBackup::of(backup, &volume.repository.target)),
+            Outcome::Done | Outcome::Listed(_) | Outcome::Restored(_) => Err(JobError::Unexpected),
+        }
+    }
+
+    /// Old backups are removed only after a success.
+    async fn conclude(&self, volume: &OrderedBackup, saved: Result<SavedBackup, JobError>) -> Saved {
+        match saved {
+            Ok(saved) => (Some(saved), self.workers.forget(&volume.repository, volume.keep).await),
+            Err(error) => (None, Err(error.to_string())),
+        }
+    }
+
+    async fn job(&self, name: &str, repository: &RepositoryAccess, job: &Job) -> Result<Outcome, JobError> {
+        let shown = Shown { volumes: &self.volumes.runner.volumes, name, began: Instant::now() };
+        self.workers.run(repository, job, |bytes, size| shown.update(bytes, size)).await
+    }
+
+    /// Makes the volume's replica the data of the restore.
+    pub(super) async fn fetch_origin(&self, order: &RestoreOrder) -> Result<(), TransferError> {
+        let lock = Arc::new(self.volumes.locks.lock(order.name.clone()).await);
+        let (volumes, name, epoch) = (self.volumes.runner.volumes.clone(), order.name.clone(), order.epoch);
+        let dir = volumes.copy_dir(Shelf::Replicas, &name).map_err(permanent)?;
+        if volumes.sealed_at(&name) == Some(epoch) || volumes.is_complete_copy(&dir, epoch) {
+            return Ok(());
+        }
+        let (held, cleared, cleared_name) = (Arc::clone(&lock), volumes.clone(), name.clone());
+        let clear = blocking(move || {
+            let _held = held;
+            cleared.remove_copy(Shelf::Replicas, &cleared_name).map_err(permanent)?;
+            cleared.use_copy(Shelf::Replicas, &cleared_name).map_err(permanent)
+        });
+        let dir = clear.await?;
+        let labels = match &order.repository {
+            Some(repository) => self.fetch_backup(order, repository, dir.join("_data")).await,
+            None if order.origin.target.is_empty() => {
+                copy_snapshot(&volumes, order, dir.clone(), Arc::clone(&lock)).await
+            }
+            None => Err(TransferError::Permanent("the backup target was removed".into())),
+        };
+        blocking(move || {
+            let _lock = lock;
+            let completed = labels.and_then(|labels| volumes.complete_copy(&dir, epoch, labels).map_err(permanent));
+            // The disk may be full.
+            completed.inspect_err(|_| drop(volumes.remove_copy(Shelf::Replicas, &name)))
+        })
+        .await
+    }
+
+    async fn fetch_backup(
+        &self,
+        order: &RestoreOrder,
+        repository: &RepositoryAccess,
+        into: PathBuf,
+    ) -> Result<Labels, TransferError> {
+        let mut backup = order.origin.name.clone();
+        if backup.is_empty() {
+            let none =
+                || TransferError::Permanent(format!("{} has no backup of {}", repository.target, order.origin.volume));
+            backup = self.workers.list(repository).await.map_err(TransferError::Permanent)?.pop().ok_or_else(none)?.id;
+        }
+        match self.job(&order.name, repository, &Job::Restore { backup, into }).await.map_err(permanent)? {
+            Outcome::Restored(backup) => Ok(backup.labels),
+            Outcome::Done | Outcome::Listed(_) | Outcome::Saved(_) => Err(permanent(JobError::Unexpected)),
+        }
+    }
+}
+
+/// What a run has saved of a volume, and whether it has succeeded.
+type Saved = (Option<SavedBackup>, Result<(), String>);
+
+async fn copy_snapshot(
+    volumes: &Volumes,
+    order: &RestoreOrder,
+    dir: PathBuf,
+    held: Arc<impl Send + Sync + 'static>,
+) -> Result<Labels, TransferError> {
+    let (volumes, origin, cancel) = (volumes.clone(), order.origin.clone(), Cancel::default());
+    let progress = Arc::clone(&cancel.0);
+    let copy = blocking(move || {
+        let _held = held;
+        let (content, labels) = volumes.open_snapshot(&origin.volume, &origin.name).map_err(permanent)?;
+        let mut copy = LocalCopy::open(&content, &dir, &progress).map_err(permanent)?;
+        // A last pass fails if the snapshot is removed meanwhile.
+        copy.pass(Pass::Last, &progress).and_then(|_| copy.close(false, &progress)).map_err(permanent)?;
+        volumes.open_snapshot(&origin.volume, &origin.name).map(|_| labels).map_err(permanent)
+    });
+    copy.await
+}

@@ -1,0 +1,229 @@
+//! This node's standbys, leases and backups, as the agent works on them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_agent::volumes::TransferError;
+use skep_agent::volumes::protection::StandbyGrants;
+use skep_agent::volumes::protection::store::{CopyStore, Follower};
+use skep_backend::Engine;
+use skep_engine::volumes::{Shelf, Volumes};
+use skep_proto::model::NodeId;
+use skep_proto::model::backup::{BackupOrder, ServedFolder};
+use skep_proto::model::recovery::RestoreOrder;
+use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
+use skep_proto::model::transfer::{TransferPeer, TransferReport, VolumeOrders};
+use skep_proto::wire::peers::GrantRequest;
+use skep_proto::wire::peers::transfers_client::TransfersClient;
+use skep_runner::{KeyLocks, Runner};
+
+use super::folders::Folders;
+use super::follow::{self, NodeFollower};
+use super::repository::Workers;
+use super::rounds::Rounds;
+use super::store::{COPY_LIFE, Calls, NodeVolumes, blocking, is_in_use, lock, permanent};
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct NodeCopies {
+    pub volumes: NodeVolumes,
+    pub workers: Workers,
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) folders: Folders,
+    /// Held by the backup that runs, and so guards the mirrors.
+    pub(super) backups: Arc<tokio::sync::Mutex<()>>,
+    /// By the first name of a group. The thread that works on its standby copies holds the lock.
+    standbys: Arc<KeyLocks<String>>,
+    /// Held while a volume is put under a lease, or released.
+    leasing: Arc<tokio::sync::Mutex<()>>,
+    /// By the standby's epoch.
+    offers: Arc<Mutex<BTreeMap<u64, Weak<Rounds>>>>,
+    grants: Arc<StandbyGrants>,
+}
+
+impl NodeCopies {
+    pub fn new(volumes: NodeVolumes, engine: Arc<dyn Engine>) -> Self {
+        let workers = Workers { peers: volumes.peers.clone() };
+        let (folders, backups, standbys, leasing, offers, grants) = Default::default();
+        Self { volumes, workers, engine, folders, backups, standbys, leasing, offers, grants }
+    }
+
+    pub(super) fn offered_rounds(&self, first: &str, epoch: u64, to: NodeId) -> Option<Arc<Rounds>> {
+        let rounds = lock(&self.offers).get(&epoch).and_then(Weak::upgrade)?;
+        (rounds.volumes[0] == first && rounds.standby.peer.node == to && !rounds.calls.withdrawn.is_cancelled())
+            .then_some(rounds)
+    }
+
+    /// Works on the standby copies of a group, once its round has ended.
+    async fn on_standby<T: Send + 'static>(
+        &self,
+        first: &str,
+        work: impl FnOnce(&Volumes) -> Result<T, TransferError> + Send + 'static,
+    ) -> Result<T, TransferError> {
+        let (lock, volumes) = (self.standbys.lock(first.to_owned()).await, self.volumes.runner.volumes.clone());
+        blocking(move || {
+            let _lock = lock;
+            work(&volumes)
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl CopyStore for NodeCopies {
+    fn boot_time(&self) -> Duration {
+        skep_runner::boot_time()
+    }
+
+    async fn leased(&self) -> Vec<String> {
+        let (_settled, runner) = (self.leasing.lock().await, &self.volumes.runner);
+        runner.volumes.list().into_iter().map(|volume| volume.name).filter(|name| runner.requires_lease(name)).collect()
+    }
+
+    async fn require_lease(&self, name: &str, is_required: bool) -> Result<(), TransferError> {
+        let (lock, runner, name) =
+            (Arc::clone(&self.leasing).lock_owned().await, self.volumes.runner.clone(), name.to_owned());
+        // A task of its own, so that it is not left half done.
+        let change = tokio::spawn(async move {
+            let _lock = lock;
+            runner.require_lease(&name, is_required).await.map_err(permanent)
+        });
+        change.await.map_err(permanent)?
+    }
+
+    async fn renew_lease(&self, name: &str, until: Duration) {
+        self.volumes.runner.renew_lease(name, until).await;
+    }
+
+    async fn kill_users(&self, name: &str) -> Result<(), TransferError> {
+        self.volumes.runner.kill_volume_users(name).await.map_err(permanent)
+    }
+
+    fn offer_rounds(&self, volumes: &[String], standby: StandbyPeer, max_pause: Duration) -> Box<dyn Send> {
+        let (runner, volumes) = (self.volumes.runner.clone(), volumes.to_vec());
+        let rounds = Arc::new(Rounds { runner, volumes, standby, max_pause, calls: Calls::default() });
+        let mut offers = lock(&self.offers);
+        offers.retain(|_, other| other.strong_count() > 0);
+        offers.insert(standby.epoch, Arc::downgrade(&rounds));
+        Box::new((rounds.calls.withdrawn.clone().drop_guard(), rounds))
+    }
+
+    async fn ask_standby(&self, standby: StandbyPeer) -> bool {
+        let Ok(channel) = self.volumes.peers.channel(standby.peer) else { return false };
+        TransfersClient::new(channel).grant(GrantRequest { epoch: standby.epoch }).await.is_ok()
+    }
+
+    fn grants(&self) -> &StandbyGrants {
+        &self.grants
+    }
+
+    async fn follow(
+        &self,
+        names: &[String],
+        epoch: u64,
+        owner: TransferPeer,
+    ) -> Result<Box<dyn Follower>, TransferError> {
+        // So that its age is shown while the owner is down.
+        self.standby_copy(names).await?;
+        let owner = self.volumes.peers.channel(owner).map_err(TransferError::Connection)?;
+        let (lock, volumes) = (self.standbys.lock(names[0].clone()).await, self.volumes.runner.volumes.clone());
+        Ok(Box::new(NodeFollower::open(volumes, names.to_vec(), epoch, owner, lock).await?))
+    }
+
+    async fn standby_copy(&self, names: &[String]) -> Result<Option<StandbyCopy>, TransferError> {
+        let group = names.to_vec();
+        self.on_standby(&names[0], move |volumes| follow::recover(volumes, &group)).await
+    }
+
+    async fn promote(&self, names: &[String], epoch: u64) -> Result<(), TransferError> {
+        for name in names {
+            let (group, lock) = (names[0].clone(), self.standbys.lock(names[0].clone()).await);
+            let promote = move |runner: &Runner, name: &str| {
+                let _lock = lock;
+                if is_in_use(runner, name) {
+                    return Err(TransferError::Permanent("a container uses an outdated volume of that name".into()));
+                }
+                follow::promote(&runner.volumes, &group, name, epoch)
+            };
+            self.volumes.exclusively(name, promote).await?;
+        }
+        let remove = move |volumes: &Volumes| {
+            volumes.remove_copy(Shelf::Standbys, &follow::promoted_name(epoch)).map_err(permanent)
+        };
+        self.on_standby(&names[0], remove).await
+    }
+
+    async fn back_up(&self, order: &BackupOrder) -> Vec<TransferReport> {
+        self.run_backup(order).await
+    }
+
+    async fn fetch(&self, order: &RestoreOrder) -> Result<(), TransferError> {
+        self.fetch_origin(order).await
+    }
+
+    async fn replace(&self, name: &str, epoch: u64) -> Result<bool, TransferError> {
+        let replace = move |runner: &Runner, name: &str| {
+            let mut users = runner.containers.with_volume(name);
+            users.retain(|user| skep_runner::is_live(user.state.status));
+            if let Some(plain) = users.iter().find(|user| user.config.task.is_none()) {
+                let container = &plain.config.name;
+                return Err(TransferError::Permanent(format!(
+                    "the container {container} uses the volume: stop it first"
+                )));
+            }
+            let dir = runner.volumes.copy_dir(Shelf::Replicas, name).map_err(permanent)?;
+            if users.is_empty() {
+                runner.volumes.replace_with(&dir, name, epoch).map(|()| true).map_err(permanent)
+            } else {
+                Ok(false)
+            }
+        };
+        self.volumes.exclusively(name, replace).await
+    }
+
+    fn serve(&self, folders: &[ServedFolder]) {
+        self.folders.set(folders);
+    }
+
+    async fn collect_copies(&self, orders: &VolumeOrders) -> Result<Option<Duration>, TransferError> {
+        let volumes = self.volumes.runner.volumes.clone();
+        let list = move || Ok([Shelf::Standbys, Shelf::Mirrors].map(|shelf| volumes.copies(shelf).map_err(permanent)));
+        let [standbys, mirrors] = blocking(list).await?;
+        let mut next = None;
+        for (name, age) in standbys? {
+            let mut used = orders.standbys.iter().flat_map(|order| {
+                order.volumes.first().cloned().into_iter().chain(order.fence.map(follow::promoted_name))
+            });
+            if used.any(|used| used == name) {
+                continue;
+            }
+            // A copy of a volume that is on this node now is outdated for certain.
+            let is_here = orders.primaries.iter().any(|order| order.volumes.contains(&name));
+            match COPY_LIFE.checked_sub(age).filter(|_| !is_here) {
+                Some(left) => next = Some(next.map_or(left, |next: Duration| next.min(left)) + Duration::from_secs(1)),
+                None => {
+                    let first = name.clone();
+                    self.on_standby(&first, move |volumes| {
+                        volumes.remove_copy(Shelf::Standbys, &name).map_err(permanent)
+                    })
+                    .await?;
+                }
+            }
+        }
+        for (name, _) in mirrors? {
+            let is_read = orders.backups.iter().flat_map(|order| &order.volumes).any(|volume| volume.name == name);
+            if !is_read && !orders.scheduled.contains(&name) {
+                let (lock, volumes) =
+                    (Arc::clone(&self.backups).lock_owned().await, self.volumes.runner.volumes.clone());
+                blocking(move || {
+                    let _lock = lock;
+                    volumes.remove_copy(Shelf::Mirrors, &name).map_err(permanent)
+                })
+                .await?;
+            }
+        }
+        Ok(next)
+    }
+}

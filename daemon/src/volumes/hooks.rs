@@ -1,0 +1,153 @@
+//! Runs the commands of a service around a backup, in its container.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use skep_backend::Engine;
+use skep_proto::chain;
+use skep_proto::labels::{AFTER_BACKUP_LABEL, BEFORE_BACKUP_LABEL, DUMP_LABEL};
+use skep_proto::model::engine::{Container, ExecConfig, OutputStream};
+use skep_proto::model::protection::Hooks;
+use skep_runner::{Runner, is_live};
+use tokio::io::AsyncWriteExt;
+
+/// Docker's label of a task's container.
+const SERVICE_NAME_LABEL: &str = "com.docker.swarm.service.name";
+/// Bytes of a command's last output that an error shows.
+const SHOWN: usize = 300;
+
+/// The hooks of a service, with the container in which they run.
+#[derive(Clone)]
+pub struct Hooked {
+    engine: Arc<dyn Engine>,
+    container: String,
+    pub hooks: Hooks,
+    /// The first volume of the run that the service uses. Its backup gets the dump.
+    pub volume: String,
+}
+
+/// Runs the commands after a backup, also if the backup is cancelled.
+#[derive(Default)]
+pub struct After(pub Vec<Hooked>);
+
+impl Hooked {
+    /// `None` if the service does not run: then its data is at rest.
+    pub fn find(
+        engine: Arc<dyn Engine>,
+        runner: &Runner,
+        hooks: &Hooks,
+        volumes: &[String],
+    ) -> Result<Option<Self>, String> {
+        let is_of_service = |container: &Container| {
+            is_live(container.state.status)
+                && container.config.spec.labels.get(SERVICE_NAME_LABEL) == Some(&hooks.service)
+        };
+        let user = volumes.iter().find_map(|volume| {
+            Some((volume, runner.containers.with_volume(volume).into_iter().rev().find(is_of_service)?))
+        });
+        let Some((volume, mut container)) = user else { return Ok(None) };
+        if !hooks.container.is_empty() {
+            let mut siblings =
+                runner.containers.list(true).into_iter().filter(|other| other.config.task == container.config.task);
+            let named = siblings.find(|other| other.config.spec.name == hooks.container && is_live(other.state.status));
+            container = named.ok_or_else(|| format!("{} runs no container {}", hooks.service, hooks.container))?;
+        }
+        Ok(Some(Self {
+            engine,
+            container: container.config.id.to_string(),
+            hooks: hooks.clone(),
+            volume: volume.clone(),
+        }))
+    }
+
+    pub async fn before(&self) -> Result<(), String> {
+        self.run(BEFORE_BACKUP_LABEL, &self.hooks.before, None).await
+    }
+
+    pub async fn dump(&self, path: &Path) -> Result<(), String> {
+        let file = tokio::fs::File::create(path)
+            .await
+            .map_err(|error| format!("cannot create {}: {error}", path.display()))?;
+        self.run(DUMP_LABEL, &self.hooks.dump, Some(file)).await
+    }
+
+    async fn run(&self, label: &str, command: &str, file: Option<tokio::fs::File>) -> Result<(), String> {
+        if command.is_empty() {
+            return Ok(());
+        }
+        let ran = async {
+            let command = ["/bin/sh", "-c", command].map(str::to_owned).to_vec();
+            let config = ExecConfig { command, attach_stdout: true, attach_stderr: true, ..ExecConfig::default() };
+            let id = self.engine.exec_create(&self.container, config).await.map_err(|error| chain(&error))?;
+            let Ok(said) = tokio::time::timeout(self.hooks.timeout, self.read(&id, file)).await else {
+                self.kill(&id).await;
+                return Err(format!("it did not end in {} s", self.hooks.timeout.as_secs()));
+            };
+            let said = said?;
+            match self.engine.exec(&id).await.map_err(|error| chain(&error))?.exit_code {
+                Some(0) => Ok(()),
+                code => {
+                    Err(format!("it ended with code {}: {}", code.unwrap_or(-1), String::from_utf8_lossy(&said).trim()))
+                }
+            }
+        };
+        ran.await.map_err(|why| format!("the command {label} of {} has failed: {why}", self.hooks.service))
+    }
+
+    /// Starts the command, and writes its standard output to `file`. Returns the end of its other output.
+    async fn read(&self, id: &str, mut file: Option<tokio::fs::File>) -> Result<Vec<u8>, String> {
+        let attached = self.engine.exec_start(id, false, false, None).await.map_err(|error| chain(&error))?;
+        let (mut output, mut said) = (attached.ok_or("it has no output")?.output, Vec::new());
+        let copied = async {
+            while let Some(chunk) = output.next().await.transpose()? {
+                match file.as_mut().filter(|_| chunk.stream == OutputStream::Stdout) {
+                    Some(file) => file.write_all(&chunk.bytes).await?,
+                    None => said.extend_from_slice(&chunk.bytes),
+                }
+                said.drain(..said.len().saturating_sub(SHOWN));
+            }
+            if let Some(file) = &mut file {
+                file.flush().await?;
+            }
+            Ok::<_, std::io::Error>(())
+        };
+        copied.await.map_err(|error| error.to_string())?;
+        Ok(said)
+    }
+
+    async fn kill(&self, id: &str) {
+        let running = self.engine.exec(id).await.ok().filter(|exec| exec.running);
+        if let Some(pid) = running.and_then(|exec| rustix::process::Pid::from_raw(exec.pid.try_into().ok()?)) {
+            // It may have ended meanwhile.
+            _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+        }
+    }
+}
+
+impl After {
+    /// Returns the first failure.
+    pub async fn run(&mut self) -> Result<(), String> {
+        let mut result = Ok(());
+        while let Some(hooked) = self.0.pop() {
+            result = result.and(hooked.run(AFTER_BACKUP_LABEL, &hooked.hooks.after, None).await);
+        }
+        result
+    }
+}
+
+impl Drop for After {
+    fn drop(&mut self) {
+        if self.0.is_empty() {
+            return;
+        }
+        let hooks = std::mem::take(&mut self.0);
+        tokio::spawn(async move {
+            for hooked in hooks {
+                if let Err(error) = hooked.run(AFTER_BACKUP_LABEL, &hooked.hooks.after, None).await {
+                    tracing::warn!(error, "after a backup that was cancelled");
+                }
+            }
+        });
+    }
+}

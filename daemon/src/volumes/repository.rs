@@ -1,0 +1,175 @@
+//! Runs jobs on repositories, each in a process of its own.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, TryStreamExt};
+use skep_backend::protection::Repositories;
+use skep_backup::{Job, Outcome, Repository, Save, Stability, Storage};
+use skep_proto::model::Labels;
+use skep_proto::model::backup::{Place, RepositoryAccess};
+use skep_proto::model::repository::{Backup, Retention};
+use skep_proto::model::transfer::TransferPeer;
+use skep_proto::wire::peers::transfers_client::TransfersClient;
+use skep_proto::wire::peers::{PullRequest, PullResponse};
+use tempfile::TempDir;
+use tokio::net::UnixListener;
+use tokio::process::Command;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::{ReaderStream, StreamReader};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Streaming;
+
+use super::pipe::QUEUE;
+use crate::node::now;
+use crate::peers::Peers;
+
+/// The file of the managers' state within its backup.
+pub const STATE_FILE: &str = "state";
+/// How long the node of a target may be unreachable, or lack its order.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub struct Workers {
+    pub peers: Peers,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum JobError {
+    #[error(transparent)]
+    Job(#[from] skep_backup::Error),
+    #[error("cannot reach node {node}, which has the backup target: {reason}")]
+    Unreachable { node: String, reason: String },
+    #[error("cannot use a folder in /run: {0}")]
+    Scratch(#[from] std::io::Error),
+    #[error("the backup worker has answered another question")]
+    Unexpected,
+}
+
+/// A folder in memory that only root can enter.
+///
+/// # Errors
+/// If it cannot be created.
+pub fn scratch() -> std::io::Result<TempDir> {
+    tempfile::Builder::new()
+        .prefix("skep-backup-")
+        .permissions(std::fs::Permissions::from_mode(0o700))
+        .tempdir_in("/run")
+}
+
+impl Workers {
+    /// `on_progress` gets the bytes that are done, and all bytes.
+    pub async fn run(
+        &self,
+        access: &RepositoryAccess,
+        job: &Job,
+        on_progress: impl Fn(u64, u64) + Send,
+    ) -> Result<Outcome, JobError> {
+        let (storage, _relay) = match &access.place {
+            Place::Bucket(bucket) => (Storage::S3(bucket.clone()), None),
+            Place::Folder(folder) if Some(folder.node) == self.peers.own_id() => {
+                (Storage::Folder(folder.path.clone().into()), None)
+            }
+            Place::Folder(folder) => {
+                let peer = TransferPeer { node: folder.node, index: access.node_index };
+                let call = self.call(peer, format!("{}/{}", access.target, access.path)).await;
+                let call = call.map_err(|reason| JobError::Unreachable { node: folder.hostname.clone(), reason })?;
+                let dir = scratch()?;
+                let socket = dir.path().join("store");
+                let relay = AbortOnDropHandle::new(tokio::spawn(relay(UnixListener::bind(&socket)?, call)));
+                (Storage::Socket(socket), Some((relay, dir)))
+            }
+        };
+        let repository = Repository { storage, path: access.path.clone(), key: access.key.clone() };
+        // The daemon's own program, even if an upgrade has replaced its file.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("skep").arg("backup-worker");
+        Ok(skep_backup::worker::run(command, &repository, job, on_progress).await?)
+    }
+
+    async fn call(&self, peer: TransferPeer, volume: String) -> Result<Call, String> {
+        let began = Instant::now();
+        loop {
+            let (requests, stream) = mpsc::channel(QUEUE);
+            requests
+                .try_send(PullRequest { volume: volume.clone(), ..PullRequest::default() })
+                .expect("the queue is empty");
+            match TransfersClient::new(self.peers.channel(peer)?).store(ReceiverStream::new(stream)).await {
+                Ok(answers) => return Ok((requests, answers.into_inner())),
+                Err(status) if began.elapsed() > PATIENCE => return Err(status.message().to_owned()),
+                Err(_) => sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+}
+
+type Call = (mpsc::Sender<PullRequest>, Streaming<PullResponse>);
+
+/// Copies bytes between the worker and the target's node, until either ends.
+async fn relay(listener: UnixListener, (requests, answers): Call) {
+    let Ok((stream, _)) = listener.accept().await else { return };
+    let (reader, mut writer) = stream.into_split();
+    let up = async {
+        let mut chunks = ReaderStream::with_capacity(reader, 256 << 10);
+        while let Some(Ok(data)) = chunks.next().await
+            && requests.send(PullRequest { data, ..PullRequest::default() }).await.is_ok()
+        {}
+    };
+    let mut answers = StreamReader::new(answers.map_ok(|answer| answer.data).map_err(std::io::Error::other));
+    tokio::select! {
+        () = up => {}
+        _ = tokio::io::copy_buf(&mut answers, &mut writer) => {}
+    }
+}
+
+/// What is saved of a folder that nothing else writes to.
+pub fn fixed(folder: &Path, sequence: u64, labels: Labels) -> Save {
+    Save {
+        folder: folder.into(),
+        sequence,
+        at: now(),
+        host: "skep".into(),
+        labels,
+        stability: Stability::Fixed,
+        dump: None,
+    }
+}
+
+#[async_trait]
+impl Repositories for Workers {
+    async fn probe(&self, repository: &RepositoryAccess) -> Result<(), String> {
+        self.run(repository, &Job::Probe, |_, _| ()).await.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn list(&self, repository: &RepositoryAccess) -> Result<Vec<Backup>, String> {
+        match self.run(repository, &Job::List, |_, _| ()).await.map_err(|error| error.to_string())? {
+            Outcome::Listed(backups) => Ok(backups),
+            Outcome::Done | Outcome::Saved(_) | Outcome::Restored(_) => Err(JobError::Unexpected.to_string()),
+        }
+    }
+
+    async fn save_state(&self, repository: &RepositoryAccess, state: Vec<u8>, sequence: u64) -> Result<Backup, String> {
+        let save = async {
+            // The state has all keys, so it must not touch the disk.
+            let dir = scratch()?;
+            tokio::fs::write(dir.path().join(STATE_FILE), state).await?;
+            match self.run(repository, &Job::Save(fixed(dir.path(), sequence, Labels::new())), |_, _| ()).await? {
+                Outcome::Saved(backup) => Ok(backup),
+                Outcome::Done | Outcome::Listed(_) | Outcome::Restored(_) => Err(JobError::Unexpected),
+            }
+        };
+        save.await.map_err(|error| error.to_string())
+    }
+
+    async fn forget(&self, repository: &RepositoryAccess, keep: Retention) -> Result<(), String> {
+        if keep == Retention::default() {
+            return Ok(());
+        }
+        let forgotten = self.run(repository, &Job::Forget(keep), |_, _| ()).await;
+        forgotten.map(drop).map_err(|error| format!("the backup was saved, but old ones were not removed: {error}"))
+    }
+}

@@ -1,0 +1,160 @@
+//! Requests about backup targets, and about the protection of volumes.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use skep_backend::control::ControlError;
+use skep_backend::protection::{LocatedVolumes, Protect};
+use skep_identity::recovery::RecoveryPassword;
+use skep_proto::model::Labels;
+use skep_proto::model::backup::{
+    BackupList, BackupRequest, BackupTarget, NewTarget, Place, STATE_REPOSITORY, SavedBackup, StateBackupRequest,
+    repository_of,
+};
+use skep_proto::model::protection::is_name;
+use skep_proto::model::recovery::RecoveryRequest;
+use skep_proto::model::repository::Confidential;
+
+use super::volumes::refused;
+use super::{Control, lookup, nodes};
+use crate::reconcile::Env;
+use crate::store::{Change, Group, State};
+use crate::volumes::moves::request::MoveError;
+use crate::volumes::protection::{self, ProtectionError, backups, labels, recovery, targets};
+
+/// The node of a new target may get its order a moment after the target is stored.
+const PROBES: u32 = 4;
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
+
+#[async_trait]
+impl Protect for Control {
+    async fn add_target(&self, new: NewTarget) -> Result<Confidential, ControlError> {
+        let state = self.read().await?;
+        let target = describe(&state, &new)?;
+        let before = targets::find(&state, &new.name).ok();
+        let access = targets::access_to(&state, &target, STATE_REPOSITORY).map_err(to_control_error)?;
+        let probe = || self.parts.repositories.probe(&access);
+        if matches!(target.place, Place::Bucket(_)) {
+            probe().await.map_err(ControlError::FailedPrecondition)?;
+            return self.put_target(&target).await.map(|()| target.password);
+        }
+        self.put_target(&target).await?;
+        let mut probed = Ok(());
+        for _ in 0..PROBES {
+            tokio::time::sleep(PROBE_PAUSE).await;
+            probed = probe().await;
+            if probed.is_ok() {
+                return Ok(target.password);
+            }
+        }
+        match before {
+            Some(before) => self.put_target(before).await?,
+            None => self.remove_target(&new.name, true).await?,
+        }
+        probed.map(|()| target.password).map_err(ControlError::FailedPrecondition)
+    }
+
+    async fn remove_target(&self, name: &str, force: bool) -> Result<(), ControlError> {
+        self.change_latest(|state| {
+            let name = &targets::find(state, name).map_err(to_control_error)?.name;
+            if !force {
+                targets::check_unused(state, name).map_err(refused)?;
+            }
+            let mut cluster = (**state.cluster().ok_or(ControlError::NotInSwarm)?).clone();
+            cluster.backup_targets.retain(|target| target.name != *name);
+            cluster.state_backups.take_if(|backups| backups.target == *name);
+            Ok(Some(Change::update(&cluster)))
+        })
+        .await
+    }
+
+    async fn back_up_state(&self, request: StateBackupRequest) -> Result<SavedBackup, ControlError> {
+        self.set_state_backups(&request).await?;
+        self.save_state(true).await
+    }
+
+    async fn backups(&self, volume: Option<&str>, target: &str) -> Result<BackupList, ControlError> {
+        let state = self.read().await?;
+        let (path, usual) = match volume {
+            Some(name) if !is_name(name) => {
+                return Err(ControlError::InvalidArgument(format!("no volume can be named {name:?}")));
+            }
+            Some(name) => {
+                (repository_of(name), state.volumes_named(name).first().map(|v| backups::target_of(&state, v)))
+            }
+            None => {
+                (STATE_REPOSITORY.into(), state.cluster().and_then(|c| Some(c.state_backups.as_ref()?.target.clone())))
+            }
+        };
+        let target = usual.filter(|_| target.is_empty()).unwrap_or_else(|| target.to_owned());
+        let access = targets::access(&state, &target, &path).map_err(to_control_error)?;
+        Ok(access.list(self.parts.repositories.list(&access).await.map_err(ControlError::FailedPrecondition)?))
+    }
+
+    async fn set_volume(&self, name: &str, settings: Labels) -> Result<(), ControlError> {
+        self.change_volume(|state| labels::set(state, name, &settings, &mut rand::rng())).await
+    }
+
+    async fn back_up_volume(&self, name: &str, request: BackupRequest) -> Result<(), ControlError> {
+        self.change_volume(|state| backups::request(state, name, &request, &mut rand::rng())).await
+    }
+
+    async fn recover_volume(&self, name: &str, request: RecoveryRequest) -> Result<(), ControlError> {
+        let state = self.read().await?;
+        let node = (!request.node.is_empty()).then(|| nodes::find_present(&state, &request.node)).transpose()?;
+        self.change_volume(|state| {
+            let mut env = Env { now: (self.parts.clock)(), rng: &mut rand::rng() };
+            recovery::request(state, name, &request, node.as_deref(), &mut env)
+        })
+        .await
+    }
+
+    async fn locate_volume(&self, name: &str, node: &str) -> Result<LocatedVolumes, ControlError> {
+        let locate = |state: &State| {
+            let node = (!node.is_empty()).then(|| nodes::find_present(state, node)).transpose()?;
+            Ok::<_, ControlError>(protection::locate(state, name, node.as_deref(), &mut rand::rng()))
+        };
+        self.wait_while(|state| locate(state).is_ok_and(|found| is_unknown(&found))).await;
+        locate(&*self.read().await?)?.map_err(to_control_error)
+    }
+}
+
+impl Control {
+    async fn put_target(&self, target: &BackupTarget) -> Result<(), ControlError> {
+        self.change_latest(|state| {
+            let cluster = targets::put(state.cluster().ok_or(ControlError::NotInSwarm)?, target);
+            Ok(Some(Change::update(&cluster.map_err(to_control_error)?)))
+        })
+        .await
+    }
+
+    async fn change_volume(
+        &self,
+        change: impl Fn(&State) -> Result<Group, ProtectionError> + Send + Sync,
+    ) -> Result<(), ControlError> {
+        // A node may not have reported yet that the volume was created.
+        self.wait_while(|state| is_unknown(&change(state))).await;
+        self.change_latest_together(|state| change(state).map(Some).map_err(to_control_error)).await
+    }
+}
+
+fn is_unknown<T>(result: &Result<T, ProtectionError>) -> bool {
+    matches!(result, Err(ProtectionError::Volume(MoveError::Unknown(_))))
+}
+
+fn describe(state: &State, new: &NewTarget) -> Result<BackupTarget, ControlError> {
+    let keys = match (&*new.secret, &*new.keys.0) {
+        ("", keys) => keys.to_owned(),
+        (name, "") => {
+            String::from_utf8_lossy(&lookup::find(state.secrets(), "secret", name, |_| true)?.spec.data.0).into()
+        }
+        _ => return Err(ControlError::InvalidArgument("give the keys or a secret, not both".into())),
+    };
+    let node = targets::split_node_url(&new.url).map(|(node, _)| nodes::find_present(state, node)).transpose()?;
+    targets::describe(state, new, &keys, node.as_deref(), &RecoveryPassword::generate(&mut rand::rng()))
+        .map_err(to_control_error)
+}
+
+pub(super) fn to_control_error(error: ProtectionError) -> ControlError {
+    if let ProtectionError::Invalid(text) = error { ControlError::InvalidArgument(text) } else { refused(error) }
+}

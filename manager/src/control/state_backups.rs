@@ -1,0 +1,106 @@
+//! Backups of the managers' state to a target: on request by any manager, and on a schedule by the leader.
+
+use std::sync::Arc;
+
+use skep_backend::control::ControlError;
+use skep_proto::model::Timestamp;
+use skep_proto::model::backup::{STATE_REPOSITORY, SavedBackup, StateBackupRequest, StateBackups};
+use tokio_util::sync::CancellationToken;
+
+use super::Control;
+use super::protection::to_control_error;
+use crate::reconcile::SWEEP;
+use crate::store::{Change, State};
+use crate::volumes::protection::{backups, targets};
+
+impl Control {
+    /// Makes the scheduled backups, until `stop`. For the leader.
+    pub async fn run_state_backups(self: Arc<Self>, stop: CancellationToken) {
+        let clock = &self.parts.clock;
+        let work = async {
+            loop {
+                let Some(due) = self.next_state_backup().await else { return };
+                if due <= clock()
+                    && let Err(error) = self.save_state(false).await
+                {
+                    tracing::warn!(%error, "the backup of the managers' state has failed");
+                }
+                tokio::time::sleep(if due > clock() { due.since(clock()).min(SWEEP) } else { SWEEP }).await;
+            }
+        };
+        stop.run_until_cancelled(work).await;
+    }
+
+    /// Waits until there is a schedule.
+    async fn next_state_backup(&self) -> Option<Timestamp> {
+        let (mut state, mut watch) = self.parts.store.view_and_watch();
+        loop {
+            let next = settings(&state).and_then(|settings| {
+                backups::next_run(&settings.history, &backups::calendar(&settings.schedule, "").ok()??)
+            });
+            if next.is_some() {
+                return next;
+            }
+            state = watch.next().await?.0;
+        }
+    }
+
+    pub(super) async fn set_state_backups(&self, request: &StateBackupRequest) -> Result<(), ControlError> {
+        self.change_state_backups(|state, settings| {
+            let target = targets::usual(state, &request.target, Some(&settings.target));
+            settings.target = targets::find(state, target).map_err(to_control_error)?.name.clone();
+            if !request.keep.is_empty() {
+                settings.keep =
+                    request.keep.parse().map_err(|why| ControlError::InvalidArgument(format!("--keep: {why}")))?;
+            }
+            if !request.schedule.is_empty() {
+                let schedule = if request.schedule == "never" { "" } else { &request.schedule };
+                let calendar = backups::calendar(schedule, "").map_err(ControlError::InvalidArgument)?;
+                schedule.clone_into(&mut settings.schedule);
+                settings.history.scheduled_since = calendar.map_or(Timestamp(0), |_| (self.parts.clock)());
+                settings.history.decided_at = (self.parts.clock)();
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes a backup, and records the result.
+    pub(super) async fn save_state(&self, requested: bool) -> Result<SavedBackup, ControlError> {
+        let state = self.read().await?;
+        let StateBackups { target, keep, history, .. } = settings(&state).cloned().unwrap_or_default();
+        let sequence = (self.parts.clock)().0.max(history.last.map_or(0, |last| last.sequence) + 1);
+        let (bytes, repositories, mut saved) = (self.backup().await?, &self.parts.repositories, None);
+        let run = async {
+            let access = targets::access(&state, &target, STATE_REPOSITORY).map_err(|error| error.to_string())?;
+            let backup = SavedBackup::of(repositories.save_state(&access, bytes, sequence).await?, &target);
+            saved = Some(backup.clone());
+            repositories.forget(&access, keep).await.map(|()| backup)
+        };
+        let result = run.await;
+        self.change_state_backups(|_, settings| {
+            let (history, error) = (&mut settings.history, result.as_ref().err().map(String::as_str));
+            backups::conclude(history, saved.clone(), error, requested, (self.parts.clock)());
+            history.decided_at = history.decided_at.max(if requested { Timestamp(0) } else { (self.parts.clock)() });
+            Ok(())
+        })
+        .await?;
+        result.map_err(ControlError::FailedPrecondition)
+    }
+
+    async fn change_state_backups(
+        &self,
+        change: impl Fn(&State, &mut StateBackups) -> Result<(), ControlError> + Send + Sync,
+    ) -> Result<(), ControlError> {
+        self.change_latest(|state| {
+            let mut cluster = (**state.cluster().ok_or(ControlError::NotInSwarm)?).clone();
+            change(state, cluster.state_backups.get_or_insert_default())?;
+            Ok(Some(Change::update(&cluster)))
+        })
+        .await
+    }
+}
+
+fn settings(state: &State) -> Option<&StateBackups> {
+    state.cluster()?.state_backups.as_ref()
+}

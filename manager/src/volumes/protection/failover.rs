@@ -1,0 +1,144 @@
+//! Decides when a standby takes over, and which one. [`skep_proto::model::standby`] says why only one node writes.
+
+use std::time::Duration;
+
+use skep_proto::model::recovery::{Recovery, RecoveryRequest};
+use skep_proto::model::standby::{LEASE_WAIT, Standby, StandbyCopy};
+use skep_proto::model::transfer::{MovePhase, TransferStage};
+use skep_proto::model::{ClusterVolume, NodeState};
+use skep_proto::text::clip;
+
+use super::recovery::{self, Step};
+use super::{ProtectionError, Round, labels, standbys, working_owner};
+use crate::reconcile::Env;
+use crate::store::{Group, State};
+use crate::volumes::epochs::Epochs;
+use crate::volumes::group::{VolumeGroup, is_lost};
+
+/// How long a usable copy waits for the reports of other standbys, beyond their grants.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub(super) fn request(
+    state: &State,
+    name: &str,
+    request: &RecoveryRequest,
+    env: &mut Env<'_>,
+) -> Result<Group, ProtectionError> {
+    let record = labels::find_only(state, name, env.rng)?;
+    let (volume, node) = (name.to_owned(), record.owner_name.clone());
+    if working_owner(state, &record).is_some() {
+        return Err(ProtectionError::OwnerIsUp { volume, node });
+    }
+    if record.standbys.is_empty() {
+        return Err(ProtectionError::NoStandby(volume));
+    }
+    let records = standbys::members(state, &record);
+    if !can_begin(&records) {
+        return Err(ProtectionError::Busy(volume));
+    }
+    if !record.is_leased && !request.node_is_off && may_run(state, &record) {
+        return Err(ProtectionError::MayRun { volume, node });
+    }
+    let (recovery, epoch) = (recovery::requested(&record, request, env.now), Epochs::of(state).next());
+    Ok(VolumeGroup { state, records }.change(|record| recovery::begin(record, &recovery, epoch)))
+}
+
+/// Whether the owner may be writing without the managers' knowledge. Removing a node does not stop it.
+pub(super) fn may_run(state: &State, record: &ClusterVolume) -> bool {
+    state.nodes().get(record.owner).is_none_or(|node| node.state != NodeState::Ready)
+}
+
+/// A move whose last pass may still complete comes first: it loses nothing.
+fn can_begin(records: &[&ClusterVolume]) -> bool {
+    records.iter().all(|record| {
+        record.recovery.is_none()
+            && record.moving.as_ref().is_none_or(|moving| moving.phase == MovePhase::Waiting)
+            && record.standbys.iter().all(|standby| standby.epoch > 0)
+    })
+}
+
+pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
+    let nodes = round.state.nodes();
+    let is_ready = |standby: &Standby| nodes.get(standby.node).is_some_and(|node| node.state == NodeState::Ready);
+    let is_due = record.is_leased
+        && nodes.get(record.owner).is_none_or(|owner| is_lost(owner))
+        && record.recovery_failure.as_ref().is_none_or(|failure| failure.requested)
+        && record.standbys.iter().any(is_ready);
+    let records = is_due.then(|| standbys::members(round.state, record)).filter(|records| can_begin(records))?;
+    let (recovery, epoch) = (recovery::automatic(record, round.now), round.epochs.next());
+    round.change(records, |record| recovery::begin(record, &recovery, epoch))
+}
+
+/// The next step while the standbys are being fenced.
+pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
+    let (state, first) = (round.state, records[0]);
+    if working_owner(state, first).is_some() {
+        let is_back = || Step::Fail(format!("node {} is back, with its data", first.owner_name));
+        return Some(if recovery.requested { is_back() } else { Step::Withdraw });
+    }
+    let (mut usable, mut refusals, mut awaited) = (Vec::new(), Vec::new(), false);
+    for standby in &first.standbys {
+        let Some(node) = state.nodes().get(standby.node) else { continue };
+        let verdict = match node.description.transfer(first.name(), first.epoch) {
+            _ if is_lost(node) && recovery.requested => Err("it is down".into()),
+            Some(report) if node.state == NodeState::Ready && report.stage == TransferStage::Fenced => {
+                check_copy(round, records, recovery, standby, report.copy)
+            }
+            Some(report) if report.stage == TransferStage::Failed => Err(clip(&report.error).to_owned()),
+            Some(_) | None => {
+                awaited = true;
+                continue;
+            }
+        };
+        match verdict {
+            Ok(age) => usable.push((age, node.id)),
+            Err(why) => refusals.push(format!("on node {}: {why}", node.description.hostname)),
+        }
+    }
+    let Some((_, newest)) = usable.into_iter().min() else {
+        let why = if refusals.is_empty() { "their nodes were removed".to_owned() } else { refusals.join("; ") };
+        return (!awaited).then(|| Step::Fail(format!("no standby can take over: {why}")));
+    };
+    let is_coming = |standby: &Standby| {
+        let node = state.nodes().get(standby.node).filter(|node| !is_lost(node));
+        node.is_some_and(|node| node.description.transfer(first.name(), first.epoch).is_none())
+    };
+    if first.standbys.iter().any(is_coming) && !round.has_reached(recovery.since.after(LEASE_WAIT + PATIENCE)) {
+        return None;
+    }
+    let wait = records.iter().filter(|record| record.is_leased).map(|record| (round.lease_wait)(record.name())).max();
+    if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
+        round.plan.recheck(round.now.after(wait + Duration::from_millis(1)));
+        return None;
+    }
+    Some(Step::Replace(newest))
+}
+
+/// The age of a copy that may take over, or why it may not.
+fn check_copy(
+    round: &Round<'_>,
+    records: &[&ClusterVolume],
+    recovery: &Recovery,
+    standby: &Standby,
+    copy: Option<StandbyCopy>,
+) -> Result<Duration, String> {
+    let (first, name) = (records[0], records[0].name());
+    let StandbyCopy { epoch, age } = copy.ok_or("its first copy is not complete")?;
+    if epoch != standby.epoch && !(recovery.accepts_loss && recovery.is_node_off) {
+        return Err(format!(
+            "its copy is {} s old, and from before the last change of the volume's node or labels; `skep volume \
+             failover {name} --accept-loss --node-is-off` takes it",
+            age.as_secs()
+        ));
+    }
+    // An operator comes later than the planner, and a node writes nothing while it is off.
+    let owner = round.state.nodes().get(first.owner).filter(|owner| recovery.requested && is_lost(owner));
+    let loss = age.saturating_sub(owner.map_or(Duration::ZERO, |owner| recovery.since.since(owner.meta.updated_at)));
+    if loss > standbys::strictest(records).max_loss && !recovery.accepts_loss {
+        let seconds = loss.as_secs();
+        return Err(format!(
+            "its copy may lack the last {seconds} s; `skep volume failover {name} --accept-loss` takes it"
+        ));
+    }
+    Ok(age)
+}

@@ -1,0 +1,97 @@
+//! The labels for the protection of volumes: their checks, and how they get into the records.
+
+use rand::RngCore;
+use skep_proto::model::protection::{self, Hooks, Protection};
+use skep_proto::model::{ClusterVolume, Labels, ServiceMode, ServiceSpec};
+use skep_proto::template::task::is_template;
+
+use super::{ProtectionError, Round, backups, check_managers};
+use crate::store::{Group, State};
+use crate::volumes::group::VolumeGroup;
+use crate::volumes::mounts;
+use crate::volumes::moves::request::{self, MoveError};
+
+pub(super) fn has_any(spec: &ServiceSpec) -> bool {
+    let mut labels = mounts::named(&spec.task).flat_map(|mount| &mount.volume).flat_map(|volume| volume.labels.keys());
+    labels.any(|key| protection::is_reserved(key))
+}
+
+/// Checks the labels of a service and of its volumes.
+///
+/// # Errors
+/// A text that names the label, and says what to do.
+pub fn check(spec: &ServiceSpec) -> Result<(), String> {
+    Hooks::read(&spec.annotations.name, &spec.annotations.labels)?;
+    for mount in spec.task.containers.iter().flat_map(|container| &container.mounts) {
+        let Some(options) = &mount.volume else { continue };
+        let Some(key) = options.labels.keys().find(|key| protection::is_reserved(key)) else { continue };
+        let protection = read(&options.labels)?;
+        let is_copied = !protection.schedule.is_empty() || protection.standbys > 0 || protection.restore_from.is_some();
+        let (is_pinned, name) = (mounts::is_pinned(mount), &mount.source);
+        let why = match spec.mode {
+            _ if name.is_empty() => "a volume without a name ends with its task",
+            _ if !is_pinned && !mounts::is_local(mount) => "no node keeps the data of a volume with options",
+            ServiceMode::Global | ServiceMode::GlobalJob if is_copied => "each node of a global service has its own",
+            ServiceMode::Replicated { replicas: 2.. } | ServiceMode::ReplicatedJob { total_completions: 2.., .. }
+                if is_copied && !is_pinned && !is_template(name) =>
+            {
+                "replicas on several nodes would have different volumes of that name; put {{.Task.Slot}} into it"
+            }
+            _ => continue,
+        };
+        return Err(format!("the volume {name:?} cannot have the label {key}: {why}"));
+    }
+    Ok(())
+}
+
+fn read(labels: &Labels) -> Result<Protection, String> {
+    let protection = Protection::read(labels)?;
+    backups::calendar(&protection.schedule, &protection.time_zone)?;
+    Ok(protection)
+}
+
+/// Copies the labels that the volume's services have now. Without a service it keeps the last ones, so that removing a
+/// stack and deploying it again costs no standby.
+pub(super) fn follow_services<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
+    let services = round.state.services();
+    let users = || record.users.iter().filter_map(|user| Some((services.named(&user.service)?, user.slot)));
+    if record.labels.is_empty() && !users().any(|(service, _)| has_any(&service.spec)) {
+        return None;
+    }
+    let volumes = users().flat_map(|(service, slot)| mounts::of_slot(&service.spec.task, service, slot));
+    let own = volumes.filter(|volume| volume.name == record.name()).map(|volume| volume.labels);
+    let labels = own.reduce(|first, next| next.into_iter().chain(first).collect())?;
+    (labels != record.labels).then(|| round.change(vec![record], |record| record.labels.clone_from(&labels)))?
+}
+
+/// Sets labels of a volume, whatever its services say. An empty value removes a setting.
+///
+/// # Errors
+/// [`ProtectionError`].
+pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) -> Result<Group, ProtectionError> {
+    let mut record = find_only(state, name, rng)?;
+    for (key, value) in settings {
+        if !protection::LABELS.contains(&key.as_str()) || value.len() > 256 {
+            let known = protection::LABELS.join(", ");
+            return Err(ProtectionError::Invalid(format!(
+                "{key:?} is unknown or its value too long; known are {known}"
+            )));
+        }
+        record.settings.insert(key.clone(), value.clone());
+    }
+    record.settings.retain(|_, value| !value.is_empty());
+    read(&record.protection_labels()).map_err(ProtectionError::Invalid)?;
+    Ok(VolumeGroup { state, records: vec![&record] }.change(|_| ()))
+}
+
+/// The record of a volume that exists once in the cluster.
+///
+/// # Errors
+/// [`ProtectionError`].
+pub fn find_only(state: &State, name: &str, rng: &mut dyn RngCore) -> Result<ClusterVolume, ProtectionError> {
+    check_managers(state)?;
+    request::find(state, name, None, rng).map_err(|error| match error {
+        MoveError::SeveralCopies { volume, .. } => ProtectionError::SeveralCopies(volume),
+        other => other.into(),
+    })
+}

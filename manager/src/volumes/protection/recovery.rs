@@ -1,0 +1,184 @@
+//! What a failover and a restore have in common: an operator's request, and the end.
+//!
+//! | from | when | to |
+//! |---|---|---|
+//! | at rest | an operator asks; the owner of a leased volume is lost | preparing, with a new epoch |
+//! | preparing | a standby's copy will do, and all grants have run out; the restored data is on its node | last |
+//! | last | the node has sealed the new data | at rest on that node, with a new epoch |
+//! | preparing | a failure, a cancellation; the owner returns during a failover | at rest, with a new epoch |
+//! | last | the node reports a failure, or is lost while the owner is back | at rest, with a new epoch |
+
+use std::time::Duration;
+
+use skep_proto::model::recovery::{Recovery, RecoveryRequest};
+use skep_proto::model::transfer::{Leftover, MoveFailure, TransferStage};
+use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp};
+use skep_proto::text::clip;
+
+use super::{ProtectionError, Round, check_managers, failover, restore, targets, working_owner};
+use crate::reconcile::Env;
+use crate::store::{Change, Group, State};
+use crate::volumes::epochs::Epochs;
+use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
+
+/// How long the failure of a request is shown.
+const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
+
+pub(super) enum Step {
+    /// Into the last phase, on that node.
+    Replace(NodeId),
+    Commit(NodeId),
+    /// The owner is back, and nobody waits for the result.
+    Withdraw,
+    Fail(String),
+}
+
+/// Begins or cancels a failover or a restore. `node` is that of the request.
+///
+/// # Errors
+/// [`ProtectionError`].
+pub fn request(
+    state: &State,
+    name: &str,
+    request: &RecoveryRequest,
+    node: Option<&Node>,
+    env: &mut Env<'_>,
+) -> Result<Group, ProtectionError> {
+    check_managers(state)?;
+    if request.cancel {
+        return cancel(state, name, env.now);
+    }
+    if request.origin.is_some() {
+        restore::request(state, name, request, node, env)
+    } else {
+        failover::request(state, name, request, env)
+    }
+}
+
+/// What an operator has asked for.
+pub(super) fn requested(record: &ClusterVolume, request: &RecoveryRequest, now: Timestamp) -> Recovery {
+    Recovery {
+        origin: request.origin.clone(),
+        requested: true,
+        accepts_loss: request.accept_loss,
+        is_node_off: request.node_is_off,
+        ..automatic(record, now)
+    }
+}
+
+pub(super) fn automatic(record: &ClusterVolume, since: Timestamp) -> Recovery {
+    let (group, origin, to) = (record.id, None, None);
+    Recovery { group, origin, to, is_last: false, since, requested: false, accepts_loss: false, is_node_off: false }
+}
+
+/// It also ends a move that waits for the owner.
+pub(super) fn begin(record: &mut ClusterVolume, recovery: &Recovery, epoch: u64) {
+    (record.recovery, record.recovery_failure) = (Some(recovery.clone()), None);
+    (record.epoch, record.moving) = (epoch, None);
+}
+
+fn cancel(state: &State, name: &str, now: Timestamp) -> Result<Group, ProtectionError> {
+    let records = state.volumes_named(name);
+    let found = records.iter().find_map(|record| record.recovery.as_ref());
+    let recovery = found.ok_or_else(|| ProtectionError::Idle(name.to_owned()))?;
+    if recovery.is_last {
+        return Err(ProtectionError::TooLate(name.to_owned()));
+    }
+    let (step, epoch) = (Step::Fail("it was cancelled".into()), Epochs::of(state).next());
+    let group = VolumeGroup { state, records: members(state, recovery) };
+    Ok(group.change(|record| take(state, record, &step, epoch, now)))
+}
+
+/// By name.
+fn members<'a>(state: &'a State, recovery: &Recovery) -> Vec<&'a ClusterVolume> {
+    let all = state.volumes().values().map(|record| &**record);
+    let mut members: Vec<_> = all.filter(|record| record.recovery.as_ref() == Some(recovery)).collect();
+    members.sort_by_key(|member| member.name());
+    members
+}
+
+pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
+    let Some(recovery) = &record.recovery else { return forget_failure(round, record) };
+    let (state, now) = (round.state, round.now);
+    let records = members(state, recovery);
+    let step = match recovery.to {
+        Some(to) => judge(state, &records, recovery, to),
+        None => failover::judge(round, &records, recovery),
+    }?;
+    let epoch = round.epochs.next();
+    round.change(records, |record| take(state, record, &step, epoch, now))
+}
+
+/// The next step once the node is known. It reports under the first name.
+fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: NodeId) -> Option<Step> {
+    let Some(node) = state.nodes().get(to) else {
+        return Some(Step::Fail("its node was removed from the cluster".into()));
+    };
+    let (first, hostname) = (records[0], &node.description.hostname);
+    let report = node.description.transfer(first.name(), first.epoch);
+    let has_all = || records.iter().all(|record| !node.description.lacks_volume(record.name()));
+    match report.map(|report| (report.stage, clip(&report.error))) {
+        Some((TransferStage::Received, _)) if recovery.is_last && has_all() => return Some(Step::Commit(to)),
+        Some((TransferStage::Failed, error)) => return Some(Step::Fail(format!("node {hostname}: {error}"))),
+        _ => {}
+    }
+    // In the last phase the node may have the only good copy, so only the owner's return ends the wait for it.
+    if is_lost(node) && (!recovery.is_last || working_owner(state, first).is_some()) {
+        return Some(Step::Fail(format!("node {hostname} is down")));
+    }
+    if recovery.is_last {
+        return None;
+    }
+    let target = recovery.origin.as_ref().map(|origin| &origin.target).filter(|target| !target.is_empty());
+    if let Some(Err(error)) = target.map(|target| targets::check(state, target)) {
+        return Some(Step::Fail(error.to_string()));
+    }
+    report.is_some_and(|report| report.stage == TransferStage::CaughtUp).then_some(Step::Replace(to))
+}
+
+/// `epoch` is a new one.
+fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch: u64, now: Timestamp) {
+    let Some(recovery) = record.recovery.take() else { return };
+    let leftover = |node, keep, has_diverged| Leftover { node, epoch: record.epoch, keep, has_diverged };
+    let elsewhere = recovery.to.filter(|to| *to != record.owner);
+    let reason = match step {
+        Step::Replace(to) => {
+            record.recovery = Some(Recovery { to: Some(*to), is_last: true, ..recovery });
+            return;
+        }
+        Step::Commit(to) => {
+            record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, true)));
+            record.interrupted = true;
+            return hand_over(state, record, *to, epoch);
+        }
+        Step::Withdraw => None,
+        Step::Fail(reason) => Some(reason.clone()),
+    };
+    // A standby may have turned its copy into a volume already, which is then kept as a snapshot.
+    let was_promoted = recovery.origin.is_none();
+    record.leftovers.extend(elsewhere.map(|node| leftover(node, was_promoted, was_promoted)));
+    if was_promoted && let Some(to) = elsewhere {
+        record.standbys.retain(|standby| standby.node != to);
+    }
+    let requested = recovery.requested;
+    record.recovery_failure =
+        reason.map(|reason| MoveFailure { reason, at: now, to: recovery.to, attempts: 1, requested });
+    record.interrupted |= recovery.is_last;
+    record.epoch = epoch;
+}
+
+/// The failure of an automatic failover lasts until the owner is back, and so prevents another attempt.
+fn forget_failure<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
+    let failure = record.recovery_failure.as_ref()?;
+    let is_back = working_owner(round.state, record).is_some();
+    if !(if failure.requested { round.has_reached(failure.at.after(FAILURE_SHOWN)) } else { is_back }) {
+        return None;
+    }
+    // The record was created for a restore under a new name.
+    if record.users.is_empty() && !is_back && failure.to == Some(record.owner) && record.backups.is_none() {
+        round.changed.insert(record.id);
+        round.plan.groups.push(Group::of(Change::delete(record)));
+        return Some(());
+    }
+    round.change(vec![record], |record| record.recovery_failure = None)
+}

@@ -1,0 +1,153 @@
+//! Begins restores: at an operator's request, and of new volumes whose labels name a backup.
+
+use rand::RngCore;
+use skep_proto::model::backup::{RepositoryAccess, repository_of};
+use skep_proto::model::protection::{Protection, is_name};
+use skep_proto::model::recovery::{Origin, Recovery, RecoveryRequest};
+use skep_proto::model::transfer::MovePhase;
+use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, VolumeId};
+
+use super::{ProtectionError, Round, check_node, failover, labels, recovery, targets, working_owner};
+use crate::reconcile::Env;
+use crate::scheduler::targets::Targets;
+use crate::store::{Change, Group, ServiceRef, State};
+use crate::volumes::epochs::Epochs;
+use crate::volumes::group::VolumeGroup;
+use crate::volumes::mounts;
+use crate::volumes::moves::request::{self as moves, MoveError};
+use crate::volumes::recorder::new_record;
+
+/// The repository of a backup; `None` for a snapshot.
+pub(super) fn repository(state: &State, origin: &Origin) -> Result<Option<RepositoryAccess>, ProtectionError> {
+    let access = || targets::access(state, &origin.target, &repository_of(&origin.volume));
+    (!origin.target.is_empty()).then(access).transpose()
+}
+
+pub(super) fn request(
+    state: &State,
+    name: &str,
+    request: &RecoveryRequest,
+    node: Option<&Node>,
+    env: &mut Env<'_>,
+) -> Result<Group, ProtectionError> {
+    let (now, rng) = (env.now, &mut *env.rng);
+    let origin = request.origin.clone().unwrap_or_default();
+    let is_latest = origin.name.is_empty() && !origin.target.is_empty();
+    if !(is_name(name) && name.len() > 1 && is_name(&origin.volume) && (is_latest || is_name(&origin.name))) {
+        let text = "names of volumes and snapshots have letters, digits and _.- only, and a volume's at least two";
+        return Err(ProtectionError::Invalid(text.into()));
+    }
+    repository(state, &origin)?;
+    let record = match moves::find(state, name, None, rng) {
+        Err(MoveError::Unknown(_)) => {
+            let node = node.map_or_else(|| any_node(state, &mut Targets::new(state, state.now()), &[]), Ok)?;
+            new_record(VolumeId::random(rng), name, node)
+        }
+        Err(MoveError::SeveralCopies { .. }) if node.is_some() => moves::find(state, name, node, rng)?,
+        found => found?,
+    };
+    let is_moving = record.moving.as_ref().is_some_and(|moving| moving.phase != MovePhase::Waiting);
+    if is_moving || record.recovery.is_some() || (record.moving.is_some() && !failover::may_run(state, &record)) {
+        return Err(ProtectionError::Busy(name.to_owned()));
+    }
+    let to = destination(state, &record, request, node)?;
+    let recovery = Recovery { to: Some(to), ..recovery::requested(&record, request, now) };
+    let epoch = Epochs::of(state).next();
+    Ok(VolumeGroup { state, records: vec![&record] }.change(|record| recovery::begin(record, &recovery, epoch)))
+}
+
+/// A volume is restored on its node. Another one takes it only if that node does not have it, or is off.
+fn destination(
+    state: &State,
+    record: &ClusterVolume,
+    request: &RecoveryRequest,
+    asked: Option<&Node>,
+) -> Result<NodeId, ProtectionError> {
+    let (volume, node) = (record.name().to_owned(), record.owner_name.clone());
+    let group = VolumeGroup::of(state, record);
+    let may_run = failover::may_run(state, record);
+    if may_run && !request.node_is_off {
+        return Err(ProtectionError::MayRun { volume, node });
+    }
+    // The other volumes of its tasks may have been restored already.
+    let with_others = || {
+        let others = group.services().flat_map(|service| {
+            let slots = record.users.iter().filter(|user| user.service == service.spec.annotations.name);
+            slots.flat_map(|user| mounts::of_slot(&service.spec.task, service, user.slot))
+        });
+        home_of(state, others.map(|other| other.name).filter(|other| *other != volume))
+    };
+    let to = match asked.or_else(|| state.nodes().get(record.owner).filter(|_| !may_run).map(|owner| &**owner)) {
+        Some(to) => to,
+        None => {
+            with_others().map_or_else(|| any_node(state, &mut Targets::new(state, state.now()), &group.tasks()), Ok)?
+        }
+    };
+    check_node(to)?;
+    if to.id != record.owner {
+        if working_owner(state, record).is_some() {
+            return Err(ProtectionError::Invalid(format!(
+                "the volume {volume} is on node {node}, not on {}: move it first, or restore under another name with --as",
+                to.description.hostname
+            )));
+        }
+        VolumeGroup { state, records: vec![record] }.check_not_owned(to)?;
+    }
+    Ok(to.id)
+}
+
+/// The ready node that has one of these volumes, or is getting it.
+fn home_of(state: &State, names: impl Iterator<Item = String>) -> Option<&Node> {
+    let records = names.flat_map(|name| state.volumes_named(&name));
+    let homes = records.map(|record| record.recovery.as_ref().and_then(|recovery| recovery.to).unwrap_or(record.owner));
+    homes.filter_map(|node| state.nodes().get(node)).map(|node| &**node).find(|node| check_node(node).is_ok())
+}
+
+fn any_node<'a>(state: &'a State, targets: &mut Targets<'_>, tasks: &[ServiceRef]) -> Result<&'a Node, MoveError> {
+    let able: Vec<NodeId> =
+        state.nodes().values().filter(|node| check_node(node).is_ok()).map(|node| node.id).collect();
+    let best = targets.best(&able, tasks).map_err(MoveError::Unfit)?;
+    state.nodes().get(best).map(|node| &**node).ok_or(MoveError::NoOtherNode)
+}
+
+/// Begins to restore one volume that a service names with `skep.restore-from`, and that no node has. The next round
+/// sees its node.
+pub(super) fn fill_new_volumes(round: &mut Round<'_>, rng: &mut dyn RngCore) {
+    let services = round.state.services().iter();
+    let mut asking = services.filter(|(_, service)| !service.pending_delete && labels::has_any(&service.spec));
+    let record =
+        asking.find_map(|(reference, service)| {
+            let (ServiceMode::Replicated { replicas: slots }
+            | ServiceMode::ReplicatedJob { total_completions: slots, .. }) = service.spec.mode
+            else {
+                return None;
+            };
+            (1..=u32::try_from(slots).ok()?).find_map(|slot| first_missing(round, reference, service, slot, rng))
+        });
+    round.plan.groups.extend(record.map(|record| Group::of(Change::create(&record))));
+}
+
+fn first_missing(
+    round: &mut Round<'_>,
+    reference: ServiceRef,
+    service: &Service,
+    slot: u32,
+    rng: &mut dyn RngCore,
+) -> Option<ClusterVolume> {
+    let state = round.state;
+    let volumes = mounts::of_slot(&service.spec.task, service, slot);
+    let (name, (target, volume)) = volumes.iter().find_map(|volume| {
+        let from = Protection::of(&volume.labels).restore_from?;
+        let is_new = state.volumes_named(&volume.name).is_empty()
+            && !state.nodes().values().any(|node| node.description.has_volume(&volume.name));
+        is_new.then_some((&volume.name, from))
+    })?;
+    let node = home_of(state, volumes.iter().map(|volume| volume.name.clone()));
+    let node = node.or_else(|| any_node(state, round.targets(), &[reference]).ok())?;
+    let mut record = new_record(VolumeId::random(rng), name, node);
+    let origin = Some(Origin { volume, target, name: String::new() });
+    // As a request, so that a failure is forgotten after a while, and the restore is tried again.
+    let recovery = Recovery { origin, to: Some(node.id), requested: true, ..recovery::automatic(&record, round.now) };
+    recovery::begin(&mut record, &recovery, round.epochs.next());
+    Some(record)
+}

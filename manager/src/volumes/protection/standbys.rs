@@ -1,0 +1,143 @@
+//! Chooses the nodes that keep standby copies.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::model::protection::Protection;
+use skep_proto::model::standby::Standby;
+use skep_proto::model::transfer::TransferStage;
+use skep_proto::model::{Availability, ClusterVolume, Node, NodeId};
+
+use super::{Round, check_node, working_owner};
+use crate::scheduler::filter::satisfies_placement;
+use crate::store::State;
+use crate::volumes::group::{VolumeGroup, is_lost};
+
+/// A standby that is down this long is replaced. A reboot is shorter.
+const ABSENCE: Duration = Duration::from_secs(600);
+
+/// The records that have the same standbys as this one, by name.
+pub(super) fn members<'a>(state: &'a State, record: &'a ClusterVolume) -> Vec<&'a ClusterVolume> {
+    let all = state.volumes().values().map(|other| &**other);
+    let mut members: Vec<_> =
+        all.filter(|other| other.owner == record.owner && other.standbys == record.standbys).collect();
+    members.sort_by_key(|member| member.name());
+    members
+}
+
+/// What volumes that are copied together need: the strictest of their labels.
+pub(super) fn strictest(records: &[&ClusterVolume]) -> Protection {
+    let asking = records.iter().map(|record| record.protection()).filter(|protection| protection.standbys > 0);
+    let both = |mut first: Protection, other: Protection| {
+        first.standbys = first.standbys.max(other.standbys);
+        first.is_automatic |= other.is_automatic;
+        first.interval = first.interval.min(other.interval);
+        first.max_loss = first.max_loss.min(other.max_loss);
+        first.capture.max_pause = first.capture.max_pause.min(other.capture.max_pause);
+        first
+    };
+    asking.reduce(both).unwrap_or_default()
+}
+
+/// Gives the volumes of a group the standbys that they need.
+pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
+    let state = round.state;
+    if record.standbys.is_empty() && record.protection().standbys == 0 {
+        return None;
+    }
+    let group = VolumeGroup::of(state, record);
+    // Without its owner, a group keeps the copies that it has.
+    let owner = working_owner(state, record).filter(|owner| check_node(owner).is_ok());
+    let has_new_owner = record.standbys.iter().any(|standby| standby.epoch == 0);
+    if group.records.iter().any(|record| record.is_busy()) || (owner.is_none() && !has_new_owner) {
+        return None;
+    }
+    let protection = strictest(&group.records);
+    let is_unique = group.records.iter().all(|record| state.volumes_named(record.name()).len() == 1);
+    let before = group.records.iter().map(|record| &record.standbys).find(|standbys| !standbys.is_empty());
+    let before = before.map_or(&[][..], Vec::as_slice);
+    let nodes = match owner {
+        Some(owner) => choose(round, &group, owner, before, if is_unique { protection.standbys } else { 0 }),
+        None => before.iter().map(|standby| standby.node).collect(),
+    };
+    let is_leased = protection.is_automatic && !nodes.is_empty();
+    let is_same_group = !has_new_owner
+        && group.records.iter().all(|member| member.standbys == before && member.is_leased == is_leased)
+        && (before.is_empty() || members(state, record).len() == group.records.len());
+    if is_same_group && nodes.iter().eq(before.iter().map(|standby| &standby.node)) {
+        return None;
+    }
+    let kept = |node| before.iter().find(|standby| standby.node == node && is_same_group).copied();
+    let standbys: Vec<Standby> = nodes
+        .into_iter()
+        .map(|node| kept(node).unwrap_or_else(|| Standby { node, epoch: round.epochs.next() }))
+        .collect();
+    let epoch = round.epochs.next();
+    round.change(group.records, |record| {
+        // The owner gets orders only for records with an epoch.
+        (record.standbys, record.is_leased, record.epoch) = (standbys.clone(), is_leased, epoch);
+    })
+}
+
+/// The present standbys that stay, and new ones; sorted. One that has become unsuitable stays until enough others have
+/// a copy.
+fn choose<'a>(
+    round: &mut Round<'a>,
+    group: &VolumeGroup<'a>,
+    owner: &Node,
+    before: &[Standby],
+    wanted: usize,
+) -> Vec<NodeId> {
+    let state = round.state;
+    let first = group.records.iter().map(|record| record.name()).min().unwrap_or_default();
+    let (mut suitable, mut others) = (Vec::new(), Vec::new());
+    for standby in before {
+        let Some(node) = state.nodes().get(standby.node) else { continue };
+        let report = node.description.transfer(first, standby.epoch);
+        let has_copy = report.is_some_and(|report| report.stage == TransferStage::CaughtUp);
+        let is_absent = is_lost(node) && round.has_reached(node.meta.updated_at.after(ABSENCE));
+        if suits(group, node) && !is_absent { &mut suitable } else { &mut others }.push((!has_copy, node.id));
+    }
+    suitable.sort_unstable();
+    suitable.truncate(wanted);
+    let copies = suitable.iter().filter(|(lacks_copy, _)| !lacks_copy).count();
+    others.sort_unstable();
+    others.truncate(wanted - copies);
+    let mut nodes: Vec<NodeId> = suitable.iter().chain(&others).map(|(_, node)| *node).collect();
+    for _ in suitable.len()..wanted {
+        let Some(node) = best(round, group, owner, &nodes) else { break };
+        nodes.push(node);
+    }
+    nodes.sort_unstable();
+    nodes
+}
+
+/// Whether the group's tasks may run on the node, now or after its reboot.
+fn suits(group: &VolumeGroup<'_>, node: &Node) -> bool {
+    let is_leaving = node.spec.availability == Availability::Drain
+        && !node.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL);
+    !is_leaving && group.services().all(|service| satisfies_placement(node, &service.spec.task.placement))
+}
+
+/// Of the nodes with room for the tasks, one with the fewest standbys.
+fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken: &[NodeId]) -> Option<NodeId> {
+    let state = round.state;
+    let is_cleaning = |node: &Node| group.records.iter().flat_map(|r| &r.leftovers).any(|left| left.node == node.id);
+    let able = state.nodes().values().filter(|node| {
+        !taken.contains(&node.id)
+            && node.spec.availability == Availability::Active
+            // The files of a database may not suit another architecture.
+            && node.description.platform == owner.description.platform
+            && check_node(node).is_ok()
+            && group.check_target(node).is_ok()
+            && !is_cleaning(node)
+    });
+    let mut counts: BTreeMap<NodeId, usize> = able.map(|node| (node.id, 0)).collect();
+    for standby in state.volumes().values().flat_map(|record| &record.standbys) {
+        counts.entry(standby.node).and_modify(|count| *count += 1);
+    }
+    let mut by_count: BTreeMap<usize, Vec<NodeId>> = BTreeMap::new();
+    counts.into_iter().for_each(|(node, count)| by_count.entry(count).or_default().push(node));
+    by_count.into_values().find_map(|nodes| round.targets().best(&nodes, &group.tasks()).ok())
+}

@@ -1,0 +1,355 @@
+//! Backups of volumes and of the managers' state: targets, what the managers record and assign, and the API's JSON.
+
+use serde::{Deserialize, Serialize};
+
+use super::protection::{Capture, Hooks};
+use super::repository::{Backup, Bucket, Confidential, RepositoryKey, Retention};
+use super::transfer::{MoveFailure, MoveProgress, TransferPeer};
+use super::{NodeId, Timestamp};
+
+/// The repository of the managers' state, below a target.
+pub const STATE_REPOSITORY: &str = "cluster";
+/// A regular verification reads one of so many parts of a repository's data.
+pub const VERIFIED_PARTS: u32 = 20;
+
+/// A place for repositories.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupTarget {
+    pub name: String,
+    pub place: Place,
+    /// It opens all repositories of the target, and never leaves the managers except to an administrator.
+    pub password: Confidential,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Place {
+    Bucket(Bucket),
+    Folder(NodeFolder),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeFolder {
+    pub node: NodeId,
+    /// For messages after the node was removed.
+    pub hostname: String,
+    pub path: String,
+}
+
+/// The backups of the managers' state. Only the leader makes them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StateBackups {
+    pub target: String,
+    /// In cron's format and UTC; empty for none.
+    pub schedule: String,
+    pub keep: Retention,
+    pub history: BackupHistory,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct BackupHistory {
+    /// Scheduled times up to this one have had their run.
+    pub decided_at: Timestamp,
+    /// When the schedule began; 0 without one.
+    pub scheduled_since: Timestamp,
+    pub last: Option<SavedBackup>,
+    /// Of the latest run.
+    pub failure: Option<MoveFailure>,
+    /// The end of the latest verification, or of the first backup.
+    pub verified_at: Timestamp,
+    /// The part that the next regular verification reads.
+    pub next_part: u32,
+    /// Why the latest verification failed; empty if it did not.
+    pub damage: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct SavedBackup {
+    pub id: String,
+    pub sequence: u64,
+    pub target: String,
+    pub at: Timestamp,
+    /// Bytes of its files, and those that it added to the repository.
+    pub size: u64,
+    pub added: u64,
+}
+
+/// A backup or a verification in progress. Volumes that are saved at the same moment have the same one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupRun {
+    /// An epoch. It names the run in reports, and orders the backups of a repository.
+    pub sequence: u64,
+    pub target: String,
+    pub requested: bool,
+    /// `None` for a backup.
+    pub verification: Option<Verification>,
+    pub hooks: Vec<Hooks>,
+}
+
+/// Checks the structure of all backups, and reads one part of their data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Verification {
+    pub part: u32,
+    pub parts: u32,
+}
+
+/// What a node needs to use one repository.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RepositoryAccess {
+    pub target: String,
+    pub place: Place,
+    /// The index of the node of a [`Place::Folder`].
+    pub node_index: u16,
+    /// Below the target.
+    pub path: String,
+    pub key: RepositoryKey,
+}
+
+/// A [`BackupRun`], as its node gets it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupOrder {
+    pub sequence: u64,
+    pub volumes: Vec<OrderedBackup>,
+    pub verification: Option<Verification>,
+    pub hooks: Vec<Hooks>,
+    pub capture: Capture,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OrderedBackup {
+    pub name: String,
+    pub repository: RepositoryAccess,
+    pub keep: Retention,
+}
+
+/// A target that this node serves to others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedFolder {
+    pub target: String,
+    pub path: String,
+    pub clients: Vec<FolderClient>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FolderClient {
+    pub node: NodeId,
+    /// Empty for all.
+    pub repository: String,
+}
+
+/// The request of `POST /skep/backup-targets`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct NewTarget {
+    pub name: String,
+    /// `s3://BUCKET/PREFIX` or `node://NODE/PATH`.
+    pub url: String,
+    pub endpoint: String,
+    pub region: String,
+    /// In a format of [`Bucket::set_keys`].
+    pub keys: Confidential,
+    /// The secret that has the keys instead.
+    pub secret: String,
+    /// PEM.
+    pub certificates: String,
+    /// The recovery password of repositories that exist; empty for a new one.
+    pub password: Confidential,
+}
+
+/// A target as `GET /skep/backup-targets` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct TargetSummary {
+    pub name: String,
+    pub url: String,
+    pub endpoint: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct TargetPassword {
+    pub password: Confidential,
+}
+
+/// The request of `POST /skep/volumes/NAME/backups`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct BackupRequest {
+    /// Empty for the volume's own.
+    pub target: String,
+    /// Reads all existing backups instead.
+    pub verify: bool,
+    /// Ends the run in progress instead.
+    pub cancel: bool,
+}
+
+/// The request of `POST /skep/cluster/backups`, which also makes a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct StateBackupRequest {
+    pub target: String,
+    /// `never` ends the schedule; empty leaves it.
+    pub schedule: String,
+    /// Like `daily=14`; empty leaves it.
+    pub keep: String,
+}
+
+/// The backups in a repository, oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct BackupList {
+    pub target: String,
+    /// As restic's `--repo` takes it.
+    pub repository: String,
+    /// The node on which that is a path; empty for a bucket.
+    pub node: String,
+    pub backups: Vec<Backup>,
+}
+
+/// The backups of a volume, as `GET /skep/volumes` shows them.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BackupStatus {
+    pub schedule: String,
+    pub last: Option<SavedBackup>,
+    /// Why the latest run failed.
+    pub error: String,
+    /// Why the latest verification failed.
+    pub damage: String,
+    pub is_running: bool,
+    pub progress: Option<MoveProgress>,
+}
+
+/// The repository of a volume, below a target.
+pub fn repository_of(volume: &str) -> String {
+    format!("volumes/{volume}")
+}
+
+impl BackupTarget {
+    pub fn summary(&self) -> TargetSummary {
+        let (url, endpoint) = match &self.place {
+            Place::Bucket(bucket) => (format!("s3://{}", bucket.path("")), bucket.endpoint.clone()),
+            Place::Folder(folder) => (format!("node://{}{}", folder.hostname, folder.path), String::new()),
+        };
+        TargetSummary { name: self.name.clone(), url, endpoint }
+    }
+}
+
+impl RepositoryAccess {
+    /// The node that serves it.
+    pub fn peer(&self) -> Option<TransferPeer> {
+        match &self.place {
+            Place::Bucket(_) => None,
+            Place::Folder(folder) => Some(TransferPeer { node: folder.node, index: self.node_index }),
+        }
+    }
+
+    pub fn list(&self, backups: Vec<Backup>) -> BackupList {
+        let (repository, node) = match &self.place {
+            Place::Bucket(bucket) if bucket.endpoint.is_empty() => {
+                (format!("s3:s3.{}.amazonaws.com/{}", bucket.region, bucket.path(&self.path)), String::new())
+            }
+            Place::Bucket(bucket) => (format!("s3:{}/{}", bucket.endpoint, bucket.path(&self.path)), String::new()),
+            Place::Folder(folder) => (format!("{}/{}", folder.path, self.path), folder.hostname.clone()),
+        };
+        BackupList { target: self.target.clone(), repository, node, backups }
+    }
+}
+
+impl SavedBackup {
+    pub fn of(backup: Backup, target: &str) -> Self {
+        let Backup { id, sequence, at, size, added, .. } = backup;
+        Self { id, sequence, target: target.to_owned(), at, size, added }
+    }
+}
+
+impl Bucket {
+    /// Reads `s3://BUCKET/PREFIX`. The keys remain to be set.
+    ///
+    /// # Errors
+    /// What is wrong with the URL, the endpoint or the region.
+    pub fn parse(url: &str, endpoint: &str, region: &str) -> Result<Self, String> {
+        let is_word = |word: &str| {
+            !matches!(word, "" | "." | "..") && word.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+        };
+        let path = url.strip_prefix("s3://").map(|path| path.trim_end_matches('/'));
+        let path = path.filter(|path| path.len() <= 512 && path.split('/').all(is_word)).ok_or_else(|| {
+            format!("a bucket is s3://BUCKET or s3://BUCKET/PREFIX, of letters, digits and _.- only, not {url:?}")
+        })?;
+        let host = ["https://", "http://"].iter().find_map(|scheme| endpoint.strip_prefix(scheme));
+        let is_host =
+            |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "_.-:[]/".contains(c));
+        if !endpoint.is_empty() && !host.is_some_and(is_host) {
+            return Err("the endpoint is a URL without a user, like https://s3.example.com".into());
+        }
+        if !region.is_empty() && !is_word(region) {
+            return Err(format!("the region is a name like eu-central-1, not {region:?}"));
+        }
+        let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
+        Ok(Self {
+            name: name.to_owned(),
+            prefix: prefix.to_owned(),
+            endpoint: endpoint.trim_end_matches('/').to_owned(),
+            region: if region.is_empty() { "us-east-1" } else { region }.to_owned(),
+            ..Self::default()
+        })
+    }
+
+    /// Reads lines `AWS_ACCESS_KEY_ID=…` and `AWS_SECRET_ACCESS_KEY=…`, as in a file for the shell or in
+    /// `~/.aws/credentials`.
+    ///
+    /// # Errors
+    /// If a key is missing, or occurs twice. The text contains no key.
+    pub fn set_keys(&mut self, text: &str) -> Result<(), String> {
+        let value = |wanted: &str| {
+            let lines = text.trim_start_matches('\u{feff}').lines();
+            let pairs = lines.filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
+            let values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(wanted));
+            match Vec::from_iter(values.map(|(_, value)| value.trim().trim_matches(['"', '\''])))[..] {
+                [one] if !one.is_empty() && one.chars().all(|c| c.is_ascii_graphic()) => Ok(one.to_owned()),
+                _ => Err(format!("the keys need exactly one line {wanted}=VALUE")),
+            }
+        };
+        self.access_key = value("AWS_ACCESS_KEY_ID")?;
+        self.secret_key = Confidential(value("AWS_SECRET_ACCESS_KEY")?);
+        Ok(())
+    }
+
+    fn path(&self, below: &str) -> String {
+        Vec::from_iter([&*self.name, &self.prefix, below].into_iter().filter(|part| !part.is_empty())).join("/")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_has_a_plain_name_and_prefix() {
+        let bucket = Bucket::parse("s3://shop/prod/skep/", "http://[::1]:9000/", "").unwrap();
+        assert_eq!((&*bucket.path("cluster"), &*bucket.endpoint), ("shop/prod/skep/cluster", "http://[::1]:9000"));
+        for url in ["shop", "s3://", "s3:///x", "s3://shop/../x", "s3://shop//x", "s3://shop/a b", "https://shop"] {
+            assert!(Bucket::parse(url, "", "").is_err(), "{url}");
+        }
+        for endpoint in ["s3.example.com", "https://", "https://key:secret@s3.example.com", "ftp://x"] {
+            assert!(Bucket::parse("s3://shop", endpoint, "").is_err(), "{endpoint}");
+        }
+    }
+
+    #[test]
+    fn keys_are_read_from_files_for_the_shell_and_for_the_aws_client() {
+        let read = |text: &str| {
+            let mut bucket = Bucket::default();
+            bucket.set_keys(text).map(|()| (bucket.access_key, bucket.secret_key.0))
+        };
+        for text in [
+            "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a/b=",
+            "export AWS_ACCESS_KEY_ID='id'\nexport AWS_SECRET_ACCESS_KEY=\"a/b=\"\n",
+            "\u{feff}[default]\r\naws_access_key_id = id\r\naws_secret_access_key = a/b=\r\n",
+        ] {
+            assert_eq!(read(text), Ok(("id".into(), "a/b=".into())), "{text}");
+        }
+        assert!(read("AWS_ACCESS_KEY_ID=id").is_err());
+        assert!(read("[a]\naws_access_key_id=1\naws_secret_access_key=2\n[b]\naws_access_key_id=3").is_err());
+    }
+}

@@ -1,0 +1,307 @@
+//! How a volume is protected, as its labels say: backups, standby copies and failover.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Labels;
+use super::repository::Retention;
+use super::schedule::Times;
+use crate::labels::{
+    AFTER_BACKUP_LABEL, BACKUP_KEEP_LABEL, BACKUP_LABEL, BACKUP_TARGET_LABEL, BACKUP_ZONE_LABEL, BEFORE_BACKUP_LABEL,
+    CONSISTENCY_LABEL, DUMP_LABEL, FAILOVER_LABEL, HOOK_CONTAINER_LABEL, HOOK_TIMEOUT_LABEL, MAX_LOSS_LABEL,
+    MAX_PAUSE_LABEL, RESTORE_FROM_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL,
+};
+use crate::units::parse_duration;
+
+/// The labels of a volume that [`Protection`] reads. A change of them replaces no task.
+pub const LABELS: [&str; 11] = [
+    BACKUP_LABEL,
+    BACKUP_ZONE_LABEL,
+    BACKUP_TARGET_LABEL,
+    BACKUP_KEEP_LABEL,
+    STANDBY_LABEL,
+    STANDBY_INTERVAL_LABEL,
+    FAILOVER_LABEL,
+    MAX_LOSS_LABEL,
+    CONSISTENCY_LABEL,
+    MAX_PAUSE_LABEL,
+    RESTORE_FROM_LABEL,
+];
+/// The labels of a service that [`Hooks`] reads.
+pub const HOOK_LABELS: [&str; 5] =
+    [BEFORE_BACKUP_LABEL, AFTER_BACKUP_LABEL, DUMP_LABEL, HOOK_TIMEOUT_LABEL, HOOK_CONTAINER_LABEL];
+/// Each one costs the volume's containers a pause in every interval.
+const MAX_STANDBYS: usize = 4;
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Protection {
+    /// When backups begin, in cron's format; empty for none.
+    pub schedule: String,
+    /// IANA name; empty for UTC.
+    pub time_zone: String,
+    /// Empty for the cluster's only target.
+    pub target: String,
+    pub keep: Retention,
+    /// Copies on other nodes.
+    pub standbys: usize,
+    /// Between the rounds that update them.
+    pub interval: Duration,
+    /// A standby takes over without an operator.
+    pub is_automatic: bool,
+    /// An older copy takes over only if an operator accepts the loss.
+    pub max_loss: Duration,
+    pub capture: Capture,
+    /// The target and the volume whose latest backup fills this volume when it is new.
+    pub restore_from: Option<(String, String)>,
+}
+
+/// How a volume that is being written is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Capture {
+    /// Its containers are not frozen, so the files of a snapshot or backup may be of different moments.
+    pub is_live: bool,
+    /// The longest freeze.
+    pub max_pause: Duration,
+}
+
+/// Shell commands that run in a service's container around a backup; empty for none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hooks {
+    pub service: String,
+    /// Its name in a pod; empty for the first one that mounts the volume.
+    pub container: String,
+    pub before: String,
+    /// Its output is saved with the backup.
+    pub dump: String,
+    /// Runs also after a failure.
+    pub after: String,
+    /// For each command.
+    pub timeout: Duration,
+}
+
+impl Default for Protection {
+    fn default() -> Self {
+        Self {
+            schedule: String::new(),
+            time_zone: String::new(),
+            target: String::new(),
+            keep: Retention::default(),
+            standbys: 0,
+            interval: Duration::from_secs(30),
+            is_automatic: false,
+            max_loss: Duration::from_secs(300),
+            capture: Capture { is_live: false, max_pause: Duration::from_secs(5) },
+            restore_from: None,
+        }
+    }
+}
+
+impl Protection {
+    /// # Errors
+    /// The invalid label, and what it may be. The managers check the time zone.
+    pub fn read(labels: &Labels) -> Result<Self, String> {
+        let mut this = Self::default();
+        for (key, value) in labels.iter().filter(|(key, _)| is_reserved(key)) {
+            this.set(key, value).map_err(|why| format!("the label {key} of a volume {why}"))?;
+        }
+        if this.is_automatic && this.standbys == 0 {
+            return Err(format!("{FAILOVER_LABEL}=auto needs a copy to fail over to: add the label {STANDBY_LABEL}=1"));
+        }
+        if this.is_automatic && this.max_loss <= this.interval {
+            return Err(format!("{MAX_LOSS_LABEL} must be longer than {STANDBY_INTERVAL_LABEL}, or no copy would do"));
+        }
+        Ok(this)
+    }
+
+    /// For labels that were checked one source at a time. What is invalid has its default.
+    pub fn of(labels: &Labels) -> Self {
+        let mut this = Self::default();
+        labels.iter().for_each(|(key, value)| drop(this.set(key, value)));
+        this
+    }
+
+    fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
+        let either = |no: &str, yes: &str| match value {
+            _ if value == yes || value == no => Ok(value == yes),
+            _ => Err(format!("is {no} or {yes}, not {value:?}")),
+        };
+        match key {
+            BACKUP_LABEL if value == "never" => self.schedule.clear(),
+            BACKUP_LABEL => {
+                Times::parse(value).map_err(|why| format!("is never or a schedule: {why}"))?;
+                value.clone_into(&mut self.schedule);
+            }
+            BACKUP_ZONE_LABEL => value.clone_into(&mut self.time_zone),
+            BACKUP_TARGET_LABEL => value.clone_into(&mut self.target),
+            BACKUP_KEEP_LABEL => self.keep = value.parse().map_err(|why| format!("is invalid: {why}"))?,
+            STANDBY_LABEL => {
+                let number = value.parse().ok().filter(|number| *number <= MAX_STANDBYS);
+                self.standbys = number.ok_or_else(|| format!("is a number up to {MAX_STANDBYS}, not {value:?}"))?;
+            }
+            STANDBY_INTERVAL_LABEL => self.interval = duration(value, Duration::from_secs(1), DAY)?,
+            FAILOVER_LABEL => self.is_automatic = either("manual", "auto")?,
+            MAX_LOSS_LABEL => self.max_loss = duration(value, Duration::from_secs(30), 365 * DAY)?,
+            CONSISTENCY_LABEL => self.capture.is_live = either("freeze", "live")?,
+            MAX_PAUSE_LABEL => {
+                self.capture.max_pause = duration(value, Duration::from_millis(10), Duration::from_secs(3600))?;
+            }
+            RESTORE_FROM_LABEL => {
+                let names = value.split_once('/').filter(|(target, volume)| is_name(target) && is_name(volume));
+                let (target, volume) = names.ok_or_else(|| format!("is TARGET/VOLUME, not {value:?}"))?;
+                self.restore_from = Some((target.to_owned(), volume.to_owned()));
+            }
+            _ if HOOK_LABELS.contains(&key) => return Err("has no effect: it is a label of the service".into()),
+            _ => return Err(format!("is unknown; these exist: {}", LABELS.join(", "))),
+        }
+        Ok(())
+    }
+}
+
+/// Whether the key is one of [`LABELS`], or looks like one.
+pub fn is_reserved(key: &str) -> bool {
+    LABELS.iter().any(|label| key.starts_with(label))
+}
+
+/// Whether the text can name a volume, a snapshot or a target. Such a name is safe as a part of a path.
+pub fn is_name(text: &str) -> bool {
+    text.len() <= 200
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+}
+
+fn duration(text: &str, least: Duration, most: Duration) -> Result<Duration, String> {
+    let duration = parse_duration(text).filter(|duration| (least..=most).contains(duration));
+    let (least, most) = (least.as_secs_f32(), most.as_secs() / 3600);
+    duration.ok_or_else(|| format!("is a duration from {least}s to {most}h, like 45s, not {text:?}"))
+}
+
+impl Hooks {
+    /// `None` if the service has no command.
+    ///
+    /// # Errors
+    /// The invalid label, and what it may be.
+    pub fn read(service: &str, labels: &Labels) -> Result<Option<Self>, String> {
+        if let Some(key) = labels.keys().find(|key| is_reserved(key) && !HOOK_LABELS.contains(&key.as_str())) {
+            return Err(match LABELS.contains(&key.as_str()) {
+                true => format!("the label {key} has no effect on a service: it is a label of the volume"),
+                false => format!("the label {key} is unknown; a service has these: {}", HOOK_LABELS.join(", ")),
+            });
+        }
+        let [before, after, dump, timeout, container] = HOOK_LABELS.map(|key| labels.get(key).cloned());
+        let timeout = duration(timeout.as_deref().unwrap_or("5m"), Duration::from_secs(1), DAY)
+            .map_err(|why| format!("the label {HOOK_TIMEOUT_LABEL} {why}"))?;
+        let [before, after, dump, container] = [before, after, dump, container].map(Option::unwrap_or_default);
+        let has_command = [&before, &after, &dump].iter().any(|command| !command.is_empty());
+        Ok(has_command.then(|| Self { service: service.to_owned(), container, before, dump, after, timeout }))
+    }
+}
+
+impl Retention {
+    fn periods(&mut self) -> [(&'static str, &mut u32); 6] {
+        let Self { last, hourly, daily, weekly, monthly, yearly } = self;
+        [
+            ("last", last),
+            ("hourly", hourly),
+            ("daily", daily),
+            ("weekly", weekly),
+            ("monthly", monthly),
+            ("yearly", yearly),
+        ]
+    }
+}
+
+impl FromStr for Retention {
+    type Err = String;
+
+    /// `daily=7,weekly=4`, or `all`.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut this = Self::default();
+        for part in text.split(',').filter(|_| text != "all") {
+            let wrong = || {
+                format!(
+                    "write all, or counts for last, hourly, daily, weekly, monthly and yearly, like daily=7,weekly=4, \
+                     not {part:?}"
+                )
+            };
+            let (period, count) = part.trim().split_once('=').ok_or_else(wrong)?;
+            let (_, field) = this.periods().into_iter().find(|(name, _)| *name == period).ok_or_else(wrong)?;
+            *field = count.parse().ok().filter(|count| (1..=100_000).contains(count)).ok_or_else(wrong)?;
+        }
+        Ok(this)
+    }
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut this = *self;
+        let kept = this.periods().into_iter().filter(|(_, count)| **count > 0);
+        let parts: Vec<String> = kept.map(|(period, count)| format!("{period}={count}")).collect();
+        if parts.is_empty() { f.write_str("all") } else { f.write_str(&parts.join(",")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels(text: &str) -> Labels {
+        text.split(';').filter_map(|pair| pair.split_once('=')).map(|(k, v)| (k.into(), v.into())).collect()
+    }
+
+    #[test]
+    fn labels_of_others_are_left_alone() {
+        assert_eq!(Protection::read(&labels("skep.pinned=true;backup=yes;skep.team=a")), Ok(Protection::default()));
+        assert_eq!(Hooks::read("db", &labels("skep.schedule=@daily")), Ok(None));
+    }
+
+    #[test]
+    fn all_labels_are_read() {
+        let text = "skep.backup=0 3 * * *;skep.backup.keep=daily=7, weekly=4;skep.standby=2;skep.standby.every=5s;\
+                    skep.failover=auto;skep.failover.max-loss=1m;skep.consistency=live;skep.max-pause=500ms;\
+                    skep.backup.target=far;skep.backup.timezone=Europe/Berlin;skep.restore-from=far/old_db";
+        let expected = Protection {
+            schedule: "0 3 * * *".into(),
+            time_zone: "Europe/Berlin".into(),
+            target: "far".into(),
+            keep: Retention { daily: 7, weekly: 4, ..Retention::default() },
+            standbys: 2,
+            interval: Duration::from_secs(5),
+            is_automatic: true,
+            max_loss: Duration::from_secs(60),
+            capture: Capture { is_live: true, max_pause: Duration::from_millis(500) },
+            restore_from: Some(("far".into(), "old_db".into())),
+        };
+        assert_eq!(expected.keep.to_string(), "daily=7,weekly=4");
+        assert_eq!(Protection::read(&labels(text)), Ok(expected));
+    }
+
+    #[test]
+    fn a_mistake_is_refused_with_the_name_of_its_label() {
+        for text in [
+            "skep.backups=@daily",
+            "skep.backup=nightly",
+            "skep.backup.keep=days=7",
+            "skep.backup.keep=daily=0",
+            "skep.backup.keep=",
+            "skep.backup.before=sync",
+            "skep.standby=5",
+            "skep.standby.every=30",
+            "skep.failover=auto",
+            "skep.failover.max-loss=30s;skep.failover=auto;skep.standby=1",
+            "skep.consistency=stop",
+            "skep.restore-from=far/../x",
+        ] {
+            let (error, key) = (Protection::read(&labels(text)).unwrap_err(), text.split('=').next().unwrap());
+            assert!(error.contains(key), "{text}: {error}");
+        }
+        for text in ["skep.backup=@daily", "skep.backup.befor=sync", "skep.backup.timeout=5"] {
+            let (error, key) = (Hooks::read("db", &labels(text)).unwrap_err(), text.split('=').next().unwrap());
+            assert!(error.contains(key), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Standby copies of volumes, and the lease under which a volume with automatic failover is written.
+//!
+//! The owner's containers run only while it has a lease, which the leader grants, or all standbys together. A standby
+//! takes over only after the leader and that standby have stopped granting, and have each waited [`LEASE_WAIT`]. It
+//! must have a copy that was made under its present [`Standby::epoch`], which proves that the owner knew both of the
+//! lease and of this standby.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::NodeId;
+use super::transfer::{TaskImage, TransferPeer};
+
+/// How long a grant lets containers run, from the moment at which it was requested.
+pub const LEASE: Duration = Duration::from_secs(15);
+/// How long a grantor waits after its last grant: a tenth more for the rates of clocks, and 2 s for the freeze.
+pub const LEASE_WAIT: Duration = Duration::from_millis(18_500);
+
+/// Volumes that are used together have the same standbys, and are copied at the same moments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standby {
+    pub node: NodeId,
+    /// New whenever the owner, the volumes or the need for a lease change.
+    pub epoch: u64,
+}
+
+/// Volumes of this node that have standbys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PrimaryOrder {
+    /// Sorted; at least one.
+    pub volumes: Vec<String>,
+    pub standbys: Vec<StandbyPeer>,
+    pub is_leased: bool,
+    pub max_pause: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StandbyPeer {
+    pub peer: TransferPeer,
+    pub epoch: u64,
+}
+
+/// Volumes of another node, of which this one keeps copies.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StandbyOrder {
+    /// Sorted; at least one. Reports have the first name.
+    pub volumes: Vec<String>,
+    pub epoch: u64,
+    /// `None` if it was removed from the cluster.
+    pub owner: Option<TransferPeer>,
+    pub interval: Duration,
+    pub is_leased: bool,
+    /// They are fetched ahead of a failover.
+    pub images: Vec<TaskImage>,
+    /// The epoch of a failover: stop copying and granting, and report the copy.
+    pub fence: Option<u64>,
+    /// Make the copies volumes that are sealed at that epoch.
+    pub is_promoted: bool,
+}
+
+/// The complete copy that a standby has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StandbyCopy {
+    /// The [`Standby::epoch`] under which it was made.
+    pub epoch: u64,
+    /// It has everything that was written up to this long ago, by the standby's clock.
+    pub age: Duration,
+}
+
+/// A standby as `GET /skep/volumes` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StandbyStatus {
+    /// Host name.
+    pub node: String,
+    /// `None` before its first copy is complete, and while it does not answer.
+    pub behind_seconds: Option<u64>,
+    /// Why it is not updated.
+    pub error: String,
+}
