@@ -14,6 +14,7 @@ find_clients() {
   find_podman
   find_buildx
   find_conda_clients
+  find_backup_peers
   find_stand_ins
   find_prometheus
   # Ubuntu has no package of Chromium, and hosts with Docker have its runc.
@@ -219,6 +220,21 @@ find_conda_clients() {
     printf '%s\n' "${packages[*]}" >"$place/packages"
   fi
   export HELM="$place/bin/helm" KUBECTL_EARLIER="$place/bin/kubectl"
+}
+
+# The stock restic as RESTIC, and an S3 server as MINIO, from conda-forge. Without micromamba it is the distribution's
+# restic, and the tests that need a bucket are left out.
+find_backup_peers() {
+  local place="${CARGO_TARGET_DIR:-$top/target}/backup-peers" packages=(restic=0.18.1 minio-server=2025.01.20.14.49.07)
+  if [ "$(cat "$place/packages" 2>/dev/null)" != "${packages[*]}" ]; then
+    if ! micromamba create -y -q -p "$place" -c conda-forge "${packages[@]}" >/dev/null 2>&1; then
+      printf 'left out: backups to S3, because micromamba cannot install MinIO from conda-forge\n'
+      need_packages restic || fail 'restic is needed by the tests'
+      return 0
+    fi
+    printf '%s\n' "${packages[*]}" >"$place/packages"
+  fi
+  export RESTIC="$place/bin/restic" MINIO="$place/bin/minio"
 }
 
 # Programs under whose names manifests run here, where no image comes from the internet: Debian's, with all that they need,

@@ -15,6 +15,7 @@ pub mod host;
 pub mod images;
 pub mod load;
 pub mod registry;
+pub mod s3;
 pub mod session;
 pub mod small_disk;
 pub mod stand_ins;

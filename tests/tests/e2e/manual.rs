@@ -1,6 +1,7 @@
 //! The sessions of the manual: their commands in their order, and what the pages say that they print.
 
 use anyhow::ensure;
+use skep_tests::s3::Server;
 use skep_tests::session::{Reader, blocks};
 use skep_tests::stand_ins::Archive;
 use skep_tests::{Lab, eventually, images};
@@ -60,6 +61,60 @@ fn volumes() {
     lab.docker("m1", &format!("service create --constraint node.role==worker {database}")).expect("it starts");
     lab.docker("m1", "service update --constraint-rm node.role==worker shop_db").expect("it may run anywhere");
     follow(&mut lab, include_str!("../../../docs/volumes.md"), "## Replace a server that has data");
+}
+
+/// The service of the pages on backups and standbys, with a file in its volume.
+fn shop(workers: u16) -> Lab {
+    let lab = Lab::up(1, workers, &[]);
+    images::load_busybox(&lab);
+    lab.docker("w1", &["run", "--rm", "-v", "shop_data:/v", "busybox:test", "sh", "-c", "echo 17 >/v/orders"])
+        .expect("it runs");
+    lab.skep("m1", "volume move shop_data w1").expect("the managers know the volume");
+    let database = "--name shop_db --init --mount src=shop_data,dst=/v busybox:test sleep 1000";
+    lab.docker("m1", &format!("service create {database}")).expect("it starts");
+    lab
+}
+
+fn has_orders(lab: &Lab, node: &str) {
+    eventually(&format!("the database has its data on {node}"), || {
+        let container = lab.docker(node, "ps -q --filter name=shop_db")?;
+        ensure!(lab.docker(node, &["exec", container.trim(), "cat", "/v/orders"])? == "17\n");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn standbys() {
+    let (mut lab, page) = (shop(1), include_str!("../../../docs/standbys.md"));
+    follow(&mut lab, page, "# Standbys and failover");
+    lab.lab(&["power-off", "w1"]).expect("the server dies");
+    follow(&mut lab, page, "## A server died");
+    has_orders(&lab, "m1");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn volume_backups() {
+    let (mut lab, mut reader) = (shop(1), Reader::new(&[]));
+    let Some(server) = Server::start(&lab) else { return };
+    let page = include_str!("../../../docs/volume-backups.md").replace("https://s3.example.com", &server.endpoint);
+    let page = page.replace("s3-keys", &server.keys_file().to_string_lossy());
+    for heading in ["## Set up backups", "## Snapshots", "## Restore last night"] {
+        reader.follow(&mut lab, &blocks(&page, heading));
+    }
+    has_orders(&lab, "w1");
+    for node in ["w1", "m1"] {
+        lab.lab(&["power-off", node]).expect("the host is lost");
+        std::fs::remove_dir_all(lab.daemon_root(node)).expect("its disk is lost");
+    }
+    lab.lab(&["start", "m1"]).expect("a new host starts");
+    let session = blocks(&page, "## All servers are gone");
+    reader.follow(&mut lab, &session[..1]);
+    let image = images::busybox_layer(&lab.root("m1"));
+    lab.docker("m1", &format!("import {} busybox:test", image.display())).expect("the image is loaded again");
+    reader.follow(&mut lab, &session[1..]);
+    has_orders(&lab, "m1");
 }
 
 /// Both versions are the current one here; `earlier_release` upgrades real releases.

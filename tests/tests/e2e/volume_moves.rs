@@ -1,89 +1,9 @@
 //! Volumes move with their services, and lose nothing that was written.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
-
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use skep_tests::{Lab, eventually, images};
+use skep_tests::eventually;
 
-/// Counts on from the last number in its volume, and acknowledges each number in a file of the host. A lost write or a
-/// second writer would acknowledge a number twice.
-const COUNTER: &str = "trap exit TERM; n=$(cat /v/last || echo 0); \
-                       while :; do n=$((n + 1)); echo $n >/v/next; mv /v/next /v/last; echo $n >>/out/seen; sleep 0.05; done";
-
-struct Counter {
-    lab: Lab,
-    seen: PathBuf,
-}
-
-impl Counter {
-    /// It begins on w1, with a second volume.
-    fn start(managers: u16) -> Self {
-        let lab = Lab::up(managers, 2, &[]);
-        images::load_busybox(&lab);
-        let out = lab.root("m1").join("out");
-        std::fs::create_dir(&out).unwrap();
-        let fill =
-            "chown 999:998 /f; chmod 2750 /f; busybox dd if=/dev/urandom of=/f/big bs=1M count=8; ln /f/big /f/same";
-        lab.docker("w1", "volume create --label owner=me files").unwrap();
-        lab.docker("w1", &["run", "--rm", "-v", "files:/f", "busybox:test", "sh", "-c", fill]).unwrap();
-        // It is there already; the command waits until the managers know that.
-        lab.skep("m1", "volume move files w1").unwrap();
-        let mounts = format!(
-            "--mount src=data,dst=/v --mount src=files,dst=/f --mount type=bind,src={},dst=/out",
-            out.display()
-        );
-        let create = format!("service create --name count {mounts} busybox:test sh -c");
-        lab.docker("m1", &create.split(' ').chain([COUNTER]).collect::<Vec<_>>()).unwrap();
-        let this = Self { lab, seen: out.join("seen") };
-        this.counts_on("w1");
-        this
-    }
-
-    fn acknowledged(&self) -> Vec<usize> {
-        let text = std::fs::read_to_string(&self.seen).unwrap_or_default();
-        let numbers: Vec<usize> = text.lines().map(|line| line.parse().unwrap()).collect();
-        assert!(numbers.is_sorted_by(|a, b| a < b), "a number was acknowledged again: {numbers:?}");
-        numbers
-    }
-
-    fn counts_on(&self, node: &str) {
-        self.wait_for_list(&format!("data {node} current count\nfiles {node} current count"));
-        let before = self.acknowledged().len();
-        eventually(&format!("it counts on {node}"), || {
-            ensure!(!self.lab.docker(node, "ps -q --filter name=count")?.is_empty(), "it has no container there");
-            ensure!(self.acknowledged().len() > before + 1, "it stands");
-            Ok(())
-        });
-    }
-
-    /// Each line of `skep volume ls --cluster` begins like one of these.
-    fn wait_for_list(&self, wanted: &str) {
-        eventually(&format!("the volumes are {wanted:?}"), || {
-            let listed = self.lab.skep("m1", "volume ls --cluster")?;
-            let rows: Vec<String> =
-                listed.lines().skip(1).map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-            let is_like = rows.iter().zip(wanted.lines()).all(|(row, wanted)| row.starts_with(wanted));
-            ensure!(is_like && rows.len() == wanted.lines().count(), "{listed}");
-            Ok(())
-        });
-    }
-
-    fn files(&self, node: &str) -> PathBuf {
-        self.lab.daemon_root(node).join("volumes/files/_data")
-    }
-
-    fn refused(&self, command: &str, words: &str) {
-        let text = self.lab.skep("m1", command).unwrap_err().to_string();
-        assert!(text.contains(words), "{command}: {text}");
-    }
-}
-
-fn facts(dir: &Path) -> (Vec<u8>, u32, u32, u32, u64) {
-    let (root, big) = (dir.metadata().unwrap(), dir.join("big"));
-    (std::fs::read(&big).unwrap(), root.uid(), root.gid(), root.mode(), big.metadata().unwrap().nlink())
-}
+use crate::counter::{Counter, facts};
 
 #[test]
 #[ignore = "needs root"]

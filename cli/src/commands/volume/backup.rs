@@ -126,12 +126,17 @@ pub fn print(list: BackupList, format: Option<&str>) -> anyhow::Result<()> {
 pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>, at: Option<&str>) -> anyhow::Result<Option<&'a Backup>> {
     let at = at.map(parse_time).transpose()?;
     let mut fitting = backups.iter().rev().filter(|backup| {
-        id.is_none_or(|id| id.len() >= 4 && backup.id.starts_with(id))
+        id.is_none_or(|id| is_id(id) && backup.id.starts_with(id))
             && at.is_none_or(|at| backup.at.0 / 1000 <= at.0 / 1000)
     });
     let chosen = fitting.next();
     ensure!(id.is_none() || fitting.next().is_none(), "several backups have such an id: give more of it");
     Ok(chosen)
+}
+
+/// Whether the text can be the beginning of a backup's id.
+pub fn is_id(text: &str) -> bool {
+    text.len() >= 4 && text.chars().all(|c| c.is_ascii_hexdigit())
 }
 
 /// RFC 3339, or a date and a time in this machine's zone.

@@ -15,7 +15,7 @@
 mod attempt;
 pub mod request;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
