@@ -104,6 +104,9 @@ fn volume_backups() {
         reader.follow(&mut lab, &blocks(&page, heading));
     }
     has_orders(&lab, "w1");
+    // In place of a registry.
+    let image = lab.root("m1").join("image.tar");
+    lab.docker("m1", &format!("save -o {} busybox:test", image.display())).expect("the image is saved");
     for node in ["w1", "m1"] {
         lab.lab(&["power-off", node]).expect("the host is lost");
         std::fs::remove_dir_all(lab.daemon_root(node)).expect("its disk is lost");
@@ -111,8 +114,7 @@ fn volume_backups() {
     lab.lab(&["start", "m1"]).expect("a new host starts");
     let session = blocks(&page, "## All servers are gone");
     reader.follow(&mut lab, &session[..1]);
-    let image = images::busybox_layer(&lab.root("m1"));
-    lab.docker("m1", &format!("import {} busybox:test", image.display())).expect("the image is loaded again");
+    lab.docker("m1", &format!("load -qi {}", image.display())).expect("the image is loaded again");
     reader.follow(&mut lab, &session[1..]);
     has_orders(&lab, "m1");
 }

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use skep_mirror::Pass;
-use skep_mirror::tree::{self, Attributes, Entry, Root, Settler, Shape, Status};
+use skep_mirror::tree::{self, Attributes, Entry, Root, Rules, Shape, Status};
 use skep_proto::model::repository::Backup;
 
 use crate::error::shown;
@@ -41,7 +41,8 @@ pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Ba
     let entries = tree::scan(&root, if request.stability == Stability::Fixed { Pass::Last } else { Pass::Live })?;
     let sizes = entries.iter().chain(dump.iter().map(|(_, entry)| entry)).map(|entry| entry.stamp.size);
     progress.set_size(sizes.fold(0, u64::saturating_add));
-    let settler = Settler::new(&root, &entries).map_err(|cause| Error::disk("read", root.shown(b""), cause))?;
+    let rules = Rules::of(&root)?;
+    rules.prepare(&root, entries.iter());
     let ((tree, mut summary), added) = upload::upload(session, &index, |uploader| {
         let mut walk = Walk {
             session,
@@ -51,7 +52,7 @@ pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Ba
             uploader,
             trees: TreeReader::new(session, &index),
             content: ContentReader::new(&session.cipher, progress),
-            settler,
+            rules,
             linked: HashMap::new(),
             summary: Summary::default(),
         };

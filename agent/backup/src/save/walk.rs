@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::io;
 
 use rustix::fs::OFlags;
-use skep_mirror::tree::{self, Entry, Identity, Moment, Root, Settler, Shape, Stamp};
+use skep_mirror::Pass;
+use skep_mirror::tree::{self, Entry, Identity, Now, Root, Rules, Shape, Stamp};
 
 use super::content::ContentReader;
 use super::previous::Previous;
@@ -21,7 +22,7 @@ pub struct Walk<'a, 'u> {
     pub uploader: &'a mut Uploader<'u>,
     pub trees: TreeReader<'a>,
     pub content: ContentReader<'a>,
-    pub settler: Settler,
+    pub rules: Rules,
     /// Files with several names, so that each is read once.
     pub linked: HashMap<Identity, (Stamp, Node)>,
     pub summary: Summary,
@@ -98,7 +99,7 @@ impl Walk<'_, '_> {
             Stability::Fixed => Err(Error::Changed { path: root.shown(&entry.path) }),
             Stability::Live => Ok(None),
         };
-        let now = Moment::now();
+        let now = Now::read();
         let (handle, status) = match root.open_inode(&entry.path, OFlags::RDONLY) {
             Err(error) if tree::is_replaced(&error) => return changed(),
             opened => opened.map_err(failed)?,
@@ -108,7 +109,8 @@ impl Walk<'_, '_> {
         if is_other_type || (self.stability == Stability::Fixed && stamp != entry.stamp) {
             return changed();
         }
-        let is_settled = shape == Shape::File && self.settler.settle(now, &handle, &stamp).map_err(failed)?;
+        let is_settled = shape == Shape::File
+            && self.rules.settle(Pass::Live, now, &handle, &Shape::File, &stamp).map_err(failed)?;
         let mut node = Node::new(name, &shape, &handle.attributes(&status).map_err(failed)?);
         node.inode = stamp.identity.number;
         if shape != Shape::Folder {

@@ -4,7 +4,7 @@ mod delta;
 mod output;
 mod pass;
 mod plan;
-mod settle;
+pub(crate) mod settle;
 
 use std::io::{Read, Write};
 use std::path::Path;

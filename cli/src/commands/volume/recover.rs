@@ -3,6 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use skep_proto::model::recovery::{Origin, RecoveryRequest, SnapshotList};
+use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
 
 use super::status::{self, time};
@@ -71,7 +72,15 @@ pub async fn restore(args: RestoreArgs, client: &Client) -> anyhow::Result<()> {
         return recover(client, into, RecoveryRequest::default(), &args.common).await;
     }
     let (request, what) = find(&args, client).await?;
-    if !args.yes && moves::copies(client).await?.iter().any(|copy| copy.name == *into) {
+    let copies = moves::copies(client).await?;
+    let existing = copies.iter().find(|copy| copy.name == *into);
+    for other in existing.into_iter().flat_map(|restored| copies.iter().filter(|other| is_sibling(restored, other))) {
+        eprintln!(
+            "{} of the same service stays as it is. If the two must match, scale the service to 0 and restore both.",
+            printable(&other.name)
+        );
+    }
+    if !args.yes && existing.is_some() {
         let warning =
             format!("The tasks of {into} will restart with {what}. Its present data will be kept as a snapshot.");
         ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
@@ -79,6 +88,13 @@ pub async fn restore(args: RestoreArgs, client: &Client) -> anyhow::Result<()> {
         eprintln!("Restoring {}.", printable(&what));
     }
     recover(client, into, request, &args.common).await
+}
+
+/// Whether a service would run with the restored volume and this other one.
+fn is_sibling(restored: &VolumeCopy, other: &VolumeCopy) -> bool {
+    other.name != restored.name
+        && (other.state, &other.node) == (CopyState::Current, &restored.node)
+        && other.services.iter().any(|service| restored.services.contains(service))
 }
 
 /// The request for the snapshot or backup that the flags name, and that in words.

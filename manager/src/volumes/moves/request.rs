@@ -23,7 +23,7 @@ pub enum MoveError {
     #[error("node {0} runs a release that cannot move volumes: upgrade it first")]
     OldNode(String),
     #[error(
-        "no node has a local volume {0}: `skep volume ls --cluster` lists them; those with options or of a plugin do not move"
+        "no node has a local volume {0}: `skep volume ls --cluster` lists them; those with options or of a plugin are not moved or copied"
     )]
     Unknown(String),
     #[error("{nodes} have a copy of {volume} each: name the one to move with --from NODE")]

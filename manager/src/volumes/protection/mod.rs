@@ -43,7 +43,9 @@ pub enum ProtectionError {
     #[error("node {0} runs a release without backups and standbys: upgrade it first")]
     OldNode(String),
     #[error(transparent)]
-    Volume(#[from] MoveError),
+    Volume(MoveError),
+    #[error("{nodes} have a copy of {volume} each: name the one that is meant with --node")]
+    WhichCopy { volume: String, nodes: String },
     #[error("{0}")]
     Invalid(String),
     #[error("several nodes have a volume {0}: give each replica its own, with {{{{.Task.Slot}}}} in the name")]
@@ -70,6 +72,15 @@ pub enum ProtectionError {
         "node {node} may only be cut off, and still write to {volume}: make sure that it is off, and add --node-is-off"
     )]
     MayRun { volume: String, node: String },
+}
+
+impl From<MoveError> for ProtectionError {
+    fn from(error: MoveError) -> Self {
+        match error {
+            MoveError::SeveralCopies { volume, nodes } => Self::WhichCopy { volume, nodes },
+            other => Self::Volume(other),
+        }
+    }
 }
 
 /// The planner. It has one key, because standbys compete for nodes.
