@@ -1,20 +1,22 @@
 //! What is wrong in the cluster, why, and what to do: a pure function of its state. The dashboard, `skep doctor`,
 //! `skep top`, the metrics and webhooks have the same findings.
 
+mod backups;
 mod failure;
 mod health;
 mod nodes;
 mod placement;
 mod services;
+mod standbys;
 mod volumes;
 
 pub(crate) use nodes::no_leader;
 
 use std::collections::BTreeMap;
 
-use skep_proto::model::ServiceId;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::{ClusterVolume, ServiceId};
 
 use crate::overview::Overview;
 use skep_proto::quantity::{count, number};
@@ -25,14 +27,30 @@ pub use nodes::find_managers;
 /// The last lines of services that keep failing.
 pub type Outputs = BTreeMap<ServiceId, Vec<String>>;
 
+/// The beginning of the topics of findings about a volume. Their subject is the cluster, which all clients can read.
+const VOLUME_TOPIC: &str = "volume-";
+
 /// All findings, the worst first.
 pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     let mut found: Vec<Finding> = nodes::find_managers(overview).into_iter().collect();
     found.extend(nodes::find_nodes(overview));
     found.extend(health::find(overview));
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
+    found.extend(backups::of_state(overview));
+    for record in &overview.volumes {
+        found.extend(standbys::find(overview, record));
+        found.extend(backups::of_volume(overview, record));
+    }
     found.sort_by_key(|finding| std::cmp::Reverse(finding.outcome));
     found.into_iter().map(Finding::printable).collect()
+}
+
+pub fn is_about_volume(finding: &Finding) -> bool {
+    finding.subject == Subject::Cluster && finding.topic.starts_with(VOLUME_TOPIC)
+}
+
+fn volume_topic(record: &ClusterVolume, what: &str) -> String {
+    format!("{VOLUME_TOPIC}{}:{what}", record.name())
 }
 
 /// Failed tasks whose output explains a finding.
@@ -51,11 +69,14 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let are = |n: usize| if n == 1 { "is" } else { "are" };
     let has_leader = overview.nodes.iter().any(|node| node.manager.is_some_and(|manager| manager.leader));
     let needs = if failing == 1 { "needs" } else { "need" };
+    let is_about_data = |f: &Finding| is_about_volume(f) || f.topic.starts_with("state-");
+    let is_data_at_risk = found.iter().any(|f| f.outcome == Outcome::Failed && is_about_data(f));
     match (failing, down) {
         _ if !has_leader => "The managers have no leader: nothing can be changed".into(),
         (0, 0) if unwell > 0 => {
             format!("{} {} attention", count(unwell, "node"), if unwell == 1 { "needs" } else { "need" })
         }
+        (0, 0) if is_data_at_risk => "Backups or standbys need attention".into(),
         (0, 0) if services == 0 => format!("{} ready, no services yet", count(nodes, "node")),
         (0, 0) if updating > 0 => format!("{} {} being updated", count(updating, "service"), are(updating)),
         (0, 0) if services == 1 => format!("The only service is running on {}", count(nodes, "node")),

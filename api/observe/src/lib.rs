@@ -12,3 +12,4 @@ pub mod observer;
 pub mod overview;
 pub mod top;
 pub mod undo;
+pub mod volumes;

@@ -1,6 +1,9 @@
 //! Metrics in Prometheus' text format (version 0.0.4). Pure.
 //!
-//! A manager reports the cluster, and every node its own containers, so that nothing is asked of other nodes.
+//! A manager reports the cluster, and every node its own containers, so that nothing is asked of other nodes but
+//! the lag of standbys.
+
+mod protection;
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -12,6 +15,8 @@ use skep_proto::model::{NodeId, TaskId, TaskState};
 use crate::observer::Snapshot;
 use crate::overview::is_live;
 use skep_backend::counters::{BOUNDS, Durations, RequestDurations, TaskCounters};
+
+pub use protection::of_standbys;
 
 /// The content type of the answer.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -124,6 +129,7 @@ pub fn of_cluster(snapshot: &Snapshot, own: Option<NodeId>) -> String {
         (vec![("outcome", word.to_owned())], count)
     });
     text.metric(Kind::Gauge, "skep_findings", "Problems that the dashboard and skep doctor show.", findings);
+    protection::write(&mut text, overview);
     text.0
 }
 

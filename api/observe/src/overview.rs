@@ -12,9 +12,12 @@ use std::sync::Arc;
 
 use skep_proto::labels::SCHEDULE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::backup::StateBackups;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
-use skep_proto::model::{Availability, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp};
+use skep_proto::model::standby::Standby;
+use skep_proto::model::transfer::{TransferReport, TransferStage};
+use skep_proto::model::{Availability, ClusterVolume, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp};
 use skep_proto::reference::without_digest;
 
 use skep_backend::control::ManagerStatus;
@@ -81,6 +84,9 @@ pub struct Overview {
     pub tasks: Vec<Task>,
     /// By name.
     pub networks: Vec<Arc<Network>>,
+    /// The records of the current copies, by name.
+    pub volumes: Vec<Arc<ClusterVolume>>,
+    pub state_backups: Option<StateBackups>,
     /// Positions of the nodes.
     positions: HashMap<NodeId, usize>,
 }
@@ -130,6 +136,22 @@ impl NodeOverview {
     /// Gets new tasks.
     pub fn is_available(&self) -> bool {
         self.is_ready() && self.node.spec.availability == Availability::Active
+    }
+
+    /// Why its standby copy is not updated.
+    pub fn standby_error(&self, standby: &Standby) -> Option<&str> {
+        self.report(standby).map(|report| &*report.error).filter(|error| !error.is_empty())
+    }
+
+    /// Whether it is up, and its standby copy is complete and being updated.
+    pub fn has_copy(&self, standby: &Standby) -> bool {
+        let is_well = |report: &TransferReport| report.stage == TransferStage::CaughtUp && report.error.is_empty();
+        self.is_ready() && self.report(standby).is_some_and(is_well)
+    }
+
+    /// A node reports for a whole group of volumes, under the first name.
+    fn report(&self, standby: &Standby) -> Option<&TransferReport> {
+        self.node.description.transfers.iter().find(|report| report.epoch == standby.epoch)
     }
 }
 
@@ -209,7 +231,10 @@ impl Overview {
         });
         let mut networks = state.networks();
         networks.sort_by(|a, b| a.spec.annotations.name.cmp(&b.spec.annotations.name));
-        Self { index: state.index(), now, nodes, services, tasks, networks, positions }
+        let mut volumes = state.volumes();
+        volumes.sort_by(|a, b| a.name().cmp(b.name()));
+        let state_backups = state.cluster().and_then(|cluster| cluster.state_backups.clone());
+        Self { index: state.index(), now, nodes, services, tasks, networks, volumes, state_backups, positions }
     }
 
     pub fn service(&self, name: &str) -> Option<&ServiceOverview> {
@@ -218,6 +243,12 @@ impl Overview {
 
     pub fn node(&self, name: &str) -> Option<&NodeOverview> {
         self.nodes.iter().find(|node| node.name() == name)
+    }
+
+    /// The record of a volume that exists once.
+    pub fn volume(&self, name: &str) -> Option<&ClusterVolume> {
+        let mut named = self.volumes.iter().filter(|record| record.name() == name);
+        named.next().filter(|_| named.next().is_none()).map(|record| &**record)
     }
 
     pub fn node_of(&self, id: NodeId) -> Option<&NodeOverview> {

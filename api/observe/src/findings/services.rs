@@ -11,7 +11,7 @@ use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::{Availability, Task, TaskState, Timestamp, transfer};
 
 use super::failure::{error_of, is_stuck, missing_image, reason};
-use super::{Outputs, placement};
+use super::{Outputs, placement, volumes};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 
@@ -23,7 +23,8 @@ const COUNTED: Duration = Duration::from_secs(600);
 pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
     let found = unplaced(overview, service)
         .or_else(|| failing(overview, service, outputs))
-        .or_else(|| stopped_update(overview, service))?;
+        .or_else(|| stopped_update(overview, service))
+        .or_else(|| recovering(overview, service))?;
     Some(Finding { subject: Subject::Service(service.name().to_owned()), ..found })
 }
 
@@ -73,6 +74,16 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         advice: reason.advice,
         since: waiting.iter().map(|task| task.meta.created_at).min().unwrap_or_default(),
         ..Finding::default()
+    })
+}
+
+/// A warning: the service is down, but nobody has to act.
+fn recovering(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
+    let waiting = service.slots.iter().filter(|slot| slot.condition == Condition::Waiting);
+    waiting.map(|slot| &overview.tasks[slot.task]).find_map(|task| {
+        let placement::Reason { short, cause, advice } = volumes::explain_recovery(overview, &task.status.error)?;
+        let (problem, since) = (format!("{} waits, {short}", service.name()), task.meta.created_at);
+        Some(Finding { outcome: Outcome::Warning, problem, cause, advice, since, ..Finding::default() })
     })
 }
 
@@ -201,6 +212,17 @@ mod tests {
             .waiting(1, error)
             .waiting(2, error);
         assert_eq!(only(&world).problem, "shop_search: 2 tasks cannot be placed, no node has the label disk=ssd");
+    }
+
+    #[test]
+    fn a_task_that_waits_for_a_failover_is_a_warning() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("db", 1).waiting(1, &transfer::explain_recovering("data", true));
+        let found = only(&world);
+        assert_eq!(
+            (found.outcome, &*found.problem),
+            (Outcome::Warning, "db waits, its volume data fails over to a standby")
+        );
     }
 
     #[test]

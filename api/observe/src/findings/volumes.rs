@@ -1,12 +1,14 @@
 //! Why a task waits for its volume, and what an operator can do, the safe action first.
 
 use skep_proto::command_line::quote;
-use skep_proto::model::Availability;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
+use skep_proto::model::transfer::explain_recovering;
+use skep_proto::model::{Availability, ClusterVolume};
 
+use super::backups::span;
 use super::placement::Reason;
-use crate::overview::Overview;
+use crate::overview::{NodeOverview, Overview};
 
 /// `None` unless `error` is the scheduler's text about a volume (`manager/src/volumes/location.rs`).
 pub fn explain(overview: &Overview, error: &str) -> Option<Reason> {
@@ -17,10 +19,7 @@ pub fn explain(overview: &Overview, error: &str) -> Option<Reason> {
     let mut advice = Vec::new();
     let condition = match node {
         Some(node) if node.is_lost() => {
-            advice.push(Advice::text(&format!(
-                "Start node {} again: the task continues there with its data",
-                node.name()
-            )));
+            advice.push(start_again(node));
             ", which is down"
         }
         Some(node) if node.node.spec.availability != Availability::Active => {
@@ -32,6 +31,9 @@ pub fn explain(overview: &Overview, error: &str) -> Option<Reason> {
         Some(_) => ", which cannot take it",
         None => "",
     };
+    if let Some(record) = overview.volume(volume).filter(|record| !is_available(overview, record)) {
+        advice.extend(recoveries(overview, record));
+    }
     let word = quote(volume);
     advice.extend([
         Advice::command("See which nodes have a copy", "skep volume ls --cluster"),
@@ -45,10 +47,60 @@ pub fn explain(overview: &Overview, error: &str) -> Option<Reason> {
     Some(Reason { short: format!("its volume {volume} {place}{condition}"), cause, advice })
 }
 
+/// `None` unless `error` says that a task waits for a failover or a restore.
+pub fn explain_recovery(overview: &Overview, error: &str) -> Option<Reason> {
+    let (volume, _) = error.strip_prefix("the volume ")?.split_once(' ')?;
+    let is_failover =
+        [true, false].into_iter().find(|is_failover| error == explain_recovering(volume, *is_failover))?;
+    let has_record = overview.volumes.iter().any(|record| record.name() == volume);
+    let (what, cause) = match (is_failover, has_record) {
+        (true, _) => ("fails over to a standby", "The standby takes over when the old node can no longer write."),
+        (false, true) => ("is being restored", "The task starts when the data is complete."),
+        (false, false) => ("is to be restored", "The restore begins when a node can take the task."),
+    };
+    let advice = vec![Advice::command("See the progress", "skep volume ls --cluster")];
+    Some(Reason { short: format!("its volume {volume} {what}"), cause: cause.into(), advice })
+}
+
+/// Whether the volume's node is up and has it.
+pub fn is_available(overview: &Overview, record: &ClusterVolume) -> bool {
+    let has_it = |node: &NodeOverview| record.may_be_empty || !node.node.description.lacks_volume(record.name());
+    overview.node_of(record.owner).is_some_and(|node| node.is_ready() && has_it(node))
+}
+
+pub fn start_again(node: &NodeOverview) -> Advice {
+    Advice::text(&format!("Start node {} again: the task continues there with its data", node.name()))
+}
+
+/// The ways to get a volume back without its node, first the one that loses less.
+pub fn recoveries(overview: &Overview, record: &ClusterVolume) -> Vec<Advice> {
+    let may_run = !overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
+    let advise = |text: &str, verb: &str, must_be_off: bool| {
+        let command = format!("skep volume {verb} {}", quote(record.name()));
+        if !must_be_off {
+            return Advice::command(&format!("Without the data of node {}, {text}", record.owner_name), command);
+        }
+        let text = format!("If node {} is off, and not only cut off, {text}", record.owner_name);
+        Advice::command(&text, format!("{command} --node-is-off"))
+    };
+    let failover = (!record.standbys.is_empty()).then(|| {
+        advise("continue on the standby, which lacks the last writes", "failover", may_run && !record.is_leased)
+    });
+    let restore = record.backups.iter().flat_map(|history| &history.last).map(|last| {
+        let age = span(overview.now.since(last.at));
+        advise(&format!("restore the last backup, which is {age} old"), "restore", may_run)
+    });
+    failover.into_iter().chain(restore).collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use skep_proto::model::NodeState;
+    use skep_proto::model::backup::{BackupHistory, SavedBackup};
+    use skep_proto::model::standby::Standby;
+
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, World, volume};
 
     #[test]
     fn the_finding_names_the_drain_and_offers_first_what_keeps_the_data() {
@@ -65,5 +117,25 @@ mod tests {
         let removed = reason("is on node w2, which was removed from the cluster");
         assert_eq!(removed.short, "its volume data is on node w2, which was removed from the cluster");
         assert_eq!(removed.advice.last().unwrap().command, "skep volume use data NODE --empty");
+    }
+
+    #[test]
+    fn a_standby_and_a_backup_are_offered_when_the_node_is_lost() {
+        let mut world = World::new(&["m1", "w1"]);
+        world.node("w1").state = NodeState::Down;
+        let commands = |record: &ClusterVolume| {
+            let mut overview = world.overview();
+            overview.volumes.push(record.clone().into());
+            let error = "the volume data is on node w1: no suitable node; `skep volume use data NODE` chooses another";
+            Vec::from_iter(explain(&overview, error).unwrap().advice.into_iter().map(|advice| advice.command).take(3))
+        };
+        let mut record = volume("data", &world.nodes[1], &[]);
+        assert_eq!(commands(&record), ["", "skep volume ls --cluster", "skep volume use data NODE"]);
+        record.standbys.push(Standby { node: world.nodes[0].id, epoch: 1 });
+        record.backups = Some(BackupHistory { last: Some(SavedBackup::default()), ..BackupHistory::default() });
+        let restore = "skep volume restore data --node-is-off";
+        assert_eq!(commands(&record), ["", "skep volume failover data --node-is-off", restore]);
+        record.is_leased = true;
+        assert_eq!(commands(&record), ["", "skep volume failover data", restore]);
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use skep_backend::control::ManagerStatus;
 pub use skep_backend::state::testing::World;
+use skep_proto::model::transfer::{MoveFailure, TransferReport, TransferStage};
+use skep_proto::model::{ClusterVolume, Labels, Meta, Node, Timestamp, VolumeId};
 
 use super::Overview;
 
@@ -21,4 +23,40 @@ impl Observed for World {
         };
         Overview::new(self, &managers.map(status).collect::<BTreeMap<_, _>>())
     }
+}
+
+/// The record of a volume at rest.
+pub fn volume(name: &str, owner: &Node, labels: &[(&str, &str)]) -> ClusterVolume {
+    ClusterVolume {
+        id: VolumeId(1),
+        meta: Meta::default(),
+        path: ClusterVolume::path(name, owner.id),
+        owner: owner.id,
+        owner_name: owner.description.hostname.clone(),
+        users: Vec::new(),
+        may_be_empty: false,
+        epoch: 0,
+        moving: None,
+        failure: None,
+        interrupted: false,
+        leftovers: Vec::new(),
+        labels: labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+        settings: Labels::new(),
+        backups: None,
+        backup_run: None,
+        standbys: Vec::new(),
+        is_leased: false,
+        recovery: None,
+        recovery_failure: None,
+    }
+}
+
+/// The first failure of something that no operator has asked for.
+pub fn failure(reason: &str) -> MoveFailure {
+    MoveFailure { reason: reason.to_owned(), at: Timestamp(1), to: None, attempts: 1, requested: false }
+}
+
+/// A standby's report of a round that has failed.
+pub fn failed_round(volume: &str, epoch: u64, error: &str) -> TransferReport {
+    TransferReport { error: error.to_owned(), ..TransferReport::new(volume, epoch, TransferStage::Failed) }
 }

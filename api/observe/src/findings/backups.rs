@@ -1,0 +1,164 @@
+//! Findings about the backups of volumes and of the managers' state: failed, overdue or damaged.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use skep_proto::command_line::quote;
+use skep_proto::model::backup::{BackupHistory, StateBackups};
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::schedule::Times;
+use skep_proto::model::{ClusterVolume, Timestamp};
+use skep_proto::quantity::count;
+
+use super::volume_topic;
+use crate::overview::Overview;
+
+/// A run takes time, is tried three times, and comes an hour later when clocks are set back.
+const GRACE: Duration = Duration::from_secs(2 * 3600);
+/// The manager's reason for a run that an operator has ended.
+const CANCELLED: &str = "it was cancelled";
+
+/// What is backed up.
+struct Source<'a> {
+    /// `the volume data`.
+    name: String,
+    history: &'a BackupHistory,
+    schedule: &'a str,
+    /// The command that makes a backup.
+    save: String,
+    /// The command that lists the backups, and so tries the target.
+    list: String,
+}
+
+pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
+    let Some(history) = &record.backups else { return Vec::new() };
+    let (volume, schedule) = (quote(record.name()), record.protection().schedule);
+    let source = Source {
+        name: format!("the volume {}", record.name()),
+        history,
+        schedule: &schedule,
+        save: format!("skep volume backup {volume}"),
+        list: format!("skep volume backup ls {volume}"),
+    };
+    let missed = source.missed(overview.now).map(|mut finding| {
+        if record.backup_run.is_some() {
+            finding.cause += " A run is in progress.";
+            finding.advice = vec![
+                Advice::command("See its progress", "skep volume ls --cluster"),
+                Advice::command("If it is stuck, end it", format!("{} --cancel", source.save)),
+            ];
+        }
+        Finding { topic: volume_topic(record, "backup"), ..finding }
+    });
+    let verify = Advice::command("Verify all backups again", format!("skep volume backup verify {volume}"));
+    let damaged = source.damaged(verify).map(|finding| Finding { topic: volume_topic(record, "damage"), ..finding });
+    missed.into_iter().chain(damaged).collect()
+}
+
+pub fn of_state(overview: &Overview) -> Vec<Finding> {
+    let Some(StateBackups { target, schedule, history, .. }) = &overview.state_backups else { return Vec::new() };
+    let source = Source {
+        name: "the managers' state".into(),
+        history,
+        schedule,
+        save: format!("skep cluster backup --to {}", quote(target)),
+        list: "skep cluster backups".into(),
+    };
+    let missed = source.missed(overview.now).map(|finding| Finding { topic: "state-backup".into(), ..finding });
+    let damaged = source.damaged(source.check()).map(|finding| Finding { topic: "state-damage".into(), ..finding });
+    missed.into_iter().chain(damaged).collect()
+}
+
+impl Source<'_> {
+    /// A failure and a delay are one finding, so that a webhook reports them once.
+    fn missed(&self, now: Timestamp) -> Option<Finding> {
+        let Self { name, history, .. } = self;
+        let failure = history.failure.as_ref().filter(|failure| failure.reason != CANCELLED);
+        let overdue_at = self.overdue_at().filter(|at| *at <= now);
+        let last = match &history.last {
+            Some(last) => format!("The last successful backup is {} old.", span(now.since(last.at))),
+            None => "No backup has succeeded yet.".to_owned(),
+        };
+        let (problem, cause, since) = match (failure, overdue_at) {
+            (Some(failure), _) => (format!("The backup of {name} has failed: {}", failure.reason), last, failure.at),
+            (None, Some(at)) => {
+                (format!("The backup of {name} is overdue"), format!("Its schedule is {}. {last}", self.schedule), at)
+            }
+            (None, None) => return None,
+        };
+        // An operator who asked for a backup has seen it fail.
+        let is_unattended = !self.schedule.is_empty() && failure.is_some_and(|failure| failure.attempts > 0);
+        let outcome = if is_unattended || overdue_at.is_some() { Outcome::Failed } else { Outcome::Warning };
+        let advice = vec![self.check(), Advice::command("Make a backup now", &self.save)];
+        Some(Finding { outcome, problem, cause, advice, since, ..Finding::default() })
+    }
+
+    fn overdue_at(&self) -> Option<Timestamp> {
+        let BackupHistory { scheduled_since, last, .. } = self.history;
+        let times = Times::parse(self.schedule).ok().filter(|_| scheduled_since.0 > 0)?;
+        let from = last.as_ref().map_or(*scheduled_since, |last| last.at.max(*scheduled_since));
+        Some(from.after(longest_interval(&times)? + GRACE))
+    }
+
+    fn damaged(&self, first: Advice) -> Option<Finding> {
+        (!self.history.damage.is_empty()).then(|| Finding {
+            outcome: Outcome::Failed,
+            problem: format!("The verification of the backups of {} has failed: {}", self.name, self.history.damage),
+            cause:
+                "The target was away, or its data is damaged. New backups share data with earlier ones, so they may \
+                    be damaged too."
+                    .into(),
+            advice: vec![
+                first,
+                Advice::command(
+                    "If the damage remains, add another target and back up there",
+                    "skep backup-target add",
+                ),
+            ],
+            since: self.history.verified_at,
+            ..Finding::default()
+        })
+    }
+
+    fn check(&self) -> Advice {
+        Advice::command("Check that the target answers", &self.list)
+    }
+}
+
+/// The longest time between two runs of a schedule, which is the same in all time zones.
+fn longest_interval(times: &Times) -> Option<Duration> {
+    let has = |bits: u64, number: u64| bits >> number & 1 == 1;
+    let minutes = Vec::from_iter((0..24 * 60).filter(|at| has(times.hours, at / 60) && has(times.minutes, at % 60)));
+    // Dates and days of the week repeat after 28 years. Without a rule for dates, two weeks have every interval.
+    let has_all_dates = (1..=31).all(|day| has(times.days, day)) && (1..=12).all(|month| has(times.months, month));
+    let months =
+        (0..if has_all_dates { 1 } else { 2 * 28 * 12 }).map(|n: u64| (n % 12 + 1, (n / 12).is_multiple_of(4)));
+    let dates = months.flat_map(|(month, is_leap)| {
+        let length = match month {
+            2 => 28 + u64::from(is_leap),
+            4 | 6 | 9 | 11 => 30,
+            _ => 31,
+        };
+        (1..=length).map(move |day| (month, day))
+    });
+    let due = (0..).zip(dates).filter(|(number, (month, day))| {
+        let (of_month, of_week) = (has(times.days, *day), has(times.weekdays, number % 7));
+        has(times.months, *month) && if times.either_day { of_month || of_week } else { of_month && of_week }
+    });
+    let days = Vec::from_iter(due.map(|(number, _)| number));
+    let longest = |all: &[u64]| all.windows(2).map(|pair| pair[1] - pair[0]).max();
+    let overnight = longest(&days)? * 24 * 60 + minutes.first()? - minutes.last()?;
+    Some(Duration::from_secs(60 * overnight.max(longest(&minutes).unwrap_or(0))))
+}
+
+/// Rounded down.
+pub fn span(duration: Duration) -> String {
+    match usize::try_from(duration.as_secs() / 60).unwrap_or(usize::MAX) {
+        minutes @ ..120 => count(minutes, "minute"),
+        minutes @ ..2880 => count(minutes / 60, "hour"),
+        minutes => count(minutes / 1440, "day"),
+    }
+}

@@ -1,0 +1,167 @@
+//! Findings about standby copies, and about failovers and restores that have failed.
+
+use skep_proto::command_line::quote;
+use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL};
+use skep_proto::model::ClusterVolume;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::standby::Standby;
+
+use super::{volume_topic, volumes};
+use crate::overview::{NodeOverview, Overview};
+
+pub fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
+    // Without its owner, no standby is placed or updated. Other findings name that cause.
+    let is_at_rest = !record.is_busy() && overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
+    let failing = || record.standbys.iter().find_map(|standby| failing(overview, record, standby));
+    let down = || record.standbys.iter().find_map(|standby| down(overview, record, standby));
+    let standby = is_at_rest.then(|| missing(record).or_else(failing).or_else(down)).flatten();
+    let all = [("recovery", failed_recovery(overview, record)), ("standby", standby), ("no-backup", no_backup(record))];
+    all.into_iter().filter_map(|(what, found)| Some(Finding { topic: volume_topic(record, what), ..found? })).collect()
+}
+
+fn missing(record: &ClusterVolume) -> Option<Finding> {
+    let (name, wanted, present) = (record.name(), record.protection().standbys, record.standbys.len());
+    let has = if present == 0 { "no standby".to_owned() } else { format!("{present} of {wanted} standbys") };
+    (present < wanted).then(|| Finding {
+        outcome: Outcome::Failed,
+        problem: format!("The volume {name} has {has}: no suitable node"),
+        cause: format!(
+            "A standby needs another active node with the architecture of {}, on which the volume's tasks may run and \
+             have room, and which has no volume of that name.",
+            record.owner_name
+        ),
+        advice: vec![
+            Advice::command("See which nodes are ready and active", "docker node ls"),
+            Advice::command("Add a node", "docker swarm join-token worker"),
+            Advice::text(&format!("Or lower the volume's label {STANDBY_LABEL}")),
+        ],
+        since: record.meta.updated_at,
+        ..Finding::default()
+    })
+}
+
+fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
+    let node = overview.node_of(standby.node).filter(|node| node.is_ready())?;
+    let error = node.standby_error(standby)?;
+    Some(Finding {
+        outcome: Outcome::Failed,
+        problem: format!("The standby of the volume {} on node {} is not updated: {error}", record.name(), node.name()),
+        cause: "A failover would lose everything that was written since its last complete copy.".into(),
+        advice: vec![
+            Advice::command("See how far it is behind", "skep volume ls --cluster"),
+            Advice::command("Check the disks and the connections of the nodes", "skep doctor"),
+        ],
+        since: node.node.meta.updated_at,
+        ..Finding::default()
+    })
+}
+
+/// A warning, since the node is a failure already.
+fn down(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
+    let node = overview.node_of(standby.node).filter(|node| node.is_lost())?;
+    Some(Finding {
+        outcome: Outcome::Warning,
+        problem: format!("The standby of the volume {} is on node {}, which is down", record.name(), node.name()),
+        cause: "It cannot take over. After ten minutes another node gets a copy, if one is suitable.".into(),
+        advice: vec![Advice::text(&format!("Start node {} again: its copy then catches up", node.name()))],
+        since: node.node.meta.updated_at,
+        ..Finding::default()
+    })
+}
+
+fn no_backup(record: &ClusterVolume) -> Option<Finding> {
+    let protection = record.protection();
+    let has_backup = !protection.schedule.is_empty() || record.backups.as_ref().is_some_and(|all| all.last.is_some());
+    (protection.standbys > 0 && !has_backup).then(|| Finding {
+        outcome: Outcome::Warning,
+        problem: format!("The volume {} has a standby, but no backup", record.name()),
+        cause: "A standby also copies mistakes, such as DROP TABLE. Only a backup has earlier data.".into(),
+        advice: vec![
+            Advice::command("See whether the cluster has a backup target", "skep backup-target ls"),
+            Advice::command(
+                "Back it up daily",
+                format!("skep volume set {} {BACKUP_LABEL}=@daily", quote(record.name())),
+            ),
+        ],
+        since: record.meta.created_at,
+        ..Finding::default()
+    })
+}
+
+fn failed_recovery(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let failure = record.recovery_failure.as_ref()?;
+    let (name, owner) = (record.name(), overview.node_of(record.owner));
+    let is_available = volumes::is_available(overview, record);
+    let start = owner.filter(|node| node.is_lost()).map(volumes::start_again);
+    let mut advice = Vec::from_iter(start);
+    advice.push(Advice::command("See its copies and its last backup", "skep volume ls --cluster"));
+    if !is_available {
+        advice.extend(volumes::recoveries(overview, record));
+    }
+    // The record does not say what an operator had asked for.
+    let what = if failure.requested { "restore or failover" } else { "failover" };
+    Some(Finding {
+        outcome: if is_available { Outcome::Warning } else { Outcome::Failed },
+        problem: format!("The {what} of the volume {name} has failed: {}", failure.reason),
+        cause: match is_available {
+            true => format!("The volume is unchanged, on node {}.", record.owner_name),
+            false => "Its tasks wait until a node has its data.".into(),
+        },
+        advice,
+        since: failure.at,
+        ..Finding::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::NodeState;
+
+    use super::*;
+    use crate::overview::testing::{Observed, World, failed_round, failure, volume};
+
+    /// The volume `data` on m1 has its standby on w1.
+    fn cluster() -> (World, ClusterVolume) {
+        let world = World::new(&["m1", "w1"]);
+        let mut record = volume("data", &world.nodes[0], &[("skep.standby", "1"), ("skep.backup", "@daily")]);
+        record.standbys.push(Standby { node: world.nodes[1].id, epoch: 7 });
+        (world, record)
+    }
+
+    fn problems(world: &World, record: &ClusterVolume) -> Vec<String> {
+        find(&world.overview(), record).iter().map(|found| format!("{:?}: {}", found.outcome, found.problem)).collect()
+    }
+
+    #[test]
+    fn a_standby_that_is_missing_failing_or_down_is_a_finding_while_the_owner_is_up() {
+        let (mut world, mut record) = cluster();
+        assert_eq!(problems(&world, &record), [""; 0]);
+        world.node("w1").description.transfers.push(failed_round("data", 7, "no space"));
+        let failing = "Failed: The standby of the volume data on node w1 is not updated: no space";
+        assert_eq!(problems(&world, &record), [failing]);
+        world.node("w1").state = NodeState::Down;
+        assert_eq!(problems(&world, &record), ["Warning: The standby of the volume data is on node w1, which is down"]);
+        record.standbys.clear();
+        assert_eq!(problems(&world, &record), ["Failed: The volume data has no standby: no suitable node"]);
+        world.node("m1").state = NodeState::Down;
+        assert_eq!(problems(&world, &record), [""; 0]);
+    }
+
+    #[test]
+    fn a_standby_without_a_backup_is_a_warning() {
+        let (world, mut record) = cluster();
+        record.labels.remove("skep.backup");
+        assert_eq!(problems(&world, &record), ["Warning: The volume data has a standby, but no backup"]);
+    }
+
+    #[test]
+    fn a_failed_failover_offers_first_what_loses_nothing() {
+        let (mut world, mut record) = cluster();
+        record.recovery_failure = Some(failure("no standby can take over"));
+        world.node("m1").state = NodeState::Down;
+        let problem = "Failed: The failover of the volume data has failed: no standby can take over";
+        assert_eq!(problems(&world, &record), [problem]);
+        assert!(find(&world.overview(), &record)[0].advice[0].text.starts_with("Start node m1 again"));
+    }
+}
