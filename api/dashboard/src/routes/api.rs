@@ -80,6 +80,9 @@ async fn metrics_text(dashboard: &Dashboard) -> Response {
     {
         text += &metrics::of_cluster(&snapshot, backend.node());
         text += &metrics::of_tasks(&control.task_counters());
+        if snapshot.overview.volumes.iter().any(|record| !record.standbys.is_empty()) {
+            text += &metrics::of_standbys(&super::storage::copies(backend).await);
+        }
     }
     ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
 }

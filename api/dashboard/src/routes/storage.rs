@@ -11,6 +11,7 @@ use http::HeaderMap;
 use skep_observe::observer::Snapshot;
 use skep_operations::Backend;
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::volume::VolumeCopy;
 use skep_proto::model::{NodeId, Timestamp};
 
 use super::failed;
@@ -26,6 +27,8 @@ const PARALLEL: usize = 16;
 /// Nodes that are asked; in a larger cluster, those that come first.
 const MAX_NODES: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// For the leader to confirm the state, and for nodes to report their progress.
+const COPIES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The latest answers, and their time.
 pub type Latest = std::sync::Mutex<Option<(Timestamp, Arc<Reports>)>>;
@@ -35,10 +38,20 @@ pub async fn show(State(app): State<App>, Extension(session): Extension<Session>
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
-    let reports = reports(&app, &snapshot).await;
+    let (reports, copies) = tokio::join!(reports(&app, &snapshot), copies(app.observer.backend()));
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/storage", loads: &loads };
-    respond_once(&headers, &view::shell(&cx, "Storage", false, &storage::page(&reports)))
+    respond_once(&headers, &view::shell(&cx, "Storage", false, &storage::page(&reports, &copies)))
+}
+
+/// Without a leader, what this manager knows.
+pub async fn copies(backend: &Backend) -> Vec<VolumeCopy> {
+    match tokio::time::timeout(COPIES_TIMEOUT, backend.volume_copies()).await {
+        Ok(Ok(copies)) => copies,
+        Ok(Err(_)) | Err(_) => {
+            backend.control().map(|control| skep_operations::volumes::copies(&*control.state())).unwrap_or_default()
+        }
+    }
 }
 
 async fn reports(app: &App, snapshot: &Snapshot) -> Arc<Reports> {

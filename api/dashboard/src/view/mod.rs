@@ -14,6 +14,7 @@ pub mod storage;
 pub mod terminal;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::collections::HashMap;
 

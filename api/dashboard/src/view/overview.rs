@@ -79,8 +79,9 @@ fn managers(overview: &Overview) -> String {
 }
 
 /// The page about the object of a finding.
-pub fn link(subject: &Subject) -> String {
-    match subject {
+fn link(finding: &Finding) -> String {
+    match &finding.subject {
+        Subject::Cluster if findings::is_about_volume(finding) => "/storage".into(),
         Subject::Cluster => "/nodes".into(),
         Subject::Node(name) => format!("/nodes#{name}"),
         Subject::Service(name) => format!("/services/{name}"),
@@ -94,7 +95,7 @@ pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Markup {
         &key,
         &html! {
             details.finding #(key) open[is_open] {
-                summary { h2 { i.cell.(look) {} " " a href=(link(&one.subject)) { (one.problem) } " " small { (when(one.since)) } } }
+                summary { h2 { i.cell.(look) {} " " a href=(link(one)) { (one.problem) } " " small { (when(one.since)) } } }
                 @if !one.cause.is_empty() { p { (one.cause) } }
                 @if !one.output.is_empty() { pre { @for line in &one.output { (line) "\n" } } }
                 ul {
@@ -102,7 +103,7 @@ pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Markup {
                         li {
                             span { (advice.text) }
                             @if let Some(action) = advice.action.as_ref().filter(|_| cx.may(Role::Operator)) { (button("Run", action)) }
-                            @if advice.command.starts_with("docker service logs ") { a.button href={ (link(&one.subject)) "#logs" } { "Open" } }
+                            @if advice.command.starts_with("docker service logs ") { a.button href={ (link(one)) "#logs" } { "Open" } }
                             @if !advice.command.is_empty() { (command(&advice.command)) }
                         }
                     }

@@ -1,15 +1,16 @@
-//! What fills the disks: images and volumes of all nodes.
+//! What fills the disks: volumes and images of all nodes.
 
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use skep_proto::model::storage::{StorageReport, StoredVolume};
+use skep_proto::model::storage::StorageReport;
+use skep_proto::model::volume::VolumeCopy;
 use skep_proto::quantity::{bytes, count};
 
-use super::{bar, command};
+use super::{bar, command, volumes};
 
 /// Rows of each table.
-const ROWS: usize = 200;
+pub(super) const ROWS: usize = 200;
 
 /// Answers by the name of the node; an error is its text.
 pub type Reports = Vec<(String, Result<StorageReport, String>)>;
@@ -20,7 +21,7 @@ struct ImageUse<'a> {
     size: u64,
 }
 
-pub fn page(reports: &Reports) -> Markup {
+pub fn page(reports: &Reports, copies: &[VolumeCopy]) -> Markup {
     let found = || reports.iter().filter_map(|(node, report)| Some((node.as_str(), report.as_ref().ok()?)));
     let mut images: BTreeMap<(&str, &str), ImageUse<'_>> = BTreeMap::new();
     for (node, report) in found() {
@@ -35,9 +36,7 @@ pub fn page(reports: &Reports) -> Markup {
     let mut images: Vec<_> = images.into_iter().collect();
     let total = |image: &ImageUse<'_>| image.size * image.nodes.len() as u64;
     images.sort_by_key(|(_, image)| std::cmp::Reverse(total(image)));
-    let mut volumes: Vec<(&str, &StoredVolume)> =
-        found().flat_map(|(node, report)| report.volumes.iter().map(move |volume| (node, volume))).collect();
-    volumes.sort_by_key(|(_, volume)| std::cmp::Reverse(volume.size));
+    let in_volumes = found().flat_map(|(_, report)| &report.volumes).filter_map(|volume| volume.size).sum();
     let unused = images.iter().filter(|(_, image)| image.containers == 0).count();
     html! {
         div.head {
@@ -45,12 +44,16 @@ pub fn page(reports: &Reports) -> Markup {
             input.filter type="search" placeholder="Filter by name or node" aria-label="Filter" data-rows="#images tbody tr, #volumes tbody tr";
         }
         @if let Some((node, report)) = found().min_by_key(|(_, report)| report.free) {
-            p.answer { (node) " has the least space: " (bytes(report.free)) " free. Images use " (bytes(images.iter().map(|(_, image)| total(image)).sum())) " on all nodes together, volumes " (bytes(volumes.iter().filter_map(|(_, volume)| volume.size).sum())) "." }
+            p.answer { (node) " has the least space: " (bytes(report.free)) " free. Images use " (bytes(images.iter().map(|(_, image)| total(image)).sum())) " on all nodes together, volumes " (bytes(in_volumes)) "." }
         }
-        div.wide { table.list {
-            thead { tr { th { "Node" } th { "Used" } th { "Free" } } }
-            tbody { @for (node, report) in reports { (disk(node, report)) } }
-        } }
+        (volumes::section(reports, copies))
+        section #disks {
+            h2 { "Disks" }
+            div.wide { table.list {
+                thead { tr { th { "Node" } th { "Used" } th { "Free" } } }
+                tbody { @for (node, report) in reports { (disk(node, report)) } }
+            } }
+        }
         section #images {
             h2 { "Images" }
             div.wide { table.list {
@@ -64,25 +67,7 @@ pub fn page(reports: &Reports) -> Markup {
             } }
             @if unused > 0 { p.quiet { (count(unused, "image")) " without containers. On a node, this removes them there:" } (command("docker image prune --all")) }
         }
-        section #volumes {
-            h2 { "Volumes" }
-            @if volumes.is_empty() { p.quiet { "No volumes." } }
-            @else { div.wide { table.list {
-                thead { tr { th { "Volume" } th { "Size" } th { "Used by" } th { "Node" } } }
-                tbody { @for (node, volume) in volumes.iter().take(ROWS) { tr {
-                    th scope="row" { code { @if volume.name.len() == 64 { (&volume.name[..12]) } @else { (volume.name) } } @if volume.driver != "local" { small { (volume.driver) } } }
-                    td { @match volume.size { Some(size) => (bytes(size)), None => span.quiet { "not counted" } } }
-                    td { @if volume.containers.is_empty() { span.quiet { "unused" } } @else { @for name in volume.containers.iter().take(5) { (short(name)) " " } } }
-                    td { (node) }
-                } } }
-            } } }
-        }
     }
-}
-
-/// A task's container without the task's id.
-fn short(container: &str) -> &str {
-    container.rsplit_once('.').filter(|(_, id)| id.len() == 25).map_or(container, |(name, _)| name)
 }
 
 fn disk(node: &str, report: &Result<StorageReport, String>) -> Markup {

@@ -6,6 +6,10 @@ use skep_observe::findings::{self, Outputs};
 use skep_observe::observer::Loads;
 use skep_observe::overview::testing::{Observed, World};
 use skep_proto::model::TaskState;
+use skep_proto::model::backup::BackupStatus;
+use skep_proto::model::standby::StandbyStatus;
+use skep_proto::model::storage::{StorageReport, StoredVolume};
+use skep_proto::model::volume::{CopyState, VolumeCopy};
 
 use super::*;
 use crate::live::without_marks;
@@ -56,6 +60,34 @@ fn names_and_texts_of_users_stay_text() {
         assert!(!page.contains("<b>bold"), "{page}");
         assert!(page.contains("&lt;b&gt;bold"), "{page}");
     }
+}
+
+#[test]
+fn volumes_come_first_and_those_with_problems_before_larger_ones() {
+    let stored = StoredVolume { name: "big".into(), driver: "local".into(), size: Some(1 << 30), containers: vec![] };
+    let reports = vec![("m1".into(), Ok(StorageReport { volumes: vec![stored], ..StorageReport::default() }))];
+    let standby = |error: &str| StandbyStatus { node: "w2".into(), behind_seconds: Some(12), error: error.into() };
+    let big = VolumeCopy {
+        name: "big".into(),
+        state: CopyState::Current,
+        node: "m1".into(),
+        standbys: vec![standby("")],
+        ..VolumeCopy::default()
+    };
+    let away = VolumeCopy {
+        name: BOLD.into(),
+        state: CopyState::Unavailable,
+        node: BOLD.into(),
+        services: vec![BOLD.into()],
+        standbys: vec![standby(BOLD)],
+        backup: Some(BackupStatus { error: BOLD.into(), damage: BOLD.into(), ..BackupStatus::default() }),
+        recovery_error: BOLD.into(),
+        ..VolumeCopy::default()
+    };
+    let page = storage::page(&reports, &[big, away]).0;
+    assert_eq!((page.matches("&lt;b&gt;bold").count(), page.contains("<b>")), (7, false), "{page}");
+    let order = [">Volumes<", ">unavailable<", ">big<", ">1 GiB<", ">w2, 12 s behind<", ">Disks<", ">Images<"];
+    assert!(order.map(|text| page.find(text).expect(text)).is_sorted(), "{page}");
 }
 
 #[test]
