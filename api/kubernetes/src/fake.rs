@@ -11,8 +11,8 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{Endpoint, VirtualIp};
 use skep_proto::model::task::PodRestart;
 use skep_proto::model::{
-    Cluster, Config, ConfigId, Document, DocumentId, Meta, Network, NetworkId, Node, NodeId, Secret, SecretId, Service,
-    ServiceId, ServiceMode, ServiceSpec, Task, TaskId, TaskState, TaskStatus, Timestamp, Version,
+    Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Meta, Network, NetworkId, Node, NodeId, Secret,
+    SecretId, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId, TaskState, TaskStatus, Timestamp, Version,
 };
 
 use crate::kinds::known;
@@ -23,6 +23,7 @@ use crate::view::World;
 pub struct Fake {
     index: u64,
     pub nodes: Vec<Arc<Node>>,
+    pub volumes: Vec<Arc<ClusterVolume>>,
     services: BTreeMap<String, Arc<Service>>,
     tasks: BTreeMap<TaskId, Task>,
     documents: BTreeMap<String, Arc<Document>>,
@@ -266,6 +267,9 @@ impl ClusterState for Fake {
     }
     fn configs(&self) -> Vec<Arc<Config>> {
         self.configs.clone()
+    }
+    fn volumes(&self) -> Vec<Arc<ClusterVolume>> {
+        self.volumes.clone()
     }
     fn document(&self, path: &str) -> Option<Arc<Document>> {
         self.documents.get(path).cloned()

@@ -219,7 +219,7 @@ pub static KINDS: &[Kind] = &[
         "storageclasses",
         "StorageClass",
         GLOBAL,
-        Class::Kept("all volumes are folders of a node"),
+        Class::Kept("only a class with the provisioner skep has one"),
         &["sc"],
         &[],
     ),

@@ -16,6 +16,7 @@ pub mod kube;
 mod placement;
 pub mod plan;
 pub mod problem;
+mod protection;
 pub mod reader;
 pub mod stack;
 pub mod text;

@@ -9,7 +9,9 @@ use skep_backend::state::ClusterState;
 use skep_docker_json::spec::{network, node, service};
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::export::ExportedFile;
-use skep_manifest::plan::{FileSeen, NetworkSeen, Observed, PortSeen, Refusal, ServiceSeen, Wanted, version_of};
+use skep_manifest::plan::{
+    FileSeen, NetworkSeen, Observed, PortSeen, Refusal, ServiceSeen, VolumeSeen, Wanted, version_of,
+};
 use skep_manifest::stack::{Content, STACK_LABEL};
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::container::Driver;
@@ -54,6 +56,11 @@ pub fn observe(
         } else if wanted.services.contains_key(name) {
             observed.foreign.insert(name.clone(), labels.get(STACK_LABEL).cloned().unwrap_or_default());
         }
+    }
+    let used = state.volumes().into_iter();
+    for record in used.filter(|record| record.users.iter().any(|user| observed.services.contains_key(&user.service))) {
+        let (name, node) = (record.name().to_owned(), record.owner.to_string());
+        observed.volumes.push(VolumeSeen { name, node, users: record.users.clone() });
     }
     for found in files(state).into_iter().filter(|file| file.is_part_of(stack)) {
         let name = &found.annotations.name;

@@ -10,6 +10,7 @@ mod build;
 mod buildx;
 mod chaos;
 mod churn;
+mod claims;
 mod client;
 mod clients;
 mod cloned_node;

@@ -75,12 +75,15 @@ impl<'a> Inputs<'a> {
     pub fn read(&self, other: Option<&Value>) -> (Read, usize) {
         let key = |object: &Value| (object["kind"].clone(), object["metadata"]["name"].clone());
         let is_replaced = |object: &Value| other.is_some_and(|other| key(object) == key(other));
-        let known = self.manifests.iter().map(|(document, object)| (Some(&**document), object));
-        let replaced = known.clone().find(|(_, object)| is_replaced(object)).and_then(|(document, _)| document);
-        let all = known.filter(|(_, object)| !is_replaced(object)).chain(other.map(|other| (replaced, other)));
-        let objects: Vec<Value> = all.map(|(document, object)| self.named(document, object)).collect();
+        let stored = self.manifests.iter().map(|(document, object)| (Some(&**document), object));
+        let replaced = stored.clone().find(|(_, object)| is_replaced(object)).and_then(|(document, _)| document);
+        let all = stored.filter(|(_, object)| !is_replaced(object)).chain(other.map(|other| (replaced, other)));
+        let mut objects: Vec<Value> = all.map(|(document, object)| self.named(document, object)).collect();
         let position = objects.len().saturating_sub(1);
-        (objects::read(self.namespace, &objects.iter().collect::<Vec<_>>()), position)
+        let classes = self.world.documents(known("StorageClass"), None);
+        objects.extend(classes.iter().map(|class| prepared(&meta::content(class))));
+        let generations = self.world.generations(self.namespace);
+        (objects::read_with(self.namespace, &objects.iter().collect::<Vec<_>>(), generations), position)
     }
 
     fn named(&self, document: Option<&Document>, object: &Value) -> Value {
@@ -98,6 +101,11 @@ impl<'a> Inputs<'a> {
         let documents = self.manifests.iter().chain(&self.revisions).map(|(document, _)| document);
         documents.chain(&self.others).map(|document| document.id.0).collect()
     }
+}
+
+/// Reads a StorageClass, which belongs to no namespace.
+pub fn read_class(class: &Value) -> Read {
+    objects::read("", &[&prepared(class)])
 }
 
 /// Strips the fields that do not affect the service. Annotations would become service labels, so every apply would

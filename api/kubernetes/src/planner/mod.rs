@@ -6,6 +6,7 @@
 //! from those last applied ([`Applied`]).
 
 mod applied;
+mod claims;
 mod files;
 mod inputs;
 mod names;
@@ -31,7 +32,7 @@ use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
 
 pub use applied::Applied;
-pub use inputs::{Inputs, PROBLEMS};
+pub use inputs::{Inputs, PROBLEMS, read_class};
 pub use plan::plan;
 pub use revisions::missing as missing_revision;
 pub use skep_backend::stacks::Step;
@@ -131,8 +132,11 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
         planned.insert(made);
     }
     let networks: Vec<u128> = world.0.networks().iter().map(|network| network.id.0).collect();
+    let classes = world.documents(crate::kinds::known("StorageClass"), None);
+    let classes: Vec<(u128, u64)> = classes.iter().map(|class| (class.id.0, class.meta.version.0)).collect();
+    let records_claims = world.records_claims();
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
-        networks.hash(&mut hasher);
+        (&networks, &classes, records_claims).hash(&mut hasher);
         (namespace, hasher.finish())
     };
     hashers.into_iter().filter(|(namespace, _)| planned.contains(namespace)).map(finish).collect()

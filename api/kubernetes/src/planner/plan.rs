@@ -36,13 +36,15 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
         plan.end(inputs);
         return plan;
     }
+    plan.claims(inputs);
     plan.revisions(inputs);
     plan.orphans(inputs);
     let (read, _) = inputs.read(None);
     let mut problems: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
     read.problems.iter().for_each(|problem| problems.entry(problem.object).or_default().push(&problem.message));
     for (position, messages) in &problems {
-        let (document, object) = &inputs.manifests[*position];
+        // Classes follow the manifests.
+        let Some((document, object)) = inputs.manifests.get(*position) else { continue };
         if object["kind"].as_str().and_then(kinds::named).is_some_and(kinds::Kind::is_workload) {
             plan.problem(inputs, document, object, Some(&messages.join("; ")));
         }

@@ -14,48 +14,50 @@ impl World {
     pub fn claims(&self, namespace: Option<&str>) -> Vec<Value> {
         let kind = known("PersistentVolumeClaim");
         let stored = self.documents(kind, namespace);
-        let mut found: Vec<Value> = stored.iter().map(|document| bound(meta::stored(document))).collect();
+        let mut found: Vec<Value> = stored.iter().map(|document| self.bound(meta::stored(document))).collect();
         for set in self.documents(known("StatefulSet"), namespace) {
             let is_free = |claim: &Value| {
                 let name = claim["metadata"]["name"].as_str().unwrap_or_default();
                 self.document(kind, set.namespace(), name).is_none()
             };
-            found.extend(self.of_members(&set).into_iter().filter(is_free));
+            found.extend(
+                self.claims_of_members(&set, u64::MAX).into_iter().filter(is_free).map(|claim| self.bound(claim)),
+            );
         }
         found
     }
 
-    /// A claim for each member and template of a StatefulSet.
-    fn of_members(&self, set: &Document) -> Vec<Value> {
+    /// A claim for each member and template of a StatefulSet, for `most` members at most.
+    pub fn claims_of_members(&self, set: &Document, most: u64) -> Vec<Value> {
         let object = meta::content(set);
         let running = self.service_of(set).and_then(|service| match service.spec.mode {
             ServiceMode::Replicated { replicas } => Some(replicas),
             _ => None,
         });
-        let members = running.or_else(|| object["spec"]["replicas"].as_u64()).unwrap_or(0);
+        let members = running.or_else(|| object["spec"]["replicas"].as_u64()).unwrap_or(0).min(most);
         let templates = object.pointer(TEMPLATES).and_then(Value::as_array).cloned().unwrap_or_default();
         let claim = |(number, template, member): (usize, &Value, u64)| {
             let name = format!("{}-{}-{member}", template["metadata"]["name"].as_str().unwrap_or_default(), set.name());
             let mut labels = object["spec"]["selector"]["matchLabels"].as_object().cloned().unwrap_or_default();
             labels.extend(template["metadata"]["labels"].as_object().cloned().unwrap_or_default());
             let id = set.id.0 ^ (u128::from(member) << 16) ^ (number as u128 + 1);
-            bound(json!({"metadata": {"name": name, "namespace": set.namespace(), "labels": labels, "uid": uid(id),
+            json!({"metadata": {"name": name, "namespace": set.namespace(), "labels": labels, "uid": uid(id),
                 "resourceVersion": set.meta.version.0.to_string(), "creationTimestamp": time(set.meta.created_at)},
-                "spec": template["spec"]}))
+                "spec": template["spec"]})
         };
         let all = templates.iter().enumerate().flat_map(|(number, t)| (0..members).map(move |m| (number, t, m)));
         all.map(claim).collect()
     }
-}
 
-/// The volume is made by the node that uses it first, so there is always one.
-fn bound(mut claim: Value) -> Value {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (namespace, name) = (text(&claim["metadata"]["namespace"]), text(&claim["metadata"]["name"]));
-    claim["spec"]["volumeName"] = json!(format!("{namespace}_{name}"));
-    claim["status"] = json!({"phase": "Bound", "accessModes": claim["spec"]["accessModes"],
+    /// The volume is made by the node that uses it first, so there is always one.
+    fn bound(&self, mut claim: Value) -> Value {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (namespace, name) = (text(&claim["metadata"]["namespace"]), text(&claim["metadata"]["name"]));
+        claim["spec"]["volumeName"] = json!(self.volume_of_claim(&namespace, &name));
+        claim["status"] = json!({"phase": "Bound", "accessModes": claim["spec"]["accessModes"],
         "capacity": {"storage": claim["spec"]["resources"]["requests"]["storage"]}});
-    claim
+        claim
+    }
 }
 
 /// Adds a claim to a StatefulSet's pod for each mount that has no volume in the template.

@@ -1,7 +1,10 @@
-//! Events, derived from task states. Nothing is stored; the same state yields the same events.
+//! Events, derived from the states of tasks and volumes. Nothing is stored; the same state yields the same events.
+
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_proto::model::{ServiceMode, Task, TaskState, Timestamp, Version};
+use skep_proto::model::transfer::MoveFailure;
+use skep_proto::model::{ClusterVolume, ServiceMode, Task, TaskState, Timestamp, Version};
 
 use super::World;
 use super::meta::{time, uid};
@@ -32,6 +35,7 @@ impl World {
         let mut found: Vec<Value> = tasks.iter().flat_map(|(task, origin)| self.of_task(task, origin)).collect();
         found.extend(self.problems(namespace));
         found.extend(self.rollouts(namespace));
+        found.extend(self.of_claims(namespace));
         found
     }
 
@@ -90,6 +94,26 @@ impl World {
         self.documents(kind, namespace).into_iter().filter_map(show_one).flatten().flatten().collect()
     }
 
+    /// What has failed for the volumes of claims.
+    fn of_claims(&self, namespace: Option<&str>) -> Vec<Value> {
+        let records = self.0.volumes();
+        let failing = records.iter().map(|record| (record.name(), (record, failures(record))));
+        let failing: BTreeMap<_, _> = failing.filter(|(_, (_, failures))| !failures.is_empty()).collect();
+        let mut events = Vec::new();
+        for claim in if failing.is_empty() { Vec::new() } else { self.claims(namespace) } {
+            let Some((record, failures)) = claim["spec"]["volumeName"].as_str().and_then(|name| failing.get(name))
+            else {
+                continue;
+            };
+            let meta = &claim["metadata"];
+            let object = json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1", "name": meta["name"],
+                "namespace": meta["namespace"], "uid": meta["uid"]});
+            let event = |&(reason, message, at)| show(&object, reason, message, (at, record.meta.version), record.id.0);
+            events.extend(failures.iter().map(event));
+        }
+        events
+    }
+
     /// What keeps the planner from making the service of a workload.
     fn problems(&self, namespace: Option<&str>) -> Vec<Value> {
         let prefix = namespace.map_or_else(|| format!("{PROBLEMS}/"), |namespace| format!("{PROBLEMS}/{namespace}/"));
@@ -109,6 +133,21 @@ impl World {
         };
         self.0.documents(&prefix).into_iter().filter_map(show).collect()
     }
+}
+
+/// Reasons, messages and times. The lengths of the reasons differ, since the uid of an event depends on that.
+fn failures(record: &ClusterVolume) -> Vec<(&'static str, &str, Timestamp)> {
+    let history = record.backups.as_ref();
+    let failures = [
+        ("FailedBackup", history.and_then(|history| history.failure.as_ref())),
+        ("FailedMove", record.failure.as_ref()),
+        ("FailedRecovery", record.recovery_failure.as_ref()),
+    ];
+    let failures = failures.into_iter().filter_map(|(reason, failure)| {
+        failure.map(|MoveFailure { reason: message, at, .. }| (reason, message.as_str(), *at))
+    });
+    let damaged = history.filter(|history| !history.damage.is_empty());
+    failures.chain(damaged.map(|history| ("FailedVerification", &*history.damage, history.verified_at))).collect()
 }
 
 fn show(object: &Value, reason: &str, message: &str, (at, version): (Timestamp, Version), id: u128) -> Value {

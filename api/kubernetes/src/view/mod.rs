@@ -7,12 +7,14 @@
 //! | `run.rs` | runs of CronJobs as Jobs |
 //! | `pod.rs`, `template.rs` | tasks as pods |
 //! | `claim.rs` | claims, those of StatefulSets' members included |
+//! | `generation.rs` | which volume a claim has |
 //! | `service.rs`, `endpoints.rs` | Services, and the pods behind them |
 //! | `node.rs`, `namespace.rs`, `event.rs` | nodes, stacks, and what happened |
 
 pub mod claim;
 pub mod endpoints;
 pub mod event;
+mod generation;
 pub mod hidden;
 pub mod image;
 pub mod meta;

@@ -148,7 +148,9 @@ impl Affected {
             "Service" | "Endpoints" | "EndpointSlice" if of.is_workload() || is_service => {
                 self.namespaces.insert(namespace);
             }
-            "Event" if of.is_workload() => drop(self.namespaces.insert(namespace)),
+            "Event" if of.is_workload() || of.kind == "PersistentVolumeClaim" => {
+                self.namespaces.insert(namespace);
+            }
             "PersistentVolumeClaim" if of.kind == "StatefulSet" => drop(self.namespaces.insert(namespace)),
             "Job" if of.kind == "CronJob" => drop(self.namespaces.insert(namespace)),
             "ReplicaSet" if of.kind == "Deployment" => {

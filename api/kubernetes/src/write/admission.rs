@@ -1,11 +1,13 @@
 //! Admission: checks an object's schema, its name, and whether skep can use it.
 
 use serde_json::Value;
+use skep_manifest::kube::PROVISIONER;
 use skep_manifest::kube::objects::{Finding, Read};
+use skep_proto::model::protection::is_reserved;
 
 use crate::kinds::{Class, Kind};
 use crate::options::Validation;
-use crate::planner::Inputs;
+use crate::planner::{Inputs, read_class};
 use crate::refusal::Refusal;
 use crate::schema::check;
 use crate::view::World;
@@ -83,17 +85,22 @@ pub fn admit(
             }
         }
     }
-    if let Class::Kept(reason) = kind.class {
+    let is_own_class = kind.kind == "StorageClass" && object["provisioner"] == PROVISIONER;
+    if let (Class::Kept(reason), false) = (kind.class, is_own_class) {
         return Ok(vec![format!("the {} is kept without an effect: {reason}", kind.kind)]);
     }
     let is_read =
         kind.is_workload() || matches!(kind.kind, "Service" | "ConfigMap" | "Secret" | "PersistentVolumeClaim");
     let is_revision = crate::view::revision::owner(object).is_some() && kind.kind == "ReplicaSet";
-    if !is_read || is_revision {
+    if !(is_read || is_own_class) || is_revision {
         return Ok(Vec::new());
     }
     let inputs = Inputs::of(world, namespace);
-    let (read, position) = inputs.read(Some(object));
+    let read_with = |object: &Value| match is_own_class {
+        true => (read_class(object), 0),
+        false => inputs.read(Some(object)),
+    };
+    let (read, position) = read_with(object);
     let is_own = |finding: &&Finding| finding.object == position && !finding.is_missing;
     let problems = read.problems.iter().filter(is_own);
     let causes: Vec<(String, String)> =
@@ -112,7 +119,7 @@ pub fn admit(
     let mut found = warnings((read, position));
     // Each warning is reported once, not on every change of the object.
     if let Some(old) = old.filter(|_| !found.is_empty()) {
-        let known = warnings(inputs.read(Some(old)));
+        let known = warnings(read_with(old));
         found.retain(|warning| !known.contains(warning));
     }
     Ok(found)
@@ -125,9 +132,19 @@ fn data_bytes(kind: &Kind, object: &Value) -> usize {
     data.chain(texts("binaryData").map(decoded)).sum()
 }
 
-/// A field without what typed clients add to it or drop from it.
+/// A field without what typed clients add to it or drop from it, and without the backups and standbys of claim
+/// templates, which may change.
 fn essence(field: Option<&Value>) -> Option<Value> {
-    let mut field = without_empty(field?);
+    let mut field = field?.clone();
+    let claims = field.as_array_mut().into_iter().flatten();
+    for metadata in claims.filter_map(|claim| claim.get_mut("metadata")?.as_object_mut()) {
+        let mut annotations = metadata.remove("annotations").unwrap_or_default();
+        annotations.as_object_mut().into_iter().for_each(|all| all.retain(|key, _| !is_reserved(key)));
+        if annotations.as_object().is_some_and(|all| !all.is_empty()) {
+            metadata.insert("annotations".to_owned(), annotations);
+        }
+    }
+    let mut field = without_empty(&field);
     for claim in field.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
         claim.retain(|key, _| !["apiVersion", "kind", "status"].contains(&key.as_str()));
     }

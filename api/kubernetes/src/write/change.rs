@@ -188,11 +188,6 @@ pub fn clean(kind: &Kind, object: &mut Value) {
                 spec.remove("selector");
             }
         }
-        "PersistentVolumeClaim" => {
-            if let Some(spec) = object["spec"].as_object_mut() {
-                spec.remove("volumeName");
-            }
-        }
         "Namespace" => {
             if let Some(map) = object.as_object_mut() {
                 map.remove("spec");

@@ -5,6 +5,7 @@ use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::role::Role;
 use skep_proto::model::{Document, TaskState};
 
+use super::claim;
 use super::object::to_document;
 use super::store::{Answer, Decision, Store, Write};
 use crate::kinds::Class;
@@ -39,6 +40,12 @@ pub fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result
     }
     if *propagation == Propagation::Foreground && kind.is_workload() && kind.kind != "Pod" {
         warnings.push("the pods stop in the background, after the workload is gone".to_owned());
+    }
+    if kind.kind == "PersistentVolumeClaim" {
+        claim::check_unused(world, namespace, name)?;
+    }
+    if kind.kind == "StorageClass" {
+        warnings.extend(claim::left_unprotected(world, &live));
     }
     let orphans = *propagation == Propagation::Orphan && kind.kind != "Pod";
     let write = match (kind.kind, &document) {

@@ -3,6 +3,7 @@
 
 mod admission;
 mod change;
+mod claim;
 mod defaults;
 mod delete;
 mod docker;

@@ -8,7 +8,7 @@ use skep_proto::model::{Document, DocumentId, Meta};
 
 use super::change::{Change, PatchKind, changed, check_version, clean, name_of, set_generation};
 use super::store::{Decision, Write};
-use super::{admission, defaults, docker, node, operate};
+use super::{admission, claim, defaults, docker, node, operate};
 use crate::kinds::{Class, Kind, known};
 use crate::options::{Validation, WriteOptions};
 use crate::patch;
@@ -62,6 +62,9 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
         && live.as_ref().is_none_or(|live| live["spec"]["clusterIP"] != *address)
     {
         warnings.push("spec.clusterIP: the cluster chooses virtual addresses: this one is left out".to_owned());
+    }
+    if kind.kind == "PersistentVolumeClaim" {
+        warnings.extend(claim::bind(world, namespace, &name, &mut object)?);
     }
     clean(kind, &mut object);
     defaults::add(kind.kind, &mut object);

@@ -1,5 +1,7 @@
 //! Requests against a cluster in memory that records its writes.
 
+mod claims;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
@@ -75,6 +77,7 @@ async fn store(fake: &mut Fake, role: Role, method: &str, uri: &str, body: &Valu
                 fake.apply(Step::Put(Draft::new(Some(&document), document.path.clone(), document.content.clone())))
             }
             Write::UpdateService(id, at, spec) => fake.apply(Step::UpdateService(id, at, *spec)),
+            Write::RemoveDocument(id, at) => fake.apply(Step::RemoveDocument(id, at)),
             other => panic!("{other:?}"),
         }
     }
@@ -110,7 +113,9 @@ fn collection(kind: &Kind) -> String {
 /// A node, the Deployment `web` with a pod, and the service `shop_db` of docker.
 async fn shop() -> Fake {
     let mut fake = Fake::default();
-    fake.nodes = skep_backend::state::testing::World::new(&["m1"]).nodes.into_iter().map(Arc::new).collect();
+    let mut node = skep_backend::state::testing::World::new(&["m1"]).nodes.remove(0);
+    node.description.cluster_version = u32::MAX;
+    fake.nodes = vec![Arc::new(node)];
     for (kind, name) in [("Namespace", "shop"), ("Deployment", "web"), ("Deployment", "db")] {
         store(&mut fake, Role::Admin, "POST", &collection(known(kind)), &example(known(kind), name)).await;
     }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use skep_proto::model::container::{Driver, VolumeOptions};
 use skep_proto::model::network::IpamConfig;
+use skep_proto::model::protection::is_reserved;
 use skep_proto::model::{Annotations, NetworkSpec, addressing};
 
 use super::service::service_name;
@@ -239,6 +240,15 @@ pub fn read_volumes(declared: &[Entry], stack: &str, problems: &mut Problems) ->
             }
         }
         let default = if external { entry.key.clone() } else { format!("{stack}_{}", entry.key) };
+        let location = entry.value.get("labels").map_or(entry.location, |labels| labels.location);
+        if let Some(key) = labels.keys().find(|key| external && is_reserved(key)) {
+            let name = name.as_ref().unwrap_or(&default);
+            let text =
+                format!("an external volume gets no labels from a file: use `skep volume set {name} {key}=VALUE`");
+            problems.add(location, text);
+        } else if let Err(why) = crate::protection::read(&labels) {
+            problems.add(location, why);
+        }
         let has_driver = !driver.name.is_empty() || !driver.options.is_empty();
         if has_driver && driver.name.is_empty() {
             driver.name = "local".into();

@@ -8,6 +8,7 @@ pub use skep_proto::labels::OBJECT_LABEL;
 use skep_proto::model::FileKind;
 use skep_proto::model::container::{ConfigReference, ContainerSpec, FileTarget, SecretReference};
 use skep_proto::model::pod::PortRedirect;
+use skep_proto::model::protection::is_reserved;
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PortConfig, PublishMode};
 use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
 use skep_proto::model::{Annotations, ConfigId, Labels, SecretId, ServiceSpec, TaskSpec};
@@ -36,6 +37,7 @@ pub fn parts(objects: &Objects, stack: &str, problems: &mut Problems) -> Parts {
         uses: Uses::default(),
         parts: Parts::default(),
     };
+    objects.check_claims(stack, problems);
     let mut selected = BTreeSet::new();
     for workload in &objects.workloads {
         build.workload(workload, &mut selected, problems);
@@ -108,7 +110,7 @@ impl Build<'_> {
                 Kind::Pod => meta.name.clone(),
                 _ => "{{.Task.Name}}".to_owned(),
             },
-            own_claims: workload.claims.clone(),
+            own_claims: &workload.claims,
             spent: Cell::new(0),
         };
         self.uses.names.clear();
@@ -178,7 +180,9 @@ impl Build<'_> {
     fn labels(&self, workload: &Workload, image: String) -> Labels {
         let meta = &workload.meta;
         let own = meta.labels.iter().chain(&meta.annotations).filter(|(key, _)| !extension::is_ours(key));
-        let own = own.map(|(key, value)| (key.clone(), value.clone()));
+        // The hooks of backups; mistakes among them are reported for the service.
+        let hooks = workload.template.meta.annotations.iter().filter(|(key, _)| is_reserved(key));
+        let own = own.chain(hooks).map(|(key, value)| (key.clone(), value.clone()));
         let object = (!meta.is_docker()).then(|| {
             let object = format!("{} {}/{}", workload.kind.as_str(), meta.namespace, meta.name);
             (OBJECT_LABEL.to_owned(), object)

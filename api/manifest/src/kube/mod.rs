@@ -11,6 +11,7 @@
 mod absent;
 mod build;
 mod claim;
+mod class;
 mod data;
 pub mod earlier;
 pub mod export;
@@ -26,6 +27,8 @@ mod unread_keys;
 mod workload;
 
 #[cfg(test)]
+mod claim_tests;
+#[cfg(test)]
 mod fuzz;
 #[cfg(test)]
 pub mod recorded;
@@ -35,6 +38,8 @@ mod tests;
 use super::yaml::Node;
 
 pub use build::OBJECT_LABEL;
+pub use claim::{generation as claim_generation, volume as claim_volume};
+pub use class::PROVISIONER;
 pub use extension::NAME as NAME_ANNOTATION;
 
 /// Whether a document is a Kubernetes object: it has `apiVersion` and `kind`.

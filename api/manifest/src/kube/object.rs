@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use skep_proto::model::FileKind;
+use skep_proto::model::{FileKind, Labels};
 
 use super::claim::{self, Claim};
+use super::class::{self, PROVISIONER};
 use super::data::{self, Data};
 use super::meta;
 use super::service::{self, Service};
@@ -20,6 +21,10 @@ pub struct Objects {
     data: BTreeMap<(FileKind, String, String), Data>,
     /// By namespace and name.
     claims: BTreeMap<(String, String), Claim>,
+    /// The labels that skep's StorageClasses give to volumes, by name.
+    pub classes: BTreeMap<String, Labels>,
+    /// For the objects of one namespace: the generations of volumes that the cluster has chosen, by claim.
+    pub generations: BTreeMap<String, u32>,
     /// In the order of the files.
     pub services: Vec<Service>,
     /// In the order of the files.
@@ -35,7 +40,7 @@ const IGNORED: [(&str, &str); 12] = [
     ("ClusterRoleBinding", "there is no API server that tasks could ask"),
     ("PodDisruptionBudget", "update_config and drain decide how many tasks stop at a time"),
     ("PriorityClass", "no task is ended to make room for another"),
-    ("StorageClass", "all volumes are folders of a node"),
+    ("StorageClass", "only a class with the provisioner skep has an effect"),
     ("PersistentVolume", "volumes are made by the node that needs them: use hostPath for an existing path"),
     ("LimitRange", "set resources of the containers"),
     ("ResourceQuota", "nothing limits what a stack uses as a whole"),
@@ -88,6 +93,13 @@ impl Objects {
                 self.expect(&version, "v1", node, problems);
                 let meta = meta::read(metadata, location, true, problems);
                 self.read_plain(&kind, node, meta, problems);
+            }
+            "StorageClass" if word("provisioner") == PROVISIONER => {
+                self.expect(&version, "storage.k8s.io/v1", node, problems);
+                let meta = meta::read(metadata, location, true, problems);
+                if self.classes.insert(meta.name.clone(), class::read(node, &meta, problems)).is_some() {
+                    problems.add(meta.location, format!("the StorageClass {} is declared twice", meta.name));
+                }
             }
             _ => {
                 let advice =
@@ -143,8 +155,16 @@ impl Objects {
         self.data.get(&(kind, namespace.to_owned(), name.to_owned()))
     }
 
-    pub fn has_claim(&self, namespace: &str, name: &str) -> bool {
-        self.claims.contains_key(&(namespace.to_owned(), name.to_owned()))
+    pub fn claim(&self, namespace: &str, name: &str) -> Option<&Claim> {
+        self.claims.get(&(namespace.to_owned(), name.to_owned()))
+    }
+
+    pub fn claims(&self, namespace: &str) -> impl Iterator<Item = &Claim> {
+        self.all_claims().filter(move |claim| claim.meta.namespace == namespace)
+    }
+
+    pub fn all_claims(&self) -> impl Iterator<Item = &Claim> {
+        self.claims.values()
     }
 
     /// The namespaces of the workloads.

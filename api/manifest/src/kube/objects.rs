@@ -3,6 +3,7 @@
 //! Unlike files, objects may come in any order: an object may refer to others that do not exist yet. So each problem says
 //! which object and field it is about, and whether something is only missing.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use serde_json::Value;
@@ -37,9 +38,15 @@ pub struct Finding {
 
 /// Reads all objects as the stack of this name.
 pub fn read(stack: &str, objects: &[&Value]) -> Read {
+    read_with(stack, objects, BTreeMap::new())
+}
+
+/// As [`read`], with the generations of the volumes of claims, by name. A claim that is not named has the first.
+pub fn read_with(stack: &str, objects: &[&Value], generations: BTreeMap<String, u32>) -> Read {
     let mut problems = Problems::of_separate_files();
     let mut fields = vec![String::new()];
     let mut found = Objects::default();
+    found.generations = generations;
     for object in objects {
         let file = problems.file("", "");
         found.read(&to_node(object, file, &mut String::new(), &mut fields), &mut problems);

@@ -26,7 +26,7 @@ pub fn nodes(spec: &Value, nodes: &[Value]) -> Vec<String> {
 }
 
 /// Joins names: `a`, `a or b`, `a, b or c`, `a, b and 20 more`.
-fn listed(names: &[String], word: &str) -> String {
+pub fn listed(names: &[String], word: &str) -> String {
     match names {
         [] => String::new(),
         [name] => name.clone(),
@@ -85,7 +85,7 @@ fn of_mount(mount: &Value, nodes: &[String]) -> String {
         Some("tmpfs") => "in memory".to_owned(),
         _ if options["Scratch"] == true => "a volume of the task, removed with it".to_owned(),
         _ if source.is_empty() => "a new volume for each task".to_owned(),
-        _ => format!("volume {source}"),
+        _ => format!("volume {source}{}", super::volumes::protection(mount)),
     };
     format!("mount {target}: {what}{}", if mount["ReadOnly"] == true { ", read-only" } else { "" })
 }

@@ -79,6 +79,9 @@ pub fn shown(path: &[String]) -> String {
     let words: Vec<&str> = path.iter().map(String::as_str).collect();
     let rest = match words.as_slice() {
         ["TaskTemplate", "ContainerSpec", "Labels", rest @ ..] => return format!("container label {}", rest.join(".")),
+        ["TaskTemplate", "ContainerSpec", "Mounts", target, "VolumeOptions", "Labels", key] => {
+            return format!("volume at {target}, label {key}");
+        }
         ["Labels", rest @ ..] => return format!("label {}", rest.join(".")),
         ["TaskTemplate", "ContainerSpec", "Env", rest @ ..] => return format!("variable {}", rest.join(".")),
         ["TaskTemplate", "ContainerSpec", rest @ ..]

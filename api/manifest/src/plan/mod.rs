@@ -21,6 +21,7 @@ mod ports;
 #[cfg(test)]
 mod tests;
 mod text;
+mod volumes;
 mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +34,7 @@ pub use canonical::{canonical, full_image, plain};
 pub use diff::{Field, at, diff, shown, value_shown};
 pub use images::each_image;
 pub use memory::{attempted, remembered};
-pub use observed::{FileSeen, NetworkSeen, Observed, PortSeen, ServiceSeen};
+pub use observed::{FileSeen, NetworkSeen, Observed, PortSeen, ServiceSeen, VolumeSeen};
 pub use text::{Change, Report};
 pub use wanted::{FileWanted, Wanted};
 
@@ -171,6 +172,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
         _ => None,
     });
     plan.notes.extend(specs.filter_map(|(name, spec)| describe::one_writer(name, spec)));
+    plan.notes.extend(plan.steps.iter().flat_map(|step| volumes::notes(step, observed)));
     plan
 }
 

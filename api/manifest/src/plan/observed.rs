@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use skep_proto::model::FileKind;
+use skep_proto::model::volume::VolumeUser;
 
 use super::Wanted;
 
@@ -32,6 +33,16 @@ pub struct Observed {
     pub nodes: Vec<Value>,
     /// Secrets and configs that revisions need, by name.
     pub held: BTreeSet<(FileKind, String)>,
+    /// The current copies of the volumes that the stack's services have used.
+    pub volumes: Vec<VolumeSeen>,
+}
+
+#[derive(Debug, Clone)]
+pub struct VolumeSeen {
+    pub name: String,
+    /// Id.
+    pub node: String,
+    pub users: Vec<VolumeUser>,
 }
 
 #[derive(Debug, Clone)]

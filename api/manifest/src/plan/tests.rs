@@ -312,3 +312,56 @@ fn a_service_of_kubectl_is_not_changed() {
         `kubectl -n demo delete --cascade=orphan deployment web`";
     assert_eq!(refused.refusals, [Refusal { about: "demo_web".into(), message: message.into() }]);
 }
+
+const DATABASE: &str = "services: {db: {image: x, volumes: ['data:/v'], deploy: {}}}\nvolumes: {data: {}}\n";
+
+#[test]
+fn a_change_of_backups_and_standbys_restarts_nothing() {
+    let protected = DATABASE.replace("data: {}", "data: {labels: {skep.backup: '@daily', skep.standby: 2}}");
+    let created = plan(&wanted(&protected), &Observed::default(), PRUNE).to_string();
+    assert!(created.contains("mount /v: volume demo_data, backups at @daily, 2 standbys\n"), "{created}");
+    let (_, observed) = applied(DATABASE);
+    assert_eq!(
+        plan(&wanted(&protected), &observed, PRUNE).to_string(),
+        "~ change service demo_db\n    volume at /v, label skep.backup: (none) -> @daily\n    \
+         volume at /v, label skep.standby: (none) -> 2\n\
+         note: service demo_db: only the backups or standbys of its volumes change; no task is restarted\n\
+         stack demo: 1 to change\n"
+    );
+    assert_eq!(plan(&wanted(&protected.replace("image: x", "image: y")), &observed, PRUNE).notes, [""; 0]);
+}
+
+#[test]
+fn a_claim_that_several_containers_mount_changes_its_backups_without_a_restart() {
+    let mounts = "image: x, volumeMounts: [{name: d, mountPath: /d}]";
+    let pod = format!(
+        "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {{name: d}}\nspec: {{}}\n---\n\
+         apiVersion: v1\nkind: Pod\nmetadata: {{name: db}}\nspec:\n  containers: [{{name: a, {mounts}}}, {{name: b, {mounts}}}]\n  \
+         volumes: [{{name: d, persistentVolumeClaim: {{claimName: d}}}}]\n"
+    );
+    let protected = wanted(&pod.replace("{name: d}", "{name: d, annotations: {skep.standby: '1'}}"));
+    let changed = plan(&protected, &applied(&pod).1, PRUNE);
+    assert!(changed.to_string().contains("no task is restarted"), "{changed}");
+}
+
+#[test]
+fn a_constraint_that_moves_a_volume_says_so() {
+    let (_, mut observed) = applied(DATABASE);
+    let node = |name: &str| json!({"ID": name, "Description": {"Hostname": name}, "Spec": {"Availability": "active"}, "Status": {"State": "ready"}});
+    observed.nodes = vec![node("w1"), node("w2"), node("w3")];
+    let users = vec![skep_proto::model::volume::VolumeUser { service: "demo_db".into(), slot: 1 }];
+    observed.volumes.push(VolumeSeen { name: "demo_data".into(), node: "w1".into(), users });
+    let notes = |constraint: &str, labels: &str| {
+        let deploy =
+            format!("deploy: {{placement: {{constraints: ['node.hostname{constraint}']}}, labels: [{labels}]}}");
+        plan(&wanted(&DATABASE.replace("deploy: {}", &deploy)), &observed, PRUNE).notes.concat()
+    };
+    let start = "node w1 does not satisfy the constraints of demo_db: the volume demo_data";
+    assert_eq!(notes("!=w1", ""), format!("{start} will move to w2 or w3"));
+    assert_eq!(notes("==w9", ""), format!("{start} cannot move, because no other node does"));
+    assert_eq!(
+        notes("!=w1", "skep.volume-policy=stay"),
+        format!("{start} stays there, because of skep.volume-policy=stay")
+    );
+    assert_eq!(notes("!=w2", ""), "");
+}

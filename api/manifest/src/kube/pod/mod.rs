@@ -34,6 +34,7 @@ pub use pull::is_credentials;
 pub use resources::{Amount, PLAIN_DOMAIN};
 
 use super::build::Uses;
+use super::claim::Claim;
 use super::extension;
 use super::meta::{self, Meta};
 use super::object::Objects;
@@ -74,13 +75,17 @@ pub struct Context<'a> {
     pub meta: &'a Meta,
     /// The name of a pod; a template if each pod has another name.
     pub pod_name: String,
-    /// Names of claims that each pod of a StatefulSet has for itself.
-    pub own_claims: Vec<String>,
+    /// Templates of claims that each pod of a StatefulSet has for itself.
+    pub own_claims: &'a [Claim],
     /// Bytes that the pod has spent.
     pub spent: Cell<usize>,
 }
 
 impl Context<'_> {
+    fn own_claim(&self, name: &str) -> Option<&Claim> {
+        self.own_claims.iter().find(|claim| claim.meta.name == name)
+    }
+
     /// Spends bytes before they are copied into the pod. False, with a problem, when the pod would be too large.
     #[must_use]
     pub fn spend(&self, bytes: usize, location: SourceLocation, problems: &mut Problems) -> bool {

@@ -11,6 +11,7 @@ use super::files::{File, downward, of_data, projected, relative};
 use super::{Context, quantity};
 use crate::decode::{boolean, entries, items, text, unknown_key};
 use crate::kube::build::Uses;
+use crate::kube::claim::Claim;
 use crate::kube::unread_keys::UnreadKeys;
 use crate::problem::{Problems, SourceLocation};
 use crate::stack::DeclaredVolume;
@@ -69,11 +70,7 @@ pub fn read(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Volu
     let mut volumes = Volumes::default();
     for item in items(node, "volumes", problems) {
         // `volumeClaimTemplates` override volumes with the same name (apps/v1).
-        if item
-            .get("name")
-            .and_then(|name| name.as_text())
-            .is_some_and(|name| context.own_claims.iter().any(|own| own == name))
-        {
+        if item.get("name").and_then(|name| name.as_text()).is_some_and(|name| context.own_claim(name).is_some()) {
             continue;
         }
         let (mut name, mut found) = (String::new(), None);
@@ -194,31 +191,32 @@ fn claim(node: &Node, context: &Context<'_>, declared: &mut Vec<DeclaredVolume>,
             _ => unknown_key(field, "persistentVolumeClaim", &["claimName", "readOnly"], problems),
         }
     }
-    if !context.objects.has_claim(&context.owner.namespace, &name) {
+    let Some(claim) = context.objects.claim(&context.owner.namespace, &name) else {
         problems.add_missing(
             node.location,
             format!("there is no PersistentVolumeClaim {name:?}: apply it together with this"),
         );
         return Volume::Nothing;
-    }
-    let (mut mount, volume) = of_claim(&name, context);
+    };
+    let source = context.objects.volume_of(context.stack, &context.owner.namespace, &name);
+    let (mut mount, volume) = of_claim(claim, source, context);
     mount.read_only = read_only;
     declared.push(volume);
     Volume::Mount(Box::new(mount))
 }
 
 /// The mount of a claim, and its volume.
-fn of_claim(name: &str, context: &Context<'_>) -> (Mount, DeclaredVolume) {
-    let stack = context.stack;
-    let volume = super::super::build::cluster_name(stack, &context.owner.namespace, name);
+fn of_claim(claim: &Claim, volume: String, context: &Context<'_>) -> (Mount, DeclaredVolume) {
+    let mut labels = context.objects.protection_of(claim);
+    labels.insert(crate::stack::STACK_LABEL.to_owned(), context.stack.to_owned());
     let options = VolumeOptions {
-        labels: [(crate::stack::STACK_LABEL.to_owned(), stack.to_owned())].into(),
+        labels,
         // In Docker, a volume of the same name is a different one on each node.
         pinned: !context.owner.is_docker(),
         ..VolumeOptions::default()
     };
     let mount = Mount { volume: Some(options.clone()), ..mount(MountKind::Volume, volume.clone()) };
-    (mount, DeclaredVolume { key: name.to_owned(), name: volume, options: Some(options) })
+    (mount, DeclaredVolume { key: claim.meta.name.clone(), name: volume, options: Some(options) })
 }
 
 fn nfs(node: &Node, context: &Context<'_>, declared: &mut Vec<DeclaredVolume>, problems: &mut Problems) -> Volume {
@@ -263,34 +261,23 @@ impl Volumes {
         for item in items(node, "volumeMounts", problems) {
             let Some(requested) = VolumeMount::read(item, problems) else { continue };
             let name = &requested.name;
-            if !context.spend(
-                self.volumes.get(name).map_or(0, |volume| requested.cost(volume)),
-                item.location,
-                problems,
-            ) {
+            if !self.volumes.contains_key(name)
+                && let Some(claim) = context.own_claim(name)
+            {
+                let source = context.objects.volumes_of_members(context.stack, context.owner, name);
+                let (mount, volume) = of_claim(claim, source, context);
+                self.declared.push(volume);
+                self.volumes.insert(name.clone(), Volume::Mount(Box::new(mount)));
+            }
+            let Some(volume) = self.volumes.get(name) else {
+                problems
+                    .add(item.location, format!("the pod has no volume with the name {name:?}: add it under volumes"));
+                continue;
+            };
+            if !context.spend(requested.cost(volume), item.location, problems) {
                 return;
             }
-            let volume = match self.volumes.get(name) {
-                Some(volume) => volume.clone(),
-                None if context.own_claims.contains(name) => {
-                    let (mut mount, mut volume) = of_claim(name, context);
-                    // Each pod has its own volume with Kubernetes' name for it: CLAIM-SET-ORDINAL.
-                    mount.source = format!("{}-{}-{{{{.Task.Ordinal}}}}", mount.source, context.owner.name);
-                    volume.name.clone_from(&mount.source);
-                    if !self.declared.iter().any(|known| known.name == volume.name) {
-                        self.declared.push(volume);
-                    }
-                    Volume::Mount(Box::new(mount))
-                }
-                None => {
-                    problems.add(
-                        item.location,
-                        format!("the pod has no volume with the name {name:?}: add it under volumes"),
-                    );
-                    continue;
-                }
-            };
-            match volume {
+            match volume.clone() {
                 Volume::Nothing => {}
                 Volume::Mount(mount) => container.mounts.extend(requested.apply(*mount, gid, item.location, problems)),
                 Volume::Files(files) => requested.files(&files, gid, container, uses, context, problems),
@@ -355,7 +342,8 @@ impl VolumeMount {
         match volume {
             Volume::Mount(mount) => {
                 let options = mount.volume.iter().flat_map(|volume| &volume.driver).flat_map(|driver| &driver.options);
-                mount.source.len() + options.map(|(_, value)| value.len()).sum::<usize>()
+                let labels = mount.volume.iter().flat_map(|volume| &volume.labels);
+                mount.source.len() + options.chain(labels).map(|(key, value)| key.len() + value.len()).sum::<usize>()
             }
             Volume::Files(files) if self.sub_path.is_empty() => {
                 files.iter().map(|file| self.target.len() + file.path.len() + file.of.0.len() + file.of.1.len()).sum()

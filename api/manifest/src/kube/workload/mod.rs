@@ -14,6 +14,7 @@ use std::time::Duration;
 use skep_proto::model::ServiceMode;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 
+use super::claim::Claim;
 use super::meta::Meta;
 use super::pod::{Restart, Template};
 use super::selector::{self, Selector};
@@ -84,8 +85,8 @@ pub struct Workload {
     pub schedule: Option<Schedule>,
     /// The headless Service that gives each pod a name.
     pub governing: Option<String>,
-    /// Names of claims that each pod has for itself.
-    pub claims: Vec<String>,
+    /// Templates of claims that each pod has for itself.
+    pub claims: Vec<Claim>,
     /// The default restart policy.
     pub restart: Restart,
 }

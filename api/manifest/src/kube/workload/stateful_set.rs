@@ -27,7 +27,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     refused: &[("ordinals", "members count from 0")],
     ignored: &[
         ("revisionHistoryLimit", "a stack keeps its revisions"),
-        ("persistentVolumeClaimRetentionPolicy", "volumes stay until they are removed by hand"),
+        ("persistentVolumeClaimRetentionPolicy", "claims stay until they are deleted"),
     ],
 };
 
@@ -46,11 +46,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 for item in items(value, "volumeClaimTemplates", problems) {
                     let metadata = item.get("metadata").map(|node| &**node);
                     let claimed = meta::read(metadata, item.location, true, problems);
-                    match item.get("spec") {
-                        Some(spec) => claim::spec_of(spec, problems),
-                        None => problems.add(item.location, "the claim has no spec"),
-                    }
-                    workload.claims.push(claimed.name);
+                    workload.claims.push(claim::read(item, claimed, problems));
                 }
             }
             "podManagementPolicy" => match text(value, "podManagementPolicy", problems).as_str() {

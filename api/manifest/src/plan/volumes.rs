@@ -1,0 +1,78 @@
+//! What a change of a service means for its volumes: their backups and standbys, and their node.
+
+use serde_json::Value;
+use skep_docker_json::requests::read_service_spec;
+use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::model::protection::{HOOK_LABELS, LABELS, Protection};
+use skep_proto::model::volume::{FOLLOW, STAY};
+use skep_proto::quantity::count;
+use skep_proto::template::task::{TaskContext, expand_text};
+
+use super::{Field, Observed, Step, VolumeSeen, describe};
+use crate::placement::satisfies;
+
+pub fn notes(step: &Step, observed: &Observed) -> Vec<String> {
+    let Step::ChangeService { name, spec, fields, .. } = step else { return Vec::new() };
+    let mut notes = Vec::new();
+    if fields.iter().all(is_protection) {
+        notes.push(format!("service {name}: only the backups or standbys of its volumes change; no task is restarted"));
+    }
+    if fields.iter().any(|field| field.path.ends_with(&["Placement".into(), "Constraints".into()])) {
+        notes.extend(observed.volumes.iter().filter_map(|volume| displaced(name, spec, volume, &observed.nodes)));
+    }
+    notes
+}
+
+/// The end of the line about a new mount: `, backups at @daily, 1 standby`.
+pub fn protection(mount: &Value) -> String {
+    let labels = serde_json::from_value(mount["VolumeOptions"]["Labels"].clone()).unwrap_or_default();
+    let Protection { schedule, standbys, is_automatic, restore_from, .. } = Protection::of(&labels);
+    let parts = [
+        restore_from.map(|(target, volume)| format!(", restored from {target}/{volume} if it is new")),
+        (!schedule.is_empty()).then(|| format!(", backups at {schedule}")),
+        (standbys > 0).then(|| format!(", {}", count(standbys, "standby"))),
+        is_automatic.then(|| ", automatic failover".to_owned()),
+    ];
+    parts.into_iter().flatten().collect()
+}
+
+fn is_protection(field: &Field) -> bool {
+    match Vec::from_iter(field.path.iter().map(String::as_str))[..] {
+        ["Labels", key] => HOOK_LABELS.contains(&key),
+        ["TaskTemplate", "ContainerSpec", "Mounts", _, "VolumeOptions", "Labels", key] => LABELS.contains(&key),
+        // The further containers of a pod are one field.
+        ["TaskTemplate", "Pod", "Containers"] => without_protection(&field.old) == without_protection(&field.new),
+        _ => false,
+    }
+}
+
+fn without_protection(containers: &Option<Value>) -> Option<Value> {
+    let mut containers = containers.clone()?;
+    let mounts = containers.as_array_mut()?.iter_mut().filter_map(|one| one.get_mut("mounts")?.as_array_mut());
+    for labels in mounts.flatten().filter_map(|mount| mount.pointer_mut("/volume/labels")?.as_object_mut()) {
+        labels.retain(|key, _| !LABELS.contains(&key.as_str()));
+    }
+    Some(containers)
+}
+
+/// A note about a volume of the service whose node does not satisfy the constraints of `spec`.
+fn displaced(service: &str, spec: &Value, volume: &VolumeSeen, nodes: &[Value]) -> Option<String> {
+    let user = volume.users.iter().find(|user| user.service == service)?;
+    let node = nodes.iter().find(|node| node["ID"] == volume.node)?;
+    let read = read_service_spec(spec.clone()).ok()?;
+    let context = TaskContext::of_slot(service, user.slot);
+    let mut mounts = read.task.containers.iter().flat_map(|container| &container.mounts);
+    let is_mounted = mounts.any(|mount| expand_text(&mount.source, &context).is_ok_and(|name| name == volume.name));
+    if !is_mounted || read.task.placement.constraints.iter().all(|constraint| satisfies(constraint, node)) {
+        return None;
+    }
+    let targets = describe::nodes(spec, nodes);
+    let what = match read.annotations.labels.get(VOLUME_POLICY_LABEL).map_or(FOLLOW, String::as_str) {
+        FOLLOW if targets.is_empty() => "cannot move, because no other node does".to_owned(),
+        FOLLOW => format!("will move to {}", describe::listed(&targets, "or")),
+        STAY => format!("stays there, because of {VOLUME_POLICY_LABEL}={STAY}"),
+        _ => return None,
+    };
+    let (name, from) = (&volume.name, node["Description"]["Hostname"].as_str()?);
+    Some(format!("node {from} does not satisfy the constraints of {service}: the volume {name} {what}"))
+}
