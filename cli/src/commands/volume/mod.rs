@@ -163,7 +163,7 @@ async fn list_copies(client: &Client, format: Option<&str>, quiet: bool) -> anyh
     let columns = if format.is_some() || copies.iter().any(is_protected) { headings.len() } else { 5 };
     let mut table = Table::new(&headings[..columns]);
     for copy in copies {
-        let moving = status::recovery(&copy).unwrap_or_else(|| moves::describe(&copy));
+        let moving = skep_observe::volumes::activity(&copy);
         let (standby, backup) = (status::standbys(&copy), status::backup(&copy));
         let cells =
             [copy.name, copy.node, copy.state.as_str().into(), copy.services.join(", "), moving, standby, backup];

@@ -1,12 +1,12 @@
-//! `skep volume move`, and how moves are shown.
+//! `skep volume move`.
 
 use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use skep_proto::model::transfer::{MovePhase, MoveRequest, MoveRoute, MoveStatus};
+use skep_observe::volumes::moving;
+use skep_proto::model::transfer::{MovePhase, MoveRequest, MoveRoute};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
-use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
 use tokio::time::{Instant, sleep};
 
@@ -92,25 +92,6 @@ impl Shown {
             return;
         }
         *self = Self { phases, at: Some(Instant::now()) };
-        copies.iter().for_each(|copy| eprintln!("{}", printable(&format!("{}: {}", copy.name, describe(copy)))));
-    }
-}
-
-/// The move of a volume, or why the last one has failed.
-pub fn describe(copy: &VolumeCopy) -> String {
-    let Some(MoveStatus { to, phase, progress }) = &copy.moving else {
-        return if copy.move_error.is_empty() { String::new() } else { format!("failed: {}", copy.move_error) };
-    };
-    match (phase, progress) {
-        (MovePhase::Waiting, _) => format!("waiting to move to {to}"),
-        (MovePhase::Stopping, _) => format!("stopping its tasks, and copying the rest to {to}"),
-        (MovePhase::Copying, None) => format!("copying to {to}"),
-        (MovePhase::Copying, Some(progress)) => {
-            let (sent, size, rate) = (bytes(progress.bytes), bytes(progress.size), bytes(progress.bytes_per_second));
-            let downtime = progress.pass_milliseconds.map(|pass| {
-                format!(", expected downtime {:.1} s and a restart", Duration::from_millis(pass).as_secs_f32())
-            });
-            format!("copying to {to}: {sent} sent of {size}, {rate}/s{}", downtime.unwrap_or_default())
-        }
+        copies.iter().for_each(|copy| eprintln!("{}", printable(&format!("{}: {}", copy.name, moving(copy)))));
     }
 }

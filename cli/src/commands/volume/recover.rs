@@ -133,7 +133,7 @@ async fn recover(client: &Client, volume: &str, request: RecoveryRequest, flags:
             client,
             volume,
             |copy| copy.recovery.is_some(),
-            |copy| status::recovery(copy).unwrap_or_default(),
+            |copy| skep_observe::volumes::recovery(copy).unwrap_or_default(),
         )
         .await?;
         ensure!(copy.recovery_error.is_empty(), "{volume} stays as it was: {}", printable(&copy.recovery_error));

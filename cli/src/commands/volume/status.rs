@@ -1,12 +1,9 @@
 //! How standbys, backups and restores are shown, and the wait for their end.
 
 use anyhow::Context;
+use skep_observe::volumes::{self, progress};
 use skep_proto::model::Timestamp;
-use skep_proto::model::protection::Protection;
-use skep_proto::model::standby::StandbyStatus;
-use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
-use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
 use tokio::time::{Instant, sleep};
 
@@ -42,15 +39,7 @@ pub async fn wait(
 }
 
 pub fn standbys(copy: &VolumeCopy) -> String {
-    let one = |StandbyStatus { node, behind_seconds, error }: &StandbyStatus| match (behind_seconds, error.is_empty()) {
-        (Some(seconds), true) => format!("{node}, {seconds} s behind"),
-        (Some(seconds), false) => format!("{node}, {seconds} s behind, FAILED: {error}"),
-        (None, true) => format!("{node}, copying"),
-        (None, false) => format!("{node}, FAILED: {error}"),
-    };
-    let missing = Protection::of(&copy.labels).standbys.saturating_sub(copy.standbys.len());
-    let missing = (missing > 0).then(|| format!("{missing} MISSING: no suitable node"));
-    copy.standbys.iter().map(one).chain(missing).collect::<Vec<_>>().join("; ")
+    Vec::from_iter(volumes::standbys(copy).into_iter().map(|(text, _)| text)).join("; ")
 }
 
 pub fn backup(copy: &VolumeCopy) -> String {
@@ -62,25 +51,6 @@ pub fn backup(copy: &VolumeCopy) -> String {
         ("", damage) => format!("{last}, verification FAILED: {damage}"),
         (error, _) => format!("{last}, FAILED: {error}"),
     }
-}
-
-/// A failover or a restore, or why the last one has failed.
-pub fn recovery(copy: &VolumeCopy) -> Option<String> {
-    let Some(status) = &copy.recovery else {
-        return (copy.moving.is_none() && !copy.recovery_error.is_empty())
-            .then(|| format!("failed: {}", copy.recovery_error));
-    };
-    Some(match (status.is_failover, status.is_last) {
-        (true, false) => "failing over: waiting for the standbys, and for the lease to run out".into(),
-        (true, true) => format!("failing over to {}", status.to),
-        (false, false) => format!("restoring on {}{}", status.to, progress(status.progress)),
-        (false, true) => format!("stopping its tasks, for the restore on {}", status.to),
-    })
-}
-
-fn progress(progress: Option<MoveProgress>) -> String {
-    let text = |p: MoveProgress| format!(": {} of {}, {}/s", bytes(p.bytes), bytes(p.size), bytes(p.bytes_per_second));
-    progress.filter(|progress| progress.size > 0).map(text).unwrap_or_default()
 }
 
 fn ago(at: Timestamp) -> String {
