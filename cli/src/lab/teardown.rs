@@ -69,6 +69,16 @@ struct LabProcesses<'a> {
 }
 
 impl LabProcesses<'_> {
+    /// With version 1 of cgroups, a frozen process dies only when it is thawed.
+    fn thaw(&self, pid: rustix::process::Pid) {
+        let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", pid.as_raw_nonzero())).unwrap_or_default();
+        let freezer = cgroups.lines().find_map(|line| Some(line.split_once(":freezer:")?.1));
+        if let Some(path) = freezer.filter(|path| path.contains(self.cgroup.trim_start_matches('/'))) {
+            // The cgroup may be gone already.
+            let _ = fs::write(format!("/sys/fs/cgroup/freezer{path}/freezer.state"), "THAWED");
+        }
+    }
+
     /// Kills all processes. Repeats the search, because a dying process may have started others.
     fn kill_processes(&self) -> anyhow::Result<()> {
         let namespaces: BTreeSet<u64> =
@@ -82,10 +92,11 @@ impl LabProcesses<'_> {
             if Instant::now() > deadline {
                 bail!("processes {found:?} of the lab are still alive after SIGKILL");
             }
-            for pid in found {
+            for pid in &found {
                 // Errors are ignored: the process may have ended already.
-                let _ = rustix::process::kill_process(pid, Signal::KILL);
+                let _ = rustix::process::kill_process(*pid, Signal::KILL);
             }
+            found.into_iter().for_each(|pid| self.thaw(pid));
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -20,11 +20,17 @@ use crate::world::World;
 
 /// The node of each volume that only one has, which an operator can find out.
 pub(super) fn homes(world: &World) -> BTreeMap<String, NodeId> {
-    let mut nodes: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
-    for (machine, node) in world.members() {
+    let mut nodes: BTreeMap<String, Vec<Option<NodeId>>> = BTreeMap::new();
+    // After a failover, a machine that is no member may have the newer copy.
+    for machine in &world.machines {
+        let node = world.members().find(|(member, _)| member.name == machine.name).map(|(_, node)| node);
         machine.containers.volumes().into_iter().for_each(|name| nodes.entry(name).or_default().push(node));
     }
-    nodes.into_iter().filter(|(_, nodes)| nodes.len() == 1).map(|(name, nodes)| (name, nodes[0])).collect()
+    nodes
+        .into_iter()
+        .filter(|(_, nodes)| nodes.len() == 1)
+        .filter_map(|(name, nodes)| Some((name, nodes[0]?)))
+        .collect()
 }
 
 impl Client {
