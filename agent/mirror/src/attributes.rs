@@ -21,7 +21,7 @@ impl Attributes {
         self.xattrs.contains_key(&b"system.posix_acl_access"[..])
     }
 
-    /// As [`MAX_XATTR_BYTES`] counts them.
+    /// As `MAX_XATTR_BYTES` counts them.
     pub fn xattr_bytes(&self) -> usize {
         self.xattrs.iter().map(|(name, value)| name.len() + value.len() + 2 * size_of::<u32>()).sum()
     }
