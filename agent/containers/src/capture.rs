@@ -76,7 +76,7 @@ pub fn copy(
 /// Runs `work` while no container writes to these volumes. Returns the length of the pause.
 ///
 /// # Errors
-/// That of `work`, and if a container may have run meanwhile.
+/// The error of `work`, or that a container may have run during it.
 pub fn while_frozen(
     runner: &Runner,
     volumes: &[String],

@@ -119,7 +119,7 @@ impl Hooked {
     async fn kill(&self, id: &str) {
         let running = self.engine.exec(id).await.ok().filter(|exec| exec.running);
         if let Some(pid) = running.and_then(|exec| rustix::process::Pid::from_raw(exec.pid.try_into().ok()?)) {
-            // It may have ended meanwhile.
+            // Fails if the process has already exited.
             _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
     }
