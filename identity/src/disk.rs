@@ -130,8 +130,20 @@ impl Disk {
             node = pem::encode(SEALED, &seal.seal(credentials.key_pem().as_bytes())) + &credentials.chain_pem();
         }
         fs::create_dir_all(&self.dir).map_err(io_error("create", &self.dir))?;
-        self.replace("roots.pem", &credentials.roots_pem())?;
-        self.replace("node.pem", &node)
+        self.steps(&node, &credentials.roots_pem())?.iter().try_for_each(|(name, text)| self.replace(name, text))
+    }
+
+    /// The files to replace, in order. After each one the roots include the issuer of the certificate: a node that has
+    /// missed a whole rotation gets roots that did not sign the one it has.
+    fn steps(&self, node: &str, roots: &str) -> Result<Vec<(&'static str, String)>, DiskError> {
+        let stored = pem::certificates(&self.read("roots.pem")?.unwrap_or_default()).unwrap_or_default();
+        let stored = stored.iter().map(|root| pem::encode_certificates(std::slice::from_ref(root)));
+        let dropped: String = stored.filter(|root| !roots.contains(root)).collect();
+        let last = (!dropped.is_empty()).then(|| ("roots.pem", roots.to_owned()));
+        Ok([("roots.pem", format!("{roots}{dropped}")), ("node.pem", node.to_owned())]
+            .into_iter()
+            .chain(last)
+            .collect())
     }
 
     /// Deletes the credentials of a node that has left its cluster.
@@ -206,25 +218,20 @@ mod tests {
     #[test]
     fn a_crash_during_a_replacement_leaves_valid_credentials() {
         let root = Root::new();
-        let (old, new) = (credentials(&root, 7), credentials(&root, 7));
-        // The states after each step of `save`: temporary files, then one file replaced, then both.
-        for step in 0..4 {
+        let old = credentials(&root, 7);
+        for (new, count) in [(credentials(&root, 7), 2), (credentials(&Root::new(), 7), 3)] {
             let dir = tempfile::tempdir().unwrap();
             let disk = Disk::new(dir.path());
             disk.save(&old).unwrap();
-            if step > 0 {
-                fs::write(dir.path().join("roots.pem.new"), "half").unwrap();
+            let steps = disk.steps(&new.node_pem(), &new.roots_pem()).unwrap();
+            assert_eq!(steps.len(), count);
+            for (step, (name, text)) in steps.iter().enumerate() {
+                fs::write(dir.path().join(format!("{name}.new")), &text[..50]).unwrap();
+                assert_eq!(disk.load().unwrap().unwrap().node_pem(), if step > 1 { &new } else { &old }.node_pem());
+                disk.replace(name, text).unwrap();
             }
-            if step > 1 {
-                fs::rename(dir.path().join("roots.pem.new"), dir.path().join("x")).unwrap();
-                disk.replace("roots.pem", &new.roots_pem()).unwrap();
-                fs::write(dir.path().join("node.pem.new"), &new.node_pem()[..50]).unwrap();
-            }
-            if step > 2 {
-                disk.replace("node.pem", &new.node_pem()).unwrap();
-            }
-            let expected = if step > 2 { &new } else { &old };
-            assert_eq!(disk.load().unwrap().unwrap().node_pem(), expected.node_pem());
+            let read = disk.load().unwrap().unwrap();
+            assert_eq!((read.node_pem(), read.roots_pem()), (new.node_pem(), new.roots_pem()));
         }
     }
 
