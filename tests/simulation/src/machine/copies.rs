@@ -62,7 +62,8 @@ impl Copies {
     }
 
     pub fn serve_peers(self: Arc<Self>, node: NodeId, address: IpAddr) -> impl Future<Output = ()> + use<> {
-        lock(&ADDRESSES).insert(node, address);
+        // A clone does not take the address, since the managers refuse it.
+        lock(&ADDRESSES).entry(node).or_insert(address);
         *lock(&self.caller.node) = Some(node);
         async move {
             let (mut port, mut calls) = (self.caller.tcp.listen(PEERS_PORT), JoinSet::new());
