@@ -16,7 +16,6 @@ pub mod kube;
 mod placement;
 pub mod plan;
 pub mod problem;
-mod protection;
 pub mod reader;
 pub mod stack;
 pub mod text;

@@ -1,5 +1,7 @@
 //! How a volume is protected, as its labels say: backups, standby copies and failover.
 
+pub mod check;
+
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -33,6 +35,8 @@ pub const LABELS: [&str; 11] = [
 /// The labels of a service that [`Hooks`] reads.
 pub const HOOK_LABELS: [&str; 5] =
     [BEFORE_BACKUP_LABEL, AFTER_BACKUP_LABEL, DUMP_LABEL, HOOK_TIMEOUT_LABEL, HOOK_CONTAINER_LABEL];
+/// Those of them that contain a command, which may contain a password.
+pub const COMMAND_LABELS: [&str; 3] = [BEFORE_BACKUP_LABEL, AFTER_BACKUP_LABEL, DUMP_LABEL];
 /// Each one costs the volume's containers a pause in every interval.
 const MAX_STANDBYS: usize = 4;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -103,7 +107,7 @@ impl Default for Protection {
 
 impl Protection {
     /// # Errors
-    /// The invalid label, and what it may be. The managers check the time zone.
+    /// The invalid label, and what it may be. [`check::read`] also checks the time zone.
     pub fn read(labels: &Labels) -> Result<Self, String> {
         let mut this = Self::default();
         for (key, value) in labels.iter().filter(|(key, _)| is_reserved(key)) {

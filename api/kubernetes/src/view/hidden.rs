@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 use skep_docker_json::visible::HIDDEN;
+use skep_proto::model::protection::COMMAND_LABELS;
 
 use super::revision;
 use crate::kinds::Kind;
@@ -56,6 +57,12 @@ fn reduce(name: &str, object: &mut Value) -> bool {
     if let Some(annotations) = map.get_mut("annotations").and_then(Value::as_object_mut) {
         COPIES.iter().for_each(|copy| hides |= annotations.remove(*copy).is_some());
     }
+    // Labels of a service that kubectl has not created appear as either.
+    for (_, texts) in map.iter_mut().filter(|(key, _)| ["annotations", "labels"].contains(&key.as_str())) {
+        for key in COMMAND_LABELS {
+            hides |= texts.get_mut(key).map(|command| *command = json!(HIDDEN)).is_some();
+        }
+    }
     map.retain(|key, value| match message.names.get(key.as_str()) {
         _ if value.is_null() => true,
         Some(shape) if message.visible.contains(key.as_str()) => {
@@ -100,14 +107,14 @@ mod tests {
 
     #[test]
     fn only_marked_fields_are_shown() {
-        let mut pod = json!({"kind": "Pod", "later": "x", "metadata": {"annotations": {COPIES[0]: "x", "a": "b"}},
+        let mut pod = json!({"kind": "Pod", "later": "x", "metadata": {"annotations": {COPIES[0]: "x", "a": "b", "skep.backup.dump": "x"}},
             "spec": {"containers": [{"name": "a", "args": ["x", "x"], "later": "x",
                 "livenessProbe": {"httpGet": {"port": 80, "httpHeaders": [{"name": "Token", "value": "x"}]}},
                 "env": [{"name": "A", "value": "x"}, {"name": "B", "valueFrom": {}}]}]}});
         hide(known("Pod"), &mut pod);
         assert_eq!(
             pod,
-            json!({"kind": "Pod", "metadata": {"annotations": {"a": "b"}},
+            json!({"kind": "Pod", "metadata": {"annotations": {"a": "b", "skep.backup.dump": HIDDEN}},
             "spec": {"containers": [{"name": "a", "args": [HIDDEN],
                 "livenessProbe": {"httpGet": {"port": 80, "httpHeaders": [{"name": "Token", "value": HIDDEN}]}},
                 "env": [{"name": "A", "value": HIDDEN}, {"name": "B", "valueFrom": {}}]}]}})

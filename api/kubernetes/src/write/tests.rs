@@ -247,6 +247,7 @@ async fn operators_change_listed_fields_and_never_see_or_lose_the_others() {
     for patch in [
         json!({"metadata": {"annotations": {"skep.spec": "{}"}}}),
         json!({"metadata": {"finalizers": ["a/b"]}}),
+        json!({"spec": {"template": {"metadata": {"annotations": {"skep.backup.before": "id"}}}}}),
         json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "x:2", "command": ["sh"]}]}}}}),
     ] {
         assert_eq!(send(&fake, Role::Operator, MERGE, WEB, &patch).await.unwrap_err().code, 403, "{patch}");

@@ -108,6 +108,8 @@ impl<'a> TopLevel<'a> {
 #[cfg(test)]
 mod load_tests;
 #[cfg(test)]
+mod protection_tests;
+#[cfg(test)]
 pub mod recorded;
 #[cfg(test)]
 mod tests;

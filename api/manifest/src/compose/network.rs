@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use skep_proto::model::container::{Driver, VolumeOptions};
 use skep_proto::model::network::IpamConfig;
-use skep_proto::model::protection::is_reserved;
+use skep_proto::model::protection::{check, is_reserved};
 use skep_proto::model::{Annotations, NetworkSpec, addressing};
 
 use super::service::service_name;
@@ -246,7 +246,7 @@ pub fn read_volumes(declared: &[Entry], stack: &str, problems: &mut Problems) ->
             let text =
                 format!("an external volume gets no labels from a file: use `skep volume set {name} {key}=VALUE`");
             problems.add(location, text);
-        } else if let Err(why) = crate::protection::read(&labels) {
+        } else if let Err(why) = check::read(&labels) {
             problems.add(location, why);
         }
         let has_driver = !driver.name.is_empty() || !driver.options.is_empty();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::Labels;
-use skep_proto::model::protection::is_reserved;
+use skep_proto::model::protection::{check, is_reserved};
 
 use super::build::cluster_name;
 use super::meta::Meta;
@@ -15,7 +15,6 @@ use super::pod::quantity;
 use super::unread_keys::UnreadKeys;
 use crate::decode::{entries, text, texts};
 use crate::problem::{Problems, SourceLocation};
-use crate::protection;
 use crate::yaml::Node;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,7 +144,7 @@ impl Objects {
             problems.warn(*location, format!("no StorageClass {name} has the provisioner skep: the class is left out"));
         }
         let is_annotated = claim.meta.annotations.keys().any(|key| is_reserved(key));
-        if is_annotated && let Err(why) = protection::read(&self.protection_of(claim)) {
+        if is_annotated && let Err(why) = check::read(&self.protection_of(claim)) {
             problems.add(claim.annotations_location, why);
         }
     }

@@ -1,13 +1,12 @@
 //! `storage.k8s.io/v1` StorageClass with the provisioner `skep`: the backups and standbys of its claims.
 
 use skep_proto::model::Labels;
-use skep_proto::model::protection::LABELS;
+use skep_proto::model::protection::{LABELS, check};
 
 use super::meta::Meta;
 use super::unread_keys::UnreadKeys;
 use crate::decode::{entries, text, text_map};
 use crate::problem::Problems;
-use crate::protection;
 use crate::yaml::Node;
 
 pub const PROVISIONER: &str = "skep";
@@ -33,7 +32,7 @@ pub fn read(node: &Node, meta: &Meta, problems: &mut Problems) -> Labels {
                     problems.add(value.get(key).map_or(value.location, |own| own.location), text);
                 }
                 labels.retain(|key, _| LABELS.contains(&key.as_str()));
-                if let Err(why) = protection::read(&labels) {
+                if let Err(why) = check::read(&labels) {
                     problems.add(value.location, why);
                 }
             }

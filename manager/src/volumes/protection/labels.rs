@@ -1,9 +1,8 @@
 //! The labels for the protection of volumes: their checks, and how they get into the records.
 
 use rand::RngCore;
-use skep_proto::model::protection::{self, Hooks, Protection};
-use skep_proto::model::{ClusterVolume, Labels, ServiceMode, ServiceSpec};
-use skep_proto::template::task::is_template;
+use skep_proto::model::protection::{self, Protection};
+use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
 
 use super::{ProtectionError, Round, backups, check_managers};
 use crate::store::{Group, State};
@@ -21,31 +20,14 @@ pub(super) fn has_any(spec: &ServiceSpec) -> bool {
 /// # Errors
 /// A text that names the label, and says what to do.
 pub fn check(spec: &ServiceSpec) -> Result<(), String> {
-    Hooks::read(&spec.annotations.name, &spec.annotations.labels)?;
-    for mount in spec.task.containers.iter().flat_map(|container| &container.mounts) {
-        let Some(options) = &mount.volume else { continue };
-        let Some(key) = options.labels.keys().find(|key| protection::is_reserved(key)) else { continue };
-        let protection = read(&options.labels)?;
-        let is_copied = !protection.schedule.is_empty() || protection.standbys > 0 || protection.restore_from.is_some();
-        let (is_pinned, name) = (mounts::is_pinned(mount), &mount.source);
-        let why = match spec.mode {
-            _ if name.is_empty() => "a volume without a name ends with its task",
-            _ if !is_pinned && !mounts::is_local(mount) => "no node keeps the data of a volume with options",
-            ServiceMode::Global | ServiceMode::GlobalJob if is_copied => "each node of a global service has its own",
-            ServiceMode::Replicated { replicas: 2.. } | ServiceMode::ReplicatedJob { total_completions: 2.., .. }
-                if is_copied && !is_pinned && !is_template(name) =>
-            {
-                "replicas on several nodes would have different volumes of that name; put {{.Task.Slot}} into it"
-            }
-            _ => continue,
-        };
-        return Err(format!("the volume {name:?} cannot have the label {key}: {why}"));
-    }
-    Ok(())
+    protection::check::faults(spec).into_iter().next().map_or(Ok(()), Err)?;
+    let mut volumes = mounts::named(&spec.task).flat_map(|mount| &mount.volume);
+    volumes.try_for_each(|volume| read(&volume.labels).map(drop))
 }
 
+/// Also refuses a schedule whose day does not exist.
 fn read(labels: &Labels) -> Result<Protection, String> {
-    let protection = Protection::read(labels)?;
+    let protection = protection::check::read(labels)?;
     backups::calendar(&protection.schedule, &protection.time_zone)?;
     Ok(protection)
 }
