@@ -160,6 +160,7 @@ impl NodeServices {
             cluster_version: CLUSTER_VERSION,
             health: None,
             transfers: Vec::new(),
+            volume_epochs: Default::default(),
         }
     }
 

@@ -228,7 +228,7 @@ find_backup_peers() {
   local place="${CARGO_TARGET_DIR:-$top/target}/backup-peers" packages=(restic=0.18.1 minio-server=2025.01.20.14.49.07)
   if [ "$(cat "$place/packages" 2>/dev/null)" != "${packages[*]}" ]; then
     if ! micromamba create -y -q -p "$place" -c conda-forge "${packages[@]}" >/dev/null 2>&1; then
-      printf 'left out: backups to S3, because micromamba cannot install MinIO from conda-forge\n'
+      left_out 'MinIO from conda-forge, for backups to S3'
       need_packages restic || fail 'restic is needed by the tests'
       return 0
     fi

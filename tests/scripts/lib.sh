@@ -55,7 +55,7 @@ find_releases() {
   done
 }
 
-# A linter that cannot be had is left out, but fails the run with CI=true.
+# A linter or a server that cannot be had is left out, but fails the run with CI=true.
 left_out() {
   [ "${CI:-}" != true ] || fail "$1 is missing, and with CI=true every check must run"
   printf 'left out: %s\n' "$1"

@@ -419,12 +419,20 @@ pub fn http(address: &str, path: &str) -> anyhow::Result<String> {
 ///
 /// # Panics
 /// With the last failure, when `check` does not succeed within [`TIMEOUT`].
-pub fn eventually(what: &str, mut check: impl FnMut() -> anyhow::Result<()>) {
+pub fn eventually(what: &str, check: impl FnMut() -> anyhow::Result<()>) {
+    eventually_within(TIMEOUT, what, check);
+}
+
+/// For what also waits for a clock.
+///
+/// # Panics
+/// As [`eventually`].
+pub fn eventually_within(limit: Duration, what: &str, mut check: impl FnMut() -> anyhow::Result<()>) {
     let began = Instant::now();
     loop {
         match check() {
             Ok(()) => return,
-            Err(error) if began.elapsed() > TIMEOUT => panic!("not in {} s: {what}: {error:#}", TIMEOUT.as_secs()),
+            Err(error) if began.elapsed() > limit => panic!("not in {} s: {what}: {error:#}", limit.as_secs()),
             Err(_) => std::thread::sleep((began.elapsed() / 4).clamp(POLL.0, POLL.1)),
         }
     }

@@ -17,7 +17,7 @@ use crate::save::chunker::{AVERAGE_CHUNK, MAX_CHUNK, MIN_CHUNK};
 use crate::session::Session;
 use crate::store::{Kind, Name, Store};
 
-/// Between marking a pack as unused and deleting it. A job that runs meanwhile still finds it, so no lock is needed.
+/// Between marking a pack as unused and deleting it. A concurrent job still finds it, so no lock is needed.
 pub const GRACE_HOURS: i64 = 24;
 
 /// After the first error it fails every call at once, because rustic_core continues for long.

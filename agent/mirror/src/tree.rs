@@ -1,6 +1,6 @@
 //! The safe access to a folder that a copy uses, for crates that store a folder in another form.
 //!
-//! No link is followed and no mount point is crossed, whatever a container does to the folder meanwhile.
+//! No link is followed and no mount point is crossed, whatever a container does to the folder at the same time.
 
 pub use crate::attributes::{Attributes, is_local_xattr};
 pub use crate::disk::{CHUNK, Chunks, Entry, Handle, Root, Stamp, Status, is_replaced};

@@ -61,7 +61,7 @@ impl Runner {
         // A running container is not started again.
         let written = container.mounts.iter().filter(|m| m.kind == "volume" && m.writable && container.state.pid == 0);
         let written: Vec<&str> = written.map(|mount| mount.name.as_str()).collect();
-        // Without the locks, which a move or a freeze may need meanwhile.
+        // Without the locks, which a move or a freeze may need during the wait.
         self.volumes.leases().wait_for(&written, START_PATIENCE).await?;
         let shared = self.share_volumes(volumes_of(container).map(str::to_owned).collect()).await;
         self.volumes.leases().wait_for(&written, Duration::ZERO).await?;

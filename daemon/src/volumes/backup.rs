@@ -82,7 +82,7 @@ impl NodeCopies {
             let volume = runner.volumes.movable(name).map_err(|error| chain(&error))?;
             saves.push(fixed(&volume.mountpoint, order.sequence, volume.labels));
         }
-        // A volume at rest needs no copy, unless a container starts meanwhile.
+        // A volume at rest needs no copy, unless a container starts during the backup.
         if let ([volume], [save]) = (&order.volumes[..], &saves[..])
             && !is_in_use(runner, &volume.name)
         {
@@ -237,7 +237,7 @@ async fn copy_snapshot(
         let _held = held;
         let (content, labels) = volumes.open_snapshot(&origin.volume, &origin.name).map_err(permanent)?;
         let mut copy = LocalCopy::open(&content, &dir, &progress).map_err(permanent)?;
-        // A last pass fails if the snapshot is removed meanwhile.
+        // A last pass fails if the snapshot is removed during it.
         copy.pass(Pass::Last, &progress).and_then(|_| copy.close(false, &progress)).map_err(permanent)?;
         volumes.open_snapshot(&origin.volume, &origin.name).map(|_| labels).map_err(permanent)
     });

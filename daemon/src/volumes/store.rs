@@ -95,6 +95,11 @@ impl VolumeStore for NodeVolumes {
         self.exclusively(name, move |runner, name| runner.volumes.unseal(name, epoch).map_err(permanent)).await
     }
 
+    async fn epochs(&self) -> BTreeMap<String, u64> {
+        let volumes = self.runner.volumes.clone();
+        blocking(move || Ok(volumes.epochs())).await.unwrap_or_default()
+    }
+
     async fn offer(&self, name: &str, epoch: u64, to: NodeId) -> Result<Box<dyn Send>, TransferError> {
         let volume = self.exclusively(name, movable).await?;
         let (sealed, calls) = Default::default();

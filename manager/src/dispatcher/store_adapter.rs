@@ -13,8 +13,8 @@ use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, TaskFacts, Touched, TouchedTask,
 };
 use crate::store::{
-    self, Change, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, Propose, ProposeError, Reference, Refusal,
-    ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
+    self, Change, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose, ProposeError,
+    Reference, Refusal, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
 };
 use crate::volumes::{mounts, orders};
 
@@ -186,6 +186,9 @@ impl ClusterStore for StoreAdapter {
             }
             if state.cluster_version() < MOVES_VERSION {
                 changed.description.transfers.clear();
+            }
+            if state.cluster_version() < PROTECTION_VERSION {
+                changed.description.volume_epochs.clear();
             }
             if changed == *node {
                 return Ok(());

@@ -17,6 +17,12 @@ impl Epochs {
         self.0 += 1;
         self.0
     }
+
+    /// The next epoch, which is also later than one that a node has reported.
+    pub(super) fn after(&mut self, reported: u64) -> u64 {
+        self.0 = self.0.max(reported);
+        self.next()
+    }
 }
 
 fn latest(record: &ClusterVolume) -> u64 {

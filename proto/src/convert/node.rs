@@ -32,6 +32,7 @@ record!(NodeDescription {
     health,
     empty_volumes,
     transfers,
+    volume_epochs,
 });
 record!(NodeHealth { problems, disk_full, certificate_expires });
 record!(NodeProblem { check, failed, seen, advice });

@@ -229,7 +229,7 @@ structs! {
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
-        transfers
+        transfers, volume_epochs
     }
     TransferReport { name, epoch, stage, error, copy, backup }
     MoveFailure { reason, at, to, attempts, requested }

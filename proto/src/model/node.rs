@@ -139,6 +139,8 @@ pub struct NodeDescription {
     pub empty_volumes: Vec<String>,
     /// Its part in moves of volumes, by name. Stored since cluster version 6.
     pub transfers: Vec<TransferReport>,
+    /// The epoch in which it took over each volume by a move, a failover or a restore. Stored since cluster version 7.
+    pub volume_epochs: BTreeMap<String, u64>,
 }
 
 /// What a node's regular checks of itself have found.

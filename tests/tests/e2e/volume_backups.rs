@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use skep_tests::eventually;
 use skep_tests::s3::{Server, restic};
+use skep_tests::{TIMEOUT, eventually, eventually_within};
 
 use crate::counter::{Counter, facts};
 
@@ -110,12 +110,11 @@ fn a_scheduled_backup_replaces_a_node_that_is_lost() {
     }
     let earliest = last_number(&counter);
     // The next full minute may be a whole one away.
-    let has_backups = || {
-        let listed = lab.skep("m1", "volume ls --cluster --format {{.Backup}}").unwrap();
-        listed.lines().all(|backup| backup.ends_with("ago"))
-    };
-    (0..120).take_while(|_| !has_backups()).for_each(|_| std::thread::sleep(std::time::Duration::from_millis(500)));
-    eventually("both volumes have a backup", || has_backups().then_some(()).ok_or_else(|| anyhow::anyhow!("not yet")));
+    eventually_within(2 * TIMEOUT, "both volumes have a backup", || {
+        let listed = lab.skep("m1", "volume ls --cluster --format {{.Backup}}")?;
+        anyhow::ensure!(listed.lines().all(|backup| backup.ends_with("ago")), "{listed}");
+        Ok(())
+    });
     counter.refused("backup-target rm near", "has scheduled backups");
 
     lab.lab(&["power-off", "w1"]).unwrap();

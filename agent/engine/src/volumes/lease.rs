@@ -90,7 +90,7 @@ impl Volumes {
     pub async fn mark_leased(&self, name: &str, is_required: bool) -> Result<(), VolumeError> {
         let (inner, name) = (self.0.clone(), name.to_owned());
         blocking(move || {
-            // Locked, so that the directory is not renamed meanwhile.
+            // Locked, so that the directory is not renamed during the write.
             let volumes = inner.volumes();
             if !volumes.contains_key(&name) {
                 return if is_required { Err(VolumeError::NotFound(name)) } else { Ok(()) };

@@ -16,11 +16,22 @@ use skep_proto::model::transfer::MoveProgress;
 use super::{CONTENT, DRIVER, Inner, NewVolume, Shelf, VolumeError, Volumes, create_dir, storage, sync};
 
 const SEAL: &str = "sealed";
+/// The last seal that was opened.
+const OPENED: &str = "opened";
 
 impl Volumes {
     /// The epoch at which the volume was sealed.
     pub fn sealed_at(&self, name: &str) -> Option<u64> {
         self.0.seals().get(name).copied()
+    }
+
+    /// For each volume that was sealed and opened again, the epoch of that seal. No other node had it open then.
+    pub fn epochs(&self) -> BTreeMap<String, u64> {
+        let names = Vec::from_iter(self.0.volumes().keys().cloned());
+        let open = names.into_iter().filter(|name| self.sealed_at(name).is_none());
+        open.filter_map(|name| Some((read_epoch(&self.0.root.join(&name).join(OPENED))?, name)))
+            .map(|(epoch, name)| (name, epoch))
+            .collect()
     }
 
     /// Resolves when a move has brought or taken a volume since the last call. For one caller.
@@ -80,7 +91,8 @@ impl Volumes {
             return Ok(());
         }
         let dir = self.0.root.join(name);
-        unless_missing(fs::remove_file(dir.join(SEAL))).map_err(|e| storage("remove", &dir.join(SEAL), e))?;
+        unless_missing(fs::rename(dir.join(SEAL), dir.join(OPENED)))
+            .map_err(|e| storage("rename", &dir.join(SEAL), e))?;
         sync(&dir)?;
         self.0.seals().remove(name);
         Ok(())
@@ -147,7 +159,11 @@ pub(super) fn read_seals<'a>(root: &Path, names: impl Iterator<Item = &'a String
 }
 
 pub(super) fn read_seal(dir: &Path) -> Option<u64> {
-    let text = unless_missing(fs::read_to_string(dir.join(SEAL))).transpose()?;
+    read_epoch(&dir.join(SEAL))
+}
+
+fn read_epoch(path: &Path) -> Option<u64> {
+    let text = unless_missing(fs::read_to_string(path)).transpose()?;
     Some(text.ok().and_then(|text| text.strip_suffix('\n')?.parse().ok()).unwrap_or_default())
 }
 
@@ -207,7 +223,9 @@ mod tests {
         volumes.unseal("data", 7).unwrap();
         assert!(matches!(volumes.mount("data").await, Err(VolumeError::Sealed(_))));
         assert!(matches!(volumes.remove("data", false, &[]).await, Err(VolumeError::Sealed(_))));
+        assert_eq!(volumes.epochs(), [].into());
         volumes.unseal("data", 8).unwrap();
+        assert_eq!(open(root.path(), 1).await.epochs(), [("data".into(), 7)].into());
         assert!(volumes.mount("data").await.is_ok());
         assert!(open(root.path(), 1).await.mount("data").await.is_ok());
     }

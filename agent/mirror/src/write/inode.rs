@@ -16,7 +16,7 @@ use crate::{Error, Pass, Progress};
 
 /// The disk starts to write after this many bytes of a file, so that it works while more arrive.
 const WRITE_BEHIND: u64 = 8 << 20;
-/// Bytes per clone. The kernel locks the source meanwhile, and cannot be cancelled.
+/// Bytes per clone. The kernel locks the source during one, and cannot be cancelled.
 const CLONE_STEP: u64 = 64 << 20;
 const BLOCK_BYTES: u64 = BLOCK as u64;
 

@@ -35,6 +35,7 @@ impl Mover {
     pub async fn run(self, cancel: CancellationToken) {
         let (mut orders, this, mut workers) = (self.orders.clone(), Arc::new(self), Workers::default());
         let mut _collector = this.collect();
+        this.report_epochs().await;
         loop {
             let current = orders.borrow_and_update().clone().unwrap_or_default();
             let worker = |volume: &AssignedVolume| {
@@ -67,11 +68,22 @@ impl Mover {
         }))
     }
 
+    /// Managers that were restored from an older backup learn from it where their volumes are.
+    async fn report_epochs(&self) {
+        let epochs = self.store.epochs().await;
+        self.describe.send_if_modified(|description| {
+            std::mem::replace(&mut description.volume_epochs, epochs) != description.volume_epochs
+        });
+    }
+
     async fn work(self: Arc<Self>, volume: AssignedVolume) {
         let AssignedVolume { name, epoch, role, .. } = &volume;
         let report = || Report::new(&self.describe, name, *epoch);
         let reached = match role {
-            VolumeRole::Own => return persist(name, || self.store.open(name, *epoch)).await,
+            VolumeRole::Own => {
+                persist(name, || self.store.open(name, *epoch)).await;
+                return self.report_epochs().await;
+            }
             VolumeRole::Retire | VolumeRole::Discard => {
                 persist(name, || self.store.retire(name, *epoch, *role == VolumeRole::Retire)).await;
                 Ok(TransferStage::Retired)

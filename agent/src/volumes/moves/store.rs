@@ -1,6 +1,6 @@
 //! The border between a node's part in a move and its disk and network.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,6 +17,9 @@ use crate::volumes::TransferError;
 pub trait VolumeStore: Send + Sync + 'static {
     /// Lets containers use the volume again, if it was sealed before `epoch`.
     async fn open(&self, name: &str, epoch: u64) -> Result<(), TransferError>;
+
+    /// The epoch of the last seal of each volume that was opened again.
+    async fn epochs(&self) -> BTreeMap<String, u64>;
 
     /// Lets a node read the volume until the result is dropped. Its last pass waits for the seal at `epoch`.
     async fn offer(&self, name: &str, epoch: u64, to: NodeId) -> Result<Box<dyn Send>, TransferError>;

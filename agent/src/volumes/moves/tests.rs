@@ -25,6 +25,9 @@ impl VolumeStore for Store {
     async fn open(&self, _: &str, _: u64) -> Result<(), TransferError> {
         Ok(())
     }
+    async fn epochs(&self) -> BTreeMap<String, u64> {
+        BTreeMap::new()
+    }
     async fn offer(&self, _: &str, _: u64, _: NodeId) -> Result<Box<dyn Send>, TransferError> {
         Ok(Box::new(()))
     }

@@ -11,7 +11,7 @@ use super::moves::{self, LINE_INTERVAL, POLL};
 use crate::client::Client;
 use crate::output::human;
 
-/// Waits until `is_busy` holds for no current copy of a volume, and prints what `describe` says meanwhile. Returns the
+/// Waits until `is_busy` holds for no current copy of a volume, and prints what `describe` returns until then. Returns the
 /// copy that was busy.
 pub async fn wait(
     client: &Client,

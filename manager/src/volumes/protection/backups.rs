@@ -167,7 +167,7 @@ fn await_reports<'a>(round: &mut Round<'a>, run: &BackupRun) -> Option<()> {
     let report = |record: &ClusterVolume| node(record)?.description.transfer(record.name(), run.sequence);
     let obstacle = records.iter().find_map(|record| match node(record) {
         None => Some(format!("node {} is down", record.owner_name)),
-        Some(_) if is_stopping(record) => Some("the volume was moved or restored meanwhile".into()),
+        Some(_) if is_stopping(record) => Some("the volume was moved or restored during the backup".into()),
         Some(_) => targets::check(state, &run.target).err().map(|error| error.to_string()),
     });
     if obstacle.is_none() && records.iter().any(|record| report(record).is_none()) {

@@ -3,6 +3,7 @@
 //!
 //! Everything here is pure, except the leader's record of its grants ([`leases`]).
 
+mod adoption;
 pub mod backups;
 pub mod failover;
 pub mod labels;
@@ -121,6 +122,7 @@ pub fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Durat
     }
     let (epochs, plan, changed) = (Epochs::of(state), Plan::default(), BTreeSet::new());
     let mut round = Round { state, now: env.now, lease_wait, epochs, targets: None, changed, plan };
+    adoption::adopt(&mut round);
     for record in state.volumes().values() {
         if round.changed.len() >= ROUND {
             break;

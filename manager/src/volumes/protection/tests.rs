@@ -349,6 +349,40 @@ fn a_new_volume_with_an_origin_never_starts_empty() {
 }
 
 #[test]
+fn managers_adopt_a_failover_that_their_backup_lacks() {
+    let (mut world, id) = database(AUTO);
+    let (n2, before) = (world.named("n2"), world.record().epoch);
+    let report = |world: &mut World, epoch| {
+        world.update_node(n2, |node| node.description.volume_epochs = [("data".into(), epoch)].into());
+        world.pass(MINUTE);
+    };
+    world.create_volume(n2, "data");
+    report(&mut world, before - 1);
+    assert_eq!((world.record().epoch, world.homes(id)), (before, vec!["n1".into()]));
+
+    let taken = world.now.0 + 1_000_000;
+    report(&mut world, taken);
+    assert!(world.record().epoch > taken);
+    assert_eq!(world.homes(id), ["n2"]);
+    assert_eq!(world.orders("n1").volumes[0].role, VolumeRole::SetAside);
+    assert!(!Grants::default().grant(&world.store, world.named("n1"), &["data".into()]));
+}
+
+#[test]
+fn a_forgotten_failover_is_not_adopted_once_the_service_has_continued_on_the_old_copy() {
+    let (mut world, id) = database("");
+    world.pass(MINUTE);
+    let (n2, taken) = (world.named("n2"), world.now.0);
+    world.pass(MINUTE);
+    world.update_service(id, |service| service.spec.task.containers[0].image = "newer".into());
+    world.pass(MINUTE);
+    world.create_volume(n2, "data");
+    world.update_node(n2, |node| node.description.volume_epochs = [("data".into(), taken)].into());
+    world.pass(MINUTE);
+    assert_eq!(world.homes(id), ["n1"]);
+}
+
+#[test]
 fn labels_that_cannot_work_are_refused() {
     let (mut world, id) = database("");
     let check = |mode, name, labels| {

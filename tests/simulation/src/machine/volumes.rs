@@ -59,6 +59,7 @@ struct Volume {
     lease: Duration,
     content: Content,
     sealed: Option<u64>,
+    opened: Option<u64>,
     /// The tasks whose containers were created with it.
     users: Vec<TaskId>,
 }
@@ -192,8 +193,16 @@ impl Drop for Offer {
 impl VolumeStore for Volumes {
     async fn open(&self, name: &str, epoch: u64) -> Result<(), TransferError> {
         work(200).await;
-        lock(&self.0.volumes).get_mut(name).and_then(|volume| volume.sealed.take_if(|sealed| *sealed < epoch));
+        if let Some(volume) = lock(&self.0.volumes).get_mut(name) {
+            volume.opened = volume.sealed.take_if(|sealed| *sealed < epoch).or(volume.opened);
+        }
         Ok(())
+    }
+
+    async fn epochs(&self) -> BTreeMap<String, u64> {
+        let volumes = lock(&self.0.volumes);
+        let open = volumes.iter().filter(|(_, volume)| volume.sealed.is_none());
+        open.filter_map(|(name, volume)| Some((name.clone(), volume.opened?))).collect()
     }
 
     async fn offer(&self, name: &str, epoch: u64, _: NodeId) -> Result<Box<dyn Send>, TransferError> {
