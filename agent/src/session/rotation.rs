@@ -21,6 +21,8 @@ pub struct Rotation {
     next: usize,
     /// The target of the latest redirect, if it was not tried yet. It comes before all others.
     redirect: Option<SocketAddr>,
+    /// The manager that was tried last. After a redirect to one that is silent, it may also be next in turn.
+    tried: Option<SocketAddr>,
     /// Position among the other nodes: see [`Self::take_candidate`].
     candidate: usize,
     failures: u32,
@@ -32,20 +34,28 @@ impl Rotation {
     /// because the known managers may be out of date.
     pub fn new(managers: Vec<SocketAddr>, seeds: Vec<SocketAddr>, mut rng: StdRng) -> Self {
         let next = rng.random_range(0..managers.len().max(1));
-        Self { managers, seeds, next, redirect: None, candidate: rng.random::<u16>().into(), failures: 0, rng }
+        Self {
+            managers,
+            seeds,
+            next,
+            redirect: None,
+            tried: None,
+            candidate: rng.random::<u16>().into(),
+            failures: 0,
+            rng,
+        }
     }
 
     /// The next manager, and the pause before it is tried.
     pub fn take_next(&mut self) -> (Option<SocketAddr>, Duration) {
         let pause = self.pause();
-        if let Some(manager) = self.redirect.take() {
-            return (Some(manager), pause);
-        }
         let addresses = self.addresses();
-        match addresses.get(self.next % addresses.len().max(1)) {
-            Some(manager) => (Some(*manager), pause),
-            None => (None, LAST),
+        let at = |position: usize| addresses.get(position % addresses.len().max(1)).copied();
+        if self.redirect.is_none() && self.failures > 0 && at(self.next) == self.tried {
+            self.next = self.next.wrapping_add(1);
         }
+        self.tried = self.redirect.take().or(at(self.next));
+        (self.tried, if self.tried.is_some() { pause } else { LAST })
     }
 
     /// After many rounds of failures, one of `nodes` for each further round: while this node was away, all managers that
@@ -161,6 +171,17 @@ mod tests {
         let mut round: Vec<_> = (0..5).filter_map(|_| fail(&mut rotation)).collect();
         round.sort();
         assert_eq!(round, [1, 2, 3, 7, 9].map(address));
+    }
+
+    /// Seed 210161: two timeouts in a row outlast a new leader's patience.
+    #[test]
+    fn a_silent_manager_is_not_tried_twice_in_a_row() {
+        for target in [1, 2, 3].map(address) {
+            let mut rotation = rotation();
+            rotation.redirected(Some(target));
+            assert_eq!(fail(&mut rotation), Some(target));
+            assert_ne!(fail(&mut rotation), Some(target));
+        }
     }
 
     #[test]
