@@ -45,6 +45,15 @@ impl Volumes {
         let dir = self.copy_dir(shelf, name)?;
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         created.map_err(|e| storage("create directory", &dir, e))?;
+        let device = |path: &Path| fs::metadata(path).ok().map(|found| std::os::unix::fs::MetadataExt::dev(&found));
+        // It would be found out in a failover, when the copy cannot be renamed.
+        if matches!(shelf, Shelf::Standbys) && device(&dir) != device(&self.0.root) {
+            return Err(storage(
+                "keep a standby on another file system, in",
+                &dir,
+                std::io::ErrorKind::CrossesDevices.into(),
+            ));
+        }
         self.0.touch(&dir)?;
         [&self.0.shelf(shelf), &self.0.root].into_iter().try_for_each(|parent| sync(parent))?;
         Ok(dir)

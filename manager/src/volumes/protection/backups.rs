@@ -132,7 +132,9 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     let calendar = calendar(&protection.schedule, &protection.time_zone).ok().flatten();
     if calendar.is_some() == (history.scheduled_since.0 == 0) {
         let scheduled_since = if calendar.is_some() { now } else { Timestamp(0) };
-        let history = Some(BackupHistory { scheduled_since, decided_at: now, ..history });
+        // Without a schedule, no later run would end it.
+        let failure = history.failure.filter(|_| calendar.is_some());
+        let history = Some(BackupHistory { scheduled_since, decided_at: now, failure, ..history });
         return round.change(vec![record], |record| record.backups.clone_from(&history));
     }
     let is_due = next_run(&history, &calendar?).is_some_and(|at| round.has_reached(at));

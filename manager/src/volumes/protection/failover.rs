@@ -126,7 +126,7 @@ fn check_copy(
     let StandbyCopy { epoch, age } = copy.ok_or("its first copy is not complete")?;
     if epoch != standby.epoch && !(recovery.accepts_loss && recovery.is_node_off) {
         return Err(format!(
-            "its copy is {} s old, and from before the last change of the volume's node or labels; `skep volume \
+            "its copy is {} s old, and from before the volume's last move, restore or change of labels; `skep volume \
              failover {name} --accept-loss --node-is-off` takes it",
             age.as_secs()
         ));

@@ -53,7 +53,9 @@ pub enum ProtectionError {
     SeveralCopies(String),
     #[error("the cluster has no backup target: add one with `skep backup-target add`")]
     NoTarget,
-    #[error("the cluster has several backup targets: name one with --to, or with the label skep.backup.target")]
+    #[error(
+        "the cluster has several backup targets: name one with --to or --target, or with the label skep.backup.target"
+    )]
     SeveralTargets,
     #[error("no backup target is named {0}: `skep backup-target ls` lists them")]
     UnknownTarget(String),

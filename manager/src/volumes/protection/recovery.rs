@@ -90,7 +90,7 @@ fn cancel(state: &State, name: &str, now: Timestamp) -> Result<Group, Protection
 }
 
 /// By name.
-fn members<'a>(state: &'a State, recovery: &Recovery) -> Vec<&'a ClusterVolume> {
+pub(super) fn members<'a>(state: &'a State, recovery: &Recovery) -> Vec<&'a ClusterVolume> {
     let all = state.volumes().values().map(|record| &**record);
     let mut members: Vec<_> = all.filter(|record| record.recovery.as_ref() == Some(recovery)).collect();
     members.sort_by_key(|member| member.name());
@@ -137,7 +137,7 @@ fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: Nod
 }
 
 /// `epoch` is a new one.
-fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch: u64, now: Timestamp) {
+pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch: u64, now: Timestamp) {
     let Some(recovery) = record.recovery.take() else { return };
     let leftover = |node, keep, has_diverged| Leftover { node, epoch: record.epoch, keep, has_diverged };
     let elsewhere = recovery.to.filter(|to| *to != record.owner);

@@ -7,6 +7,7 @@ use skep_proto::model::recovery::{Origin, Recovery, RecoveryRequest};
 use skep_proto::model::transfer::MovePhase;
 use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, VolumeId};
 
+use super::recovery::Step;
 use super::{ProtectionError, Round, check_node, failover, labels, recovery, targets, working_owner};
 use crate::reconcile::Env;
 use crate::scheduler::targets::Targets;
@@ -47,13 +48,22 @@ pub(super) fn request(
         found => found?,
     };
     let is_moving = record.moving.as_ref().is_some_and(|moving| moving.phase != MovePhase::Waiting);
-    if is_moving || record.recovery.is_some() || (record.moving.is_some() && !failover::may_run(state, &record)) {
+    // An automatic failover waits for its standbys for ever, and they may be lost too.
+    let waiting = record.recovery.as_ref().filter(|recovery| !recovery.requested && !recovery.is_last);
+    let is_recovering = record.recovery.is_some() && waiting.is_none();
+    if is_moving || is_recovering || (record.moving.is_some() && !failover::may_run(state, &record)) {
         return Err(ProtectionError::Busy(name.to_owned()));
     }
     let to = destination(state, &record, request, node)?;
     let recovery = Recovery { to: Some(to), ..recovery::requested(&record, request, now) };
     let epoch = Epochs::of(state).next();
-    Ok(VolumeGroup { state, records: vec![&record] }.change(|record| recovery::begin(record, &recovery, epoch)))
+    let records = waiting.map_or_else(|| vec![&record], |waiting| recovery::members(state, waiting));
+    Ok(VolumeGroup { state, records }.change(|member| {
+        recovery::take(state, member, &Step::Fail("a restore has taken its place".into()), epoch, now);
+        if member.id == record.id {
+            recovery::begin(member, &recovery, epoch);
+        }
+    }))
 }
 
 /// A volume is restored on its node. Another one takes it only if that node does not have it, or is off.
@@ -115,7 +125,7 @@ fn any_node<'a>(state: &'a State, targets: &mut Targets<'_>, tasks: &[ServiceRef
 pub(super) fn fill_new_volumes(round: &mut Round<'_>, rng: &mut dyn RngCore) {
     let services = round.state.services().iter();
     let mut asking = services.filter(|(_, service)| !service.pending_delete && labels::has_any(&service.spec));
-    let record =
+    let change =
         asking.find_map(|(reference, service)| {
             let (ServiceMode::Replicated { replicas: slots }
             | ServiceMode::ReplicatedJob { total_completions: slots, .. }) = service.spec.mode
@@ -124,7 +134,7 @@ pub(super) fn fill_new_volumes(round: &mut Round<'_>, rng: &mut dyn RngCore) {
             };
             (1..=u32::try_from(slots).ok()?).find_map(|slot| first_missing(round, reference, service, slot, rng))
         });
-    round.plan.groups.extend(record.map(|record| Group::of(Change::create(&record))));
+    round.plan.groups.extend(change.map(Group::of));
 }
 
 fn first_missing(
@@ -133,21 +143,30 @@ fn first_missing(
     service: &Service,
     slot: u32,
     rng: &mut dyn RngCore,
-) -> Option<ClusterVolume> {
+) -> Option<Change> {
     let state = round.state;
     let volumes = mounts::of_slot(&service.spec.task, service, slot);
     let (name, (target, volume)) = volumes.iter().find_map(|volume| {
         let from = Protection::of(&volume.labels).restore_from?;
-        let is_new = state.volumes_named(&volume.name).is_empty()
+        // A corrected label must not wait until the failure is forgotten.
+        let is_outdated = |record: &&std::sync::Arc<ClusterVolume>| {
+            let failure = record.recovery_failure.as_ref().filter(|failure| failure.to == Some(record.owner));
+            failure.is_some_and(|failure| failure.requested && failure.at < service.meta.updated_at)
+                && !round.changed.contains(&record.id)
+        };
+        let is_new = state.volumes_named(&volume.name).iter().all(|record| is_outdated(&record))
             && !state.nodes().values().any(|node| node.description.has_volume(&volume.name));
         is_new.then_some((&volume.name, from))
     })?;
     let node = home_of(state, volumes.iter().map(|volume| volume.name.clone()));
     let node = node.or_else(|| any_node(state, round.targets(), &[reference]).ok())?;
-    let mut record = new_record(VolumeId::random(rng), name, node);
+    let failed = state.volumes_named(name).first().map(|record| ClusterVolume::clone(record));
+    let (exists, mut record) =
+        (failed.is_some(), failed.unwrap_or_else(|| new_record(VolumeId::random(rng), name, node)));
     let origin = Some(Origin { volume, target, name: String::new() });
     // As a request, so that a failure is forgotten after a while, and the restore is tried again.
-    let recovery = Recovery { origin, to: Some(node.id), requested: true, ..recovery::automatic(&record, round.now) };
+    let recovery =
+        Recovery { origin, to: Some(record.owner), requested: true, ..recovery::automatic(&record, round.now) };
     recovery::begin(&mut record, &recovery, round.epochs.next());
-    Some(record)
+    Some(if exists { Change::update(&record) } else { Change::create(&record) })
 }

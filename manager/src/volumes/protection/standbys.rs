@@ -43,7 +43,8 @@ pub(super) fn strictest(records: &[&ClusterVolume]) -> Protection {
 /// Gives the volumes of a group the standbys that they need.
 pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let state = round.state;
-    if record.standbys.is_empty() && record.protection().standbys == 0 {
+    // A move to the only standby leaves none, but the lease.
+    if record.standbys.is_empty() && !record.is_leased && record.protection().standbys == 0 {
         return None;
     }
     let group = VolumeGroup::of(state, record);

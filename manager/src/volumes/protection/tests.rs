@@ -334,6 +334,47 @@ fn another_node_takes_a_restore_only_if_the_owner_is_off() {
 }
 
 #[test]
+fn a_restore_takes_the_place_of_a_failover_that_waits_for_a_lost_standby() {
+    let (mut world, id) = database(AUTO);
+    let standby = world.standbys().remove(0);
+    world.set_state("n1", NodeState::Down);
+    world.set_state(&standby, NodeState::Down);
+    world.pass(MINUTE);
+    assert!(world.record().recovery.is_some());
+    assert!(matches!(world.recover(latest()), Err(ProtectionError::MayRun { .. })));
+    world.recover(RecoveryRequest { node_is_off: true, ..latest() }).unwrap();
+    let last = if standby == "n2" { "n3" } else { "n2" };
+    world.reports(last, TransferReport::new("data", world.record().epoch, TransferStage::CaughtUp));
+    world.has_sealed(last, &["data"]);
+    assert_eq!(world.homes(id), [last]);
+}
+
+#[test]
+fn a_corrected_origin_is_tried_at_once() {
+    let mut world = world();
+    world.add_target();
+    let id = world.deploy("db", 1, labelled("data", "skep.restore-from=near/old"));
+    world.pass(MINUTE);
+    world.update_service(id, |service| {
+        service.spec.task.containers[0].mounts.clear();
+        labelled("data", "skep.restore-from=far/old")(&mut service.spec);
+    });
+    world.settle();
+    assert_eq!(world.orders(&world.record().owner_name).restores[0].origin.target, "far");
+}
+
+/// Seeds 110186 and 210202.
+#[test]
+fn a_lease_does_not_outlive_the_last_standby() {
+    let (mut world, _) = database(AUTO);
+    let mut record = world.record();
+    record.standbys.clear();
+    world.apply(crate::store::Change::update(&record));
+    world.set("skep.standby=0;skep.failover=manual").unwrap();
+    assert!(!world.record().is_leased);
+}
+
+#[test]
 fn a_new_volume_with_an_origin_never_starts_empty() {
     let mut world = world();
     let id = world.deploy("db", 1, labelled("data", "skep.restore-from=far/old"));
@@ -363,8 +404,11 @@ fn managers_adopt_a_failover_that_their_backup_lacks() {
     let taken = world.now.0 + 1_000_000;
     report(&mut world, taken);
     assert!(world.record().epoch > taken);
-    assert_eq!(world.homes(id), ["n2"]);
     assert_eq!(world.orders("n1").volumes[0].role, VolumeRole::SetAside);
+    // That order kills its containers.
+    world.end(&world.running(id)[0], skep_proto::model::TaskState::Failed, "killed");
+    world.pass(MINUTE);
+    assert_eq!(world.homes(id), ["n2"]);
     assert!(!Grants::default().grant(&world.store, world.named("n1"), &["data".into()]));
 }
 
