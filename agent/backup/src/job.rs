@@ -59,7 +59,8 @@ pub enum Stability {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
-    /// Writes, reads and deletes a test object, and checks that the key opens the repository if there is one.
+    /// Writes, reads and deletes a test object, and checks that the key opens the repository. One that is missing is
+    /// created, so that the place is never used with a second password.
     Probe,
     /// Creates the repository if it is missing.
     Save(Save),
@@ -101,7 +102,7 @@ pub(crate) fn run_watched(
 ) -> Result<Outcome, Error> {
     let session = Session::open(repository, if *job == Job::Probe { PROBE_PATIENCE } else { PATIENCE }, failure)?;
     match job {
-        Job::Probe => probe(&session).map(|()| Outcome::Done),
+        Job::Probe => probe(&session).and_then(|()| session.create()).map(|()| Outcome::Done),
         Job::List | Job::Forget(_) if !session.exists => {
             Ok(if *job == Job::List { Outcome::Listed(Vec::new()) } else { Outcome::Done })
         }

@@ -53,6 +53,16 @@ impl<'a> Session<'a> {
         Ok(session)
     }
 
+    /// Unless the repository exists.
+    pub fn create(&self) -> Result<(), Error> {
+        if !self.exists {
+            // The configuration makes it exist, so it is never without its key file.
+            self.put(Kind::Key, self.repository.key.file.clone().into())?;
+            crate::rustic::create(self)?;
+        }
+        Ok(())
+    }
+
     pub fn shown(&self) -> String {
         shown(self.repository.path.as_bytes())
     }

@@ -44,7 +44,7 @@ pub struct LocatedVolumes {
 /// A manager's own access to repositories. The errors are texts for the user.
 #[async_trait]
 pub trait Repositories: Send + Sync + 'static {
-    /// Writes, reads and deletes an object, and checks the key if the repository exists.
+    /// Writes, reads and deletes an object, and checks the key; a missing repository is created with it.
     async fn probe(&self, repository: &RepositoryAccess) -> Result<(), String>;
     async fn list(&self, repository: &RepositoryAccess) -> Result<Vec<Backup>, String>;
     async fn save_state(&self, repository: &RepositoryAccess, state: Vec<u8>, sequence: u64) -> Result<Backup, String>;

@@ -52,7 +52,7 @@ enum Action {
         /// The target
         name: String,
     },
-    /// Forget targets; their backups stay where they are
+    /// Forget targets; their backups stay where they are, and only the recovery password opens them
     #[command(alias = "remove")]
     Rm {
         /// The targets

@@ -18,7 +18,7 @@ use crate::error::shown;
 use crate::format::{DUMP, FOLDER, Id, Index, Node, Snapshot, Summary, TOP, TreeBuilder, TreeReader};
 use crate::session::Session;
 use crate::store::Kind;
-use crate::{Error, Progress, Save, Stability, rustic};
+use crate::{Error, Progress, Save, Stability};
 use content::ContentReader;
 use previous::Previous;
 use walk::Walk;
@@ -30,11 +30,7 @@ pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Ba
     }
     let root = Root::open(&request.folder)?;
     let dump = request.dump.as_deref().map(find_dump).transpose()?;
-    if !session.exists {
-        // The configuration makes the repository exist, so it is never without its key file.
-        session.put(Kind::Key, session.repository.key.file.clone().into())?;
-        rustic::create(session)?;
-    }
+    session.create()?;
     let index = Index::load(session)?;
     let (parent, parent_tree) = backups.pop().map(|(backup, tree)| (Id::parse(&backup.id), tree)).unzip();
 

@@ -37,11 +37,19 @@ fn before_each_pack(world: &World, call: impl Fn() -> Result<(), Error> + Send +
 #[test]
 fn a_missing_repository_is_empty_and_stays_missing() {
     let world = World::new().over_socket();
-    assert_eq!(world.run(Job::Probe), Ok(Outcome::Done));
     assert_eq!(world.run(Job::List), Ok(Outcome::Listed(Vec::new())));
     assert_eq!(world.run(Job::Forget(Retention::default())), Ok(Outcome::Done));
     assert!(matches!(world.verify(), Err(Error::NoRepository { .. })));
-    assert_eq!(fs::read_dir(world.at("target").join(PATH)).unwrap().count(), 0);
+    assert!(!world.at("target").join(PATH).exists());
+}
+
+#[test]
+fn a_probe_ties_the_place_to_its_password() {
+    let mut world = World::new().over_socket();
+    assert_eq!(world.run(Job::Probe), Ok(Outcome::Done));
+    assert_eq!(world.run(Job::List), Ok(Outcome::Listed(Vec::new())));
+    world.repository.key = password(2).key(PATH);
+    assert!(matches!(world.run(Job::Probe), Err(Error::WrongKey { .. })));
 }
 
 #[test]
