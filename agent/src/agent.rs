@@ -103,6 +103,18 @@ impl Agent {
         Self { status: status_receiver, desired, leaving, cancel, parts, writer }
     }
 
+    /// Adds the node's gateway. Call it at once: tasks do not wait for a gateway that the agent does not know.
+    pub fn keep_gateway(
+        &mut self,
+        gateway: Box<dyn crate::gateway::Gateway>,
+        executor: Arc<dyn Executor>,
+        describe: watch::Sender<NodeDescription>,
+    ) {
+        self.desired.applied_to_gateway(0, Vec::new());
+        let keeper = crate::gateway::Keeper { gateway, executor, desired: Arc::clone(&self.desired), describe };
+        self.parts.spawn(keeper.run(self.cancel.clone()));
+    }
+
     /// The session with the managers.
     pub fn status(&self) -> watch::Receiver<SessionStatus> {
         self.status.clone()

@@ -113,11 +113,24 @@ pub struct Exit {
     pub unhealthy: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Used {
+    /// Since the start.
+    pub cpu: std::time::Duration,
+    /// Bytes, without the file cache that the kernel can drop.
+    pub memory: u64,
+}
+
 /// Runs tasks on the node.
 #[async_trait]
 pub trait Executor: Send + Sync + 'static {
     /// Every task that has containers, a sandbox or volumes on this node.
     async fn tasks(&self) -> Result<Vec<TaskId>, ExecutorError>;
+
+    /// What the running containers of these tasks use.
+    async fn usage(&self, _tasks: Vec<TaskId>) -> std::collections::BTreeMap<TaskId, Used> {
+        Default::default()
+    }
 
     /// The state of a task's containers. Running ones are adopted: a later [`Self::wait`] returns their end.
     async fn observe(&self, unit: &TaskUnit) -> Result<Containers, ExecutorError>;

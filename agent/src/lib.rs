@@ -11,6 +11,7 @@
 pub mod agent;
 pub mod collect;
 pub mod executor;
+pub mod gateway;
 pub mod network;
 pub mod reports;
 pub mod session;

@@ -4,6 +4,7 @@ mod api;
 mod attachments;
 pub mod config;
 mod encryption;
+pub mod gateway;
 mod images;
 pub mod managers;
 mod memory;

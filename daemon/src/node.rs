@@ -161,6 +161,7 @@ impl NodeServices {
             health: None,
             transfers: Vec::new(),
             volume_epochs: Default::default(),
+            gateway_error: String::new(),
         }
     }
 

@@ -4,12 +4,13 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
+use skep_agent::gateway::Gateway;
 
 use super::config::Config;
 use super::network::ClusterNetwork;
 use super::{data_path, lock, node, shutdown};
 
-/// Stops all containers, and removes their network: links, firewall rules and `skep net`.
+/// Stops all containers, and removes their network: links, firewall rules, the gateway and `skep net`.
 ///
 /// # Errors
 /// When a daemon runs, or something cannot be removed.
@@ -19,7 +20,11 @@ pub async fn run(config: Config) -> anyhow::Result<ExitCode> {
     let containers = node::open_containers(&config).await?;
     containers.stop_all(shutdown::MAX_STOP_TIMEOUT).await;
     let netd = Arc::new(node::start_netd(&config, program.clone()).await?);
-    let network = ClusterNetwork::start(&config, data_path(&config), netd.clone(), program)?;
+    let network = Arc::new(ClusterNetwork::start(&config, data_path(&config), netd.clone(), program)?);
+    let mut gateway = crate::gateway::NodeGateway::new(&config, Arc::clone(&network));
+    let stopped = gateway.apply(&Default::default(), &Default::default()).await;
+    stopped.map_err(anyhow::Error::msg).context("stopping the gateway")?;
+    drop(gateway);
     network.layer().clear().await.context("removing the network")?;
     drop(network);
     if let Some(netd) = Arc::into_inner(netd) {

@@ -156,6 +156,8 @@ impl Bench {
                 update_status: None,
                 pending_delete: false,
                 runs: None,
+                canary: None,
+                decision: None,
             };
             self.apply(vec![Group::of(Change::create(&service))]);
         }

@@ -1,11 +1,14 @@
 //! The control plane of skep: store, Raft, orchestration, scheduling, dispatch, certificates.
 
 pub mod allocator;
+pub mod autoscale;
 pub mod ca;
 pub mod control;
 pub mod cron;
 pub mod dispatcher;
 pub mod force_new_cluster;
+pub mod gateway;
+mod leader;
 pub mod lock;
 pub mod manager;
 pub mod membership;

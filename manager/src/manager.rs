@@ -31,22 +31,20 @@ use crate::control::{AttachmentService, Control, ImageService, Parts, VolumeServ
 use crate::dispatcher::grpc::{RelayService, SessionService, StreamService};
 use crate::dispatcher::{self, Dispatcher, Leadership, Relay, StoreAdapter, Streams};
 use crate::lock::Lock;
-use crate::membership::{self, Membership, MembershipService};
+use crate::membership::{Membership, MembershipService};
+use crate::raft;
 use crate::raft::config::Config as RaftConfig;
 use crate::raft::disk::Disk;
 use crate::raft::keys::{DataKeys, KeyError, UnlockKey};
 use crate::raft::proposer::Limits;
 use crate::raft::types::Peer;
 use crate::raft::{Proposer, Raft, RaftError, StartError};
-use crate::reconcile::{self, Planner};
 use crate::rpc::Services;
 use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
 use crate::stacks::StackParts;
 use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
-use crate::volumes::protection::Protector;
 use crate::volumes::protection::leases::Grants;
-use crate::{allocator, orchestrator, raft, reaper, scheduler};
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
 const RAFT_THREADS: usize = 2;
@@ -80,6 +78,8 @@ pub struct ManagerDeps {
     pub remote: fn(Arc<dyn EngineStreams>) -> Arc<dyn RemoteImages>,
     pub stacks: StackParts,
     pub repositories: Arc<dyn Repositories>,
+    /// Issues the certificates of routes.
+    pub acme: Arc<dyn skep_backend::authority::Authority>,
     /// The files of [`Config::dir`].
     pub disk: Arc<dyn Disk>,
     pub raft: RaftConfig,
@@ -170,7 +170,7 @@ impl Manager {
     }
 
     async fn assemble(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
-        let ManagerDeps { listener, connector, clock, remote, stacks, repositories, disk, raft: settings } = deps;
+        let ManagerDeps { listener, connector, clock, remote, stacks, repositories, acme, disk, raft: settings } = deps;
         let workers = settings.workers;
         let runtime = raft_runtime(workers)?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
@@ -237,7 +237,7 @@ impl Manager {
         parts.spawn(refuse_removed(Arc::clone(&store), live.revoked().clone(), stop.clone()));
         parts.spawn(lock.run(Arc::clone(&store), raft.clone(), stop.clone()));
         parts.spawn(apply_snapshot_settings(Arc::clone(&store), raft.clone(), stop.clone()));
-        let leader = Leader {
+        let leader = crate::leader::Leader {
             store: Arc::clone(&store),
             raft: raft.clone(),
             proposer: Arc::clone(&proposer),
@@ -246,6 +246,8 @@ impl Manager {
             stacks,
             grants,
             workers,
+            dispatcher: Arc::clone(&dispatcher),
+            authority: acme,
         };
         parts.spawn(leader.run(stop.clone()));
         let dispatching = (Arc::clone(&dispatcher), stop.clone());
@@ -353,7 +355,7 @@ impl Manager {
     }
 
     /// Records `address` as the address of this manager, if it leads and its record has another one. A manager that
-    /// does not lead asks the leader ([`membership::ask_to_join`]).
+    /// does not lead asks the leader ([`crate::membership::ask_to_join`]).
     ///
     /// # Errors
     /// When the change is not committed.
@@ -460,64 +462,5 @@ async fn apply_snapshot_settings(store: Arc<Store>, raft: Raft, stop: Cancellati
                 None => return,
             },
         };
-    }
-}
-
-/// The parts that run only while this manager leads.
-struct Leader {
-    store: Arc<Store>,
-    raft: Raft,
-    proposer: Arc<dyn Propose>,
-    clock: Clock,
-    control: Arc<Control>,
-    stacks: StackParts,
-    grants: Arc<Grants>,
-    workers: Workers,
-}
-
-impl Leader {
-    async fn run(self, stop: CancellationToken) {
-        let mut tenure = self.raft.tenure();
-        loop {
-            let term = *tenure.borrow_and_update();
-            let term_end = stop.child_token();
-            let mut parts = JoinSet::new();
-            if let Some(term) = term {
-                tracing::info!(term, "this manager leads");
-                self.start(&mut parts, &term_end);
-            }
-            let continues = tokio::select! {
-                () = stop.cancelled() => false,
-                changed = tenure.changed() => changed.is_ok(),
-            };
-            term_end.cancel();
-            while parts.join_next().await.is_some() {}
-            if !continues {
-                return;
-            }
-        }
-    }
-
-    fn start(&self, parts: &mut JoinSet<()>, stop: &CancellationToken) {
-        self.run_planner(parts, orchestrator::Orchestrator::default(), stop);
-        self.run_planner(parts, crate::cron::Schedules, stop);
-        self.run_planner(parts, allocator::Allocator, stop);
-        self.run_planner(parts, scheduler::Scheduler::default(), stop);
-        self.run_planner(parts, crate::volumes::Recorder, stop);
-        self.run_planner(parts, crate::volumes::moves::Moves::default(), stop);
-        self.grants.begin_term();
-        self.run_planner(parts, Protector { grants: Arc::clone(&self.grants) }, stop);
-        parts.spawn(Arc::clone(&self.control).run_state_backups(stop.clone()));
-        self.run_planner(parts, reaper::Reaper, stop);
-        self.run_planner(parts, crate::ca::rotation::Rotation, stop);
-        let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));
-        parts.spawn(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone()));
-        let (store, proposer) = (Arc::clone(&self.store), Arc::clone(&self.proposer));
-        parts.spawn(membership::role::run(store, self.raft.clone(), proposer, stop.clone()));
-    }
-
-    fn run_planner<P: Planner>(&self, parts: &mut JoinSet<()>, planner: P, stop: &CancellationToken) {
-        let (store, proposer, clock) = (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clock));
-        parts.spawn(reconcile::run(planner, store, proposer, clock, stop.clone()));
     }
 }

@@ -70,6 +70,7 @@ impl World {
             ingress_removed: false,
             backup_targets: Vec::new(),
             state_backups: None,
+            gateway: None,
             infra: None,
         };
         world.apply(Change::create(&cluster));
@@ -149,6 +150,8 @@ impl World {
             update_status: None,
             pending_delete: false,
             runs: None,
+            canary: None,
+            decision: None,
         };
         self.apply(Change::create(&service));
         service.id

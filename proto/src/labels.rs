@@ -99,3 +99,22 @@ pub const SCRATCH_LABEL: &str = "skep.task";
 pub const NODE_ID_LABEL: &str = "com.docker.swarm.node.id";
 pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
 pub const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
+
+/// A route of the gateway, and the beginning of the labels for further routes and their options
+/// ([`crate::model::route`]).
+pub const ROUTE_LABEL: &str = "skep.route";
+/// The beginning of the labels of [`crate::model::autoscale`].
+pub const AUTOSCALE_LABEL: &str = "skep.autoscale";
+/// The beginning of the labels of [`crate::model::canary`].
+pub const CANARY_LABEL: &str = "skep.canary";
+
+/// The labels `family` and `family.REST`, each with its rest.
+pub fn family<'a>(
+    labels: &'a crate::model::Labels,
+    family: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> + Clone {
+    let from = labels.range::<str, _>((std::ops::Bound::Included(family), std::ops::Bound::Unbounded));
+    from.map_while(move |(key, value)| Some((key.strip_prefix(family)?, value))).filter_map(|(rest, value)| {
+        Some((if rest.is_empty() { rest } else { rest.strip_prefix('.')? }, value.as_str()))
+    })
+}

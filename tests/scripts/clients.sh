@@ -3,8 +3,8 @@
 
 # All that deploy/test runs.
 find_clients() {
-  need_packages busybox-static util-linux docker-registry python3 skopeo ||
-    fail 'busybox-static, docker-registry, skopeo and python3 are needed by the tests'
+  need_packages busybox-static util-linux docker-registry python3 skopeo curl ||
+    fail 'busybox-static, docker-registry, skopeo, curl and python3 are needed by the tests'
   find_docker_cli
   find_nginx
   find_pypi_clients
@@ -17,6 +17,7 @@ find_clients() {
   find_backup_peers
   find_stand_ins
   find_prometheus
+  find_pebble
   # Ubuntu has no package of Chromium, and hosts with Docker have its runc.
   command -v chromium >/dev/null || need_packages chromium || true
   command -v runc >/dev/null || need_packages runc || true
@@ -124,6 +125,13 @@ find_prometheus() {
   local place="${CARGO_TARGET_DIR:-$top/target}/prometheus"
   [ -x "$place/usr/bin/prometheus" ] || unpack "$place" prometheus || return 0
   export PROMETHEUS="$place/usr/bin/prometheus"
+}
+
+# Let's Encrypt's test authority, and its name server, in the folder PEBBLE.
+find_pebble() {
+  local place="${CARGO_TARGET_DIR:-$top/target}/pebble"
+  [ -x "$place/usr/bin/pebble" ] || unpack "$place" pebble || { left_out 'Pebble, for certificates by ACME'; return 0; }
+  export PEBBLE="$place/usr/bin"
 }
 
 # Puts cargo-deny on the PATH: the installed one, else that of conda-forge, else one that is compiled here.

@@ -11,7 +11,8 @@ use tempfile::TempDir;
 
 /// Its standard input and output become the descriptors that the browser uses.
 const START: &str = "exec chromium --headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage \
-                     --remote-debugging-pipe --user-data-dir=\"$1\" about:blank 3<&0 4>&1 0</dev/null 1>/dev/null 2>&1";
+                     --ignore-certificate-errors --remote-debugging-pipe \
+                     --user-data-dir=\"$1\" about:blank 3<&0 4>&1 0</dev/null 1>/dev/null 2>&1";
 
 /// A browser with one page.
 pub struct Chromium {

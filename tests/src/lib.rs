@@ -14,6 +14,7 @@ pub mod dashboard;
 pub mod host;
 pub mod images;
 pub mod load;
+pub mod pebble;
 pub mod registry;
 pub mod s3;
 pub mod session;
@@ -325,6 +326,16 @@ impl Lab {
     /// When there is no answer.
     pub fn http(&self, node: &str, port: u16, path: &str) -> anyhow::Result<String> {
         http(&format!("{}:{port}", self.address(node)), path)
+    }
+
+    /// Requests a URL from a node's gateway with curl, whatever its host resolves to.
+    ///
+    /// # Errors
+    /// When there is no answer, or its status is 400 or more.
+    pub fn curl(&self, node: &str, arguments: impl Arguments) -> anyhow::Result<String> {
+        let mut command = Command::new("curl");
+        command.args(["-q", "-fsS", "--max-time", "60", "--noproxy", "*", "--connect-to"]);
+        run(command.arg(format!("::{}:", self.address(node))).args(arguments.words()))
     }
 
     /// Sends one request to a node's socket, with a JSON body unless it is empty. Returns the body of the response.

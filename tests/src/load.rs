@@ -1,6 +1,7 @@
-//! Constant load on a published port, with the outcome of every request.
+//! Constant load on a published port or a route, with the outcome of every request.
 
-use std::io::{Read, Write};
+use std::collections::HashMap;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// A request that takes this long waited for a retransmission.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// Clients that send requests, each on a connection of its own.
+/// Clients that send requests, and repeat none.
 pub struct Load {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
@@ -27,13 +28,34 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `clients` clients, which use the addresses in turn.
+    /// Starts `clients` clients, which use the addresses in turn, with a connection for each request.
     pub fn start(addresses: &[String], clients: usize) -> Self {
+        Self::of(addresses, clients, || ask)
+    }
+
+    /// Like [`Self::start`], with POSTs for the route of `host`, on connections that stay open.
+    pub fn posts(addresses: &[String], clients: usize, host: &'static str) -> Self {
+        Self::of(addresses, clients, || {
+            let mut open = HashMap::new();
+            move |address: &SocketAddr, own: &mut Option<SocketAddr>| {
+                let mut stream = open.remove(address).map_or_else(|| connect(address).map(BufReader::new), Ok)?;
+                *own = stream.get_ref().local_addr().ok();
+                open.extend(post(&mut stream, host)?.then_some((*address, stream)));
+                Ok(())
+            }
+        })
+    }
+
+    fn of<F>(addresses: &[String], clients: usize, new_client: impl Fn() -> F) -> Self
+    where
+        F: FnMut(&SocketAddr, &mut Option<SocketAddr>) -> anyhow::Result<()> + Send + 'static,
+    {
         let addresses: Vec<SocketAddr> = addresses.iter().map(|a| a.parse().expect("an address")).collect();
         let stop = Arc::new(AtomicBool::default());
         let (answered, slow) = (Arc::new(AtomicU64::default()), Arc::new(AtomicU64::default()));
         let client = |number: usize| {
             let (stop, answered, slow, addresses) = (stop.clone(), answered.clone(), slow.clone(), addresses.clone());
+            let mut ask = new_client();
             std::thread::spawn(move || {
                 let mut failures = Vec::new();
                 for address in addresses.iter().cycle().skip(number) {
@@ -100,10 +122,31 @@ fn time_of_day() -> String {
     format!("{:02}:{:02}:{:02}.{:03}", seconds / 3600, seconds / 60 % 60, seconds % 60, now.subsec_millis())
 }
 
-fn ask(address: &SocketAddr, own: &mut Option<SocketAddr>) -> anyhow::Result<()> {
-    let mut stream = TcpStream::connect_timeout(address, TIMEOUT).context("connecting")?;
-    *own = stream.local_addr().ok();
+fn connect(address: &SocketAddr) -> anyhow::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(address, TIMEOUT).context("connecting")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
+    Ok(stream)
+}
+
+/// Returns whether the connection stays open.
+fn post(stream: &mut BufReader<TcpStream>, host: &str) -> anyhow::Result<bool> {
+    // A request is held for half a minute while no task serves.
+    stream.get_ref().set_read_timeout(Some(4 * TIMEOUT))?;
+    let request = format!("POST / HTTP/1.1\r\nHost: {host}\r\nContent-Length: 5\r\n\r\norder");
+    stream.get_mut().write_all(request.as_bytes()).context("asking")?;
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        ensure!(stream.read_line(&mut head).context("reading the answer")? > 0, "the connection was closed");
+    }
+    ensure!(head.starts_with("HTTP/1.1 200"), "an answer of {head:?}");
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).context("no length")?;
+    stream.read_exact(&mut vec![0; length.parse()?]).context("reading the body")?;
+    Ok(!head.contains("connection: close"))
+}
+
+fn ask(address: &SocketAddr, own: &mut Option<SocketAddr>) -> anyhow::Result<()> {
+    let mut stream = connect(address)?;
+    *own = stream.local_addr().ok();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").context("asking")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).context("reading the answer")?;

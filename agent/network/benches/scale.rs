@@ -80,6 +80,7 @@ fn endpoint(w: &mut World, number: u32, service: ServiceId, network: NetworkId, 
         addresses: vec![EndpointAddress { network, address, aliases: Vec::new(), names: Vec::new() }],
         mesh: Some(IpAddr::V4(Ipv4Addr::from(0x6440_0000 + number))),
         serving: true,
+        is_canary: false,
     };
     w.view.endpoints.insert(endpoint.task, endpoint);
 }

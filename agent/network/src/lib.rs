@@ -33,4 +33,5 @@ pub use spec::{
     Sandbox, SandboxId, SandboxLink, SandboxSpec, SharedSpec, SharingMode,
 };
 pub use sys::changes::LinkMonitor;
+pub use sys::detach;
 pub use tunnel::{Encryption, TunnelPath, Tunnels};

@@ -230,18 +230,21 @@ impl Session {
             status.is_refused = false;
         });
         let mut in_network = self.deps.desired.in_network();
+        let (mut in_gateway, mut usage) = (self.deps.desired.in_gateway(), self.deps.desired.usage());
         let mut sets = PendingSets::default();
         loop {
+            let (revision, busy) = in_gateway.borrow_and_update().clone();
+            let revision = revision.min(*in_network.borrow_and_update());
+            if let Some(applied) = sets.applied(revision, busy) {
+                send(&to_manager, applied).await?;
+            }
             tokio::select! {
                 messages = from_manager.next() => {
                     self.handle_all(messages.ok_or(Ended::Closed)?, &mut sets, &mut heartbeat).await?;
                 }
-                Ok(()) = in_network.changed() => {
-                    let revision = *in_network.borrow_and_update();
-                    if let Some(sets) = sets.reached(revision) {
-                        send(&to_manager, AgentMessage::Applied { sets }).await?;
-                    }
-                }
+                Ok(()) = in_network.changed() => {}
+                Ok(()) = in_gateway.changed() => {}
+                Ok(usage) = usage.recv() => send(&to_manager, AgentMessage::Usage(usage)).await?,
                 reports = self.deps.reports.next() => send(&to_manager, statuses(reports)).await?,
                 _ = heartbeat.tick() => send(&to_manager, AgentMessage::Heartbeat { at: (self.deps.clock)() }).await?,
                 Ok(()) = self.deps.description.changed() => {
@@ -349,9 +352,18 @@ struct PendingSets {
     count: u64,
     /// Each revision, and the number of its last message.
     waiting: VecDeque<(u64, u64)>,
+    /// What was reported last.
+    reported: (u64, Vec<skep_proto::model::TaskId>),
 }
 
 impl PendingSets {
+    /// The report that is due when network and gateway have reached a revision.
+    fn applied(&mut self, revision: u64, busy: Vec<skep_proto::model::TaskId>) -> Option<AgentMessage> {
+        let now = (self.reached(revision).unwrap_or(self.reported.0), busy);
+        let is_new = std::mem::replace(&mut self.reported, now.clone()) != now;
+        is_new.then_some(AgentMessage::Applied { sets: now.0, busy: now.1 })
+    }
+
     /// The network has reached a revision. Returns the number of the latest message in it, unless it was returned
     /// before.
     fn reached(&mut self, revision: u64) -> Option<u64> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use skep_proto::model::TaskId;
 use skep_proto::model::container::MountKind;
+use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::session::{
     AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, SpecKey,
 };
@@ -49,6 +50,7 @@ pub struct AssignmentSet {
     pub files: Arc<BTreeMap<FileId, Option<FileContent>>>,
     /// In memory only, too; `None` until the managers have sent a complete set.
     pub volumes: Option<Arc<VolumeOrders>>,
+    pub gateway: Option<GatewayOrders>,
 }
 
 impl From<&Loaded> for AssignmentSet {
@@ -63,7 +65,16 @@ impl From<&Loaded> for AssignmentSet {
             .collect::<BTreeMap<_, _>>();
         let incomplete = loaded.incomplete || tasks.len() < loaded.tasks.len();
         let view = Arc::new(loaded.view.clone());
-        Self { index: loaded.index, incomplete, tasks, specs, view, files: Arc::default(), volumes: None }
+        Self {
+            index: loaded.index,
+            incomplete,
+            tasks,
+            specs,
+            view,
+            files: Arc::default(),
+            volumes: None,
+            gateway: None,
+        }
     }
 }
 
@@ -155,6 +166,7 @@ impl AssignmentSet {
         self.view = Arc::new(NetworkView { infra: self.view.infra, ..NetworkView::default() });
         self.files = Arc::default();
         self.volumes = Some(Arc::default());
+        self.gateway = Some(GatewayOrders::default());
         let view = [Table::Peers, Table::Networks, Table::Services, Table::Endpoints];
         writes.extend(view.map(Write::Clear));
         writes.push(Write::Clear(Table::Tasks));
@@ -223,6 +235,7 @@ impl AssignmentSet {
                 Arc::make_mut(&mut self.files).remove(&id);
             }
             AssignmentChange::SetVolumes(volumes) => self.volumes = Some(volumes.into()),
+            AssignmentChange::Gateway(change) => self.gateway.get_or_insert_default().apply(change),
         }
     }
 

@@ -1,13 +1,17 @@
 //! The shared assignments: the session changes them, the other parts of the agent follow.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::IpNet;
+use skep_proto::model::ServiceId;
 use skep_proto::model::TaskId;
+use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer};
+use skep_proto::model::traffic::Usage;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 
 use super::assignment_set::{AssignmentSet, RefusedSet};
 use super::{LocalState, StateError, Table, Write};
@@ -34,6 +38,10 @@ pub struct Desired {
     volumes: watch::Sender<Option<Arc<VolumeOrders>>>,
     /// The latest revision that is applied to the node's network.
     in_network: watch::Sender<u64>,
+    /// The same for its gateway, with the withdrawn tasks that it still uses. An agent without one has every revision.
+    in_gateway: watch::Sender<(u64, Vec<TaskId>)>,
+    /// Measurements on their way to the session.
+    usage: broadcast::Sender<Usage>,
 }
 
 impl Desired {
@@ -49,6 +57,8 @@ impl Desired {
             files,
             volumes: watch::Sender::default(),
             in_network: watch::Sender::new(0),
+            in_gateway: watch::Sender::new((u64::MAX, Vec::new())),
+            usage: broadcast::Sender::new(16),
         }
     }
 
@@ -111,6 +121,36 @@ impl Desired {
     /// The latest revision that is applied to the node's network.
     pub fn in_network(&self) -> watch::Receiver<u64> {
         self.in_network.subscribe()
+    }
+
+    pub fn applied_to_gateway(&self, revision: u64, busy: Vec<TaskId>) {
+        self.in_gateway.send_if_modified(|now| std::mem::replace(now, (revision, busy)) != *now);
+    }
+
+    pub fn in_gateway(&self) -> watch::Receiver<(u64, Vec<TaskId>)> {
+        self.in_gateway.subscribe()
+    }
+
+    /// `None` until the managers have sent a complete set.
+    pub fn gateway(&self) -> Option<GatewayOrders> {
+        self.assigned().gateway.clone()
+    }
+
+    /// It is lost while there is no session.
+    pub fn report_usage(&self, usage: Usage) {
+        if usage != Usage::default() {
+            _ = self.usage.send(usage);
+        }
+    }
+
+    pub fn usage(&self) -> broadcast::Receiver<Usage> {
+        self.usage.subscribe()
+    }
+
+    pub fn tasks_of(&self, services: &BTreeSet<ServiceId>) -> Vec<TaskId> {
+        let assigned = self.assigned();
+        let live = assigned.tasks.values().filter(|entry| !entry.gone && !entry.task.observed.is_terminal());
+        live.filter(|entry| services.contains(&entry.task.spec.service)).map(|entry| entry.task.id).collect()
     }
 
     /// A session began. `infra` is the cluster's infrastructure range.

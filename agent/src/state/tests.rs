@@ -45,8 +45,8 @@ async fn after(sets: Vec<Assignments>) -> (AssignmentSet, AssignmentSet) {
         let writes = assigned.apply(set).unwrap();
         state.write(writes).await.unwrap();
     }
-    // Orders for volumes are never stored.
-    (AssignmentSet { volumes: None, ..assigned }, AssignmentSet::from(&load::load(&database).unwrap()))
+    // Orders for volumes and the gateway are never stored.
+    (AssignmentSet { volumes: None, gateway: None, ..assigned }, AssignmentSet::from(&load::load(&database).unwrap()))
 }
 
 #[tokio::test]
@@ -104,7 +104,7 @@ proptest! {
                 state.write(assigned.apply(set(index, complete, changes)).unwrap()).await.unwrap();
                 state.write(assigned.forget(TaskId(forgotten))).await.unwrap();
                 state.write(assigned.drop_unused_specs()).await.unwrap();
-                assigned.volumes = None;
+                (assigned.volumes, assigned.gateway) = (None, None);
                 prop_assert_eq!(&assigned, &AssignmentSet::from(&load::load(&database).unwrap()));
             }
             Ok(())

@@ -259,6 +259,12 @@ pub trait ControlPlane: Send + Sync + 'static {
         Err(ControlError::Unsupported("protecting volumes".into()))
     }
 
+    /// # Errors
+    /// [`ControlError::Unsupported`] where there is no gateway.
+    fn gateway(&self) -> Result<&dyn crate::gateway::Routes, ControlError> {
+        Err(ControlError::Unsupported("routing".into()))
+    }
+
     /// Finds the node of a task's container, by the container's id, a unique prefix of it, or its name. `None` when no
     /// task has such a container: then only the node that was asked can have it, as a plain container.
     async fn locate_container(&self, reference: &Reference) -> Result<Option<ContainerLocation>, ControlError>;

@@ -3,11 +3,13 @@
 //! [`control`] is the cluster, [`state`] a version of all of it, [`engine`] this node's containers, [`build`] its image
 //! builds, [`events`] what happens to them.
 
+pub mod authority;
 pub mod build;
 pub mod control;
 pub mod counters;
 pub mod engine;
 pub mod events;
+pub mod gateway;
 pub mod image_transfer;
 pub mod limits;
 pub mod protection;

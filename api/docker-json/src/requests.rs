@@ -74,6 +74,14 @@ pub fn network_create(spec: &NetworkSpec) -> Value {
 /// Calls `act` for each reference to a secret or config in a service's spec, with the keys of its name and id. The
 /// first container has the API's format, further containers that of the model.
 pub fn each_reference(spec: &mut Value, mut act: impl FnMut(FileKind, &mut Value, &str, &str)) {
+    // Routes name their secrets in labels.
+    for (key, value) in spec.get_mut("Labels").and_then(Value::as_object_mut).into_iter().flatten() {
+        if let Some(name) = value.as_str().and_then(|value| skep_proto::model::route::secret_in(key, value)) {
+            let mut reference = serde_json::json!({"SecretName": name});
+            act(FileKind::Secret, &mut reference, "SecretName", "SecretID");
+            *value = reference["SecretName"].take();
+        }
+    }
     // `get_mut` instead of indexing, which would insert missing keys.
     let Some(task) = spec.get_mut("TaskTemplate") else { return };
     for (kind, list, name, id) in [

@@ -22,7 +22,7 @@ use crate::error::ApiError;
 const TEXT: &str = "text";
 
 /// What a viewer may read, with the type of the answer. `*` is one part of a path.
-const READABLE: [(&str, &str); 34] = [
+const READABLE: [(&str, &str); 35] = [
     ("_ping", TEXT),
     ("version", "Version"),
     ("info", "Info"),
@@ -56,6 +56,7 @@ const READABLE: [(&str, &str); 34] = [
     ("secrets/*", "Secret"),
     ("plugins", "Plugin"),
     ("skep/top", "@all"),
+    ("skep/routes", "@all"),
     ("skep/doctor", "@all"),
 ];
 

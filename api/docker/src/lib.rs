@@ -69,6 +69,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::volumes::routes())
         .merge(routes::volume_copies::routes())
         .merge(routes::backups::routes())
+        .merge(routes::gateway::routes())
         .merge(routes::snapshots::routes())
         .merge(routes::images::routes())
         .merge(routes::images::transfer::routes())

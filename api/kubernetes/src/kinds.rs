@@ -43,6 +43,15 @@ impl Kind {
         format!("{}.{}", self.api_version(), self.kind)
     }
 
+    /// Whether the planner makes services of its objects.
+    pub fn is_read(&self) -> bool {
+        self.is_workload()
+            || matches!(
+                self.kind,
+                "Service" | "ConfigMap" | "Secret" | "PersistentVolumeClaim" | "Ingress" | "HorizontalPodAutoscaler"
+            )
+    }
+
     pub fn is_workload(&self) -> bool {
         self.class == Class::Workload
     }
@@ -138,7 +147,7 @@ pub static KINDS: &[Kind] = &[
         "horizontalpodautoscalers",
         "HorizontalPodAutoscaler",
         NAMESPACED,
-        Class::Refused("set replicas, or scale with kubectl scale"),
+        Class::Stored,
         &["hpa"],
         &["status"],
     ),
@@ -146,25 +155,14 @@ pub static KINDS: &[Kind] = &[
     row("batch", "v1", "cronjobs", "CronJob", NAMESPACED, Class::Workload, &["cj"], &["status"]),
     row("coordination.k8s.io", "v1", "leases", "Lease", NAMESPACED, Class::Stored, &[], &[]),
     row("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", NAMESPACED, Class::Computed, &[], &[]),
-    row(
-        "networking.k8s.io",
-        "v1",
-        "ingresses",
-        "Ingress",
-        NAMESPACED,
-        Class::Refused(
-            "publish the Service (type: LoadBalancer), or run a proxy such as Traefik, which finds services by their labels",
-        ),
-        &["ing"],
-        &["status"],
-    ),
+    row("networking.k8s.io", "v1", "ingresses", "Ingress", NAMESPACED, Class::Stored, &["ing"], &["status"]),
     row(
         "networking.k8s.io",
         "v1",
         "ingressclasses",
         "IngressClass",
         GLOBAL,
-        Class::Kept("there are no Ingresses"),
+        Class::Kept("the gateway serves the classes skep, nginx and traefik"),
         &[],
         &[],
     ),

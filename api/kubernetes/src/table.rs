@@ -1,5 +1,6 @@
 //! What `kubectl get` prints: the server chooses columns and texts (`meta/v1`, `Table`).
 
+mod gateway;
 mod workload;
 
 use serde_json::{Value, json};
@@ -104,6 +105,8 @@ fn columns(kind: &str) -> &'static [Column] {
             ("StorageClass", false),
             ("Age", false),
         ],
+        "Ingress" => &[("Class", false), ("Hosts", false), ("Address", false), ("Ports", false), ("Age", false)],
+        "HorizontalPodAutoscaler" => &gateway::AUTOSCALER,
         "Endpoints" => &[("Endpoints", false), ("Age", false)],
         "EndpointSlice" => &[("AddressType", false), ("Ports", false), ("Endpoints", false), ("Age", false)],
         "ControllerRevision" => &[("Controller", false), ("Revision", false), ("Age", false)],
@@ -164,6 +167,8 @@ fn cells(kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
             workload::controller(kind, object, age)
         }
         "Service" => service(object, age),
+        "Ingress" => gateway::ingress(object, age),
+        "HorizontalPodAutoscaler" => gateway::autoscaler(object, age),
         "Node" => node(object, age),
         "PersistentVolumeClaim" => claim(object, age),
         "EndpointSlice" => slice(object, age),

@@ -122,6 +122,7 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
     faults.extend(spec.task.placement.constraints.iter().filter_map(|text| check_constraint(text).err()));
     faults.extend(spec.task.placement.preferences.iter().filter_map(|text| check_preference(text).err()));
     faults.extend(skep_proto::model::protection::check::faults(spec));
+    faults.extend(skep_proto::model::route::check(spec).err());
     let mut networks = BTreeSet::new();
     for attachment in &spec.task.networks {
         if !networks.insert(&attachment.target) {

@@ -3,6 +3,7 @@
 
 mod backups;
 mod failure;
+mod gateway;
 mod health;
 mod nodes;
 mod placement;
@@ -36,6 +37,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(nodes::find_nodes(overview));
     found.extend(health::find(overview));
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
+    found.extend(gateway::find(overview));
     found.extend(backups::of_state(overview));
     for record in &overview.volumes {
         found.extend(standbys::find(overview, record));

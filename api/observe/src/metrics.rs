@@ -1,9 +1,10 @@
 //! Metrics in Prometheus' text format (version 0.0.4). Pure.
 //!
 //! A manager reports the cluster, and every node its own containers, so that nothing is asked of other nodes but
-//! the lag of standbys.
+//! the lag of standbys. The leader has the requests of routes.
 
 mod protection;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -17,6 +18,7 @@ use crate::overview::is_live;
 use skep_backend::counters::{BOUNDS, Durations, RequestDurations, TaskCounters};
 
 pub use protection::of_standbys;
+pub use routes::of_routes;
 
 /// The content type of the answer.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -197,7 +199,8 @@ mod tests {
         world.add_service("web", 2).task(1, "m1", TaskState::Running).task(2, "", TaskState::Pending);
         let overview = world.overview();
         let (findings, history, loads) = (Vec::new(), Vec::new(), Arc::new(Loads::default()));
-        let snapshot = Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads };
+        let snapshot =
+            Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads, routes: Vec::new() };
         let text = of_cluster(&snapshot, Some(world.nodes[0].id));
         for line in [
             "# TYPE skep_nodes gauge",

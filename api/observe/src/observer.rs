@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use skep_proto::model::Timestamp;
 use skep_proto::model::finding::Finding;
+use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::load::LoadPoint;
 
 use self::loads::LoadReader;
@@ -38,6 +39,8 @@ pub struct Snapshot {
     pub findings: Vec<Finding>,
     pub history: Vec<Entry>,
     pub loads: Arc<Loads>,
+    /// By host and path.
+    pub routes: Vec<RouteStatus>,
 }
 
 /// Makes snapshots. Cheap to clone.
@@ -90,7 +93,8 @@ impl Observer {
         let history = history::history(&overview, &control.events().past);
         let revision = latest.as_ref().map_or(0, |latest| latest.revision + 1).max(now.0);
         let loads = self.inner.loads.latest();
-        let snapshot = Arc::new(Snapshot { revision, made_at: now, overview, findings, history, loads });
+        let routes = async { control.gateway()?.routes().await }.await.unwrap_or_default();
+        let snapshot = Arc::new(Snapshot { revision, made_at: now, overview, findings, history, loads, routes });
         *latest = Some(snapshot.clone());
         Ok(snapshot)
     }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use skep_proto::labels::SCHEDULE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::StateBackups;
+use skep_proto::model::certificate::{self, CertificateRecord, OrderFailure};
 use skep_proto::model::node::NodeState;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
 use skep_proto::model::standby::Standby;
@@ -87,6 +88,8 @@ pub struct Overview {
     /// The records of the current copies, by name.
     pub volumes: Vec<Arc<ClusterVolume>>,
     pub state_backups: Option<StateBackups>,
+    /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
+    pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
     /// Positions of the nodes.
     positions: HashMap<NodeId, usize>,
 }
@@ -234,7 +237,26 @@ impl Overview {
         let mut volumes = state.volumes();
         volumes.sort_by(|a, b| a.name().cmp(b.name()));
         let state_backups = state.cluster().and_then(|cluster| cluster.state_backups.clone());
-        Self { index: state.index(), now, nodes, services, tasks, networks, volumes, state_backups, positions }
+        let failing = |document: &Arc<skep_proto::model::Document>| {
+            let CertificateRecord { expires, failure, .. } = CertificateRecord::of(document);
+            Some((
+                document.name().to_owned(),
+                (expires, failure.filter(|failure| failure.count > 1 || failure.is_limited)?),
+            ))
+        };
+        let failing_certificates = state.documents(certificate::PREFIX).iter().filter_map(failing).collect();
+        Self {
+            index: state.index(),
+            now,
+            nodes,
+            services,
+            tasks,
+            networks,
+            volumes,
+            state_backups,
+            failing_certificates,
+            positions,
+        }
     }
 
     pub fn service(&self, name: &str) -> Option<&ServiceOverview> {

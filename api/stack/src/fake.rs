@@ -166,6 +166,8 @@ impl Fake {
             update_status: None,
             pending_delete: false,
             runs: None,
+            canary: None,
+            decision: None,
         };
         self.services.insert(service.spec.annotations.name.clone(), Arc::new(service));
     }

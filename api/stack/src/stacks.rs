@@ -90,6 +90,10 @@ impl Stacks {
         if resolve != ResolveImage::Never {
             answer.warnings = self.pin(&mut targets).await;
         }
+        answer.warnings.extend(targets.iter().find_map(|target| {
+            let Object::Service { spec, .. } = &target.wanted else { return None };
+            skep_backend::gateway::terms(&spec.0, &*self.control)
+        }));
         let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
         let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
         let storing = tokio::spawn(store(Arc::clone(&self.control), stack, index, record, targets));

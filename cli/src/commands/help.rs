@@ -20,6 +20,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "config",
             "cluster",
             "backup-target",
+            "route",
+            "gateway",
             "token",
             "notify",
             "kubeconfig",

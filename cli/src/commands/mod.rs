@@ -24,6 +24,7 @@ mod doctor;
 mod events;
 mod file;
 mod file_reference;
+mod gateway;
 pub mod help;
 mod image;
 mod inspect;
@@ -65,6 +66,8 @@ enum Command {
     Service(service::ServiceCommand),
     Stack(stack::StackCommand),
     Network(network::NetworkCommand),
+    Route(gateway::RouteCommand),
+    Gateway(gateway::GatewayCommand),
     Cluster(cluster::ClusterCommand),
     BackupTarget(backup_target::TargetCommand),
     Build(Box<build::BuildFlags>),
@@ -123,6 +126,8 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Service(command) => block_on(service::run(command, &client()?))?,
         Command::Stack(command) => block_on(stack::run(command, &client()?))?,
         Command::Network(command) => block_on(network::run(command, &client()?))?,
+        Command::Route(command) => block_on(gateway::run_route(command, &client()?))?,
+        Command::Gateway(command) => return gateway::run(command, client),
         Command::Cluster(command) => block_on(cluster::run(command, client))?,
         Command::BackupTarget(command) => block_on(backup_target::run(command, &client()?))?,
         Command::Build(flags) => return block_on(build::run(*flags, &client()?)),

@@ -134,7 +134,7 @@ fn is_daemon_of(command_line: &[u8], dir: &Path) -> bool {
     let Some((program, arguments)) = words.split_first() else { return false };
     let name = Path::new(program).file_name().unwrap_or_default().to_string_lossy();
     // Clients name sockets and files of the lab too.
-    let is_server = name.starts_with("skep-shim") || matches!(arguments.first(), Some(&("daemon" | "net")));
+    let is_server = name.starts_with("skep-shim") || matches!(arguments.first(), Some(&("daemon" | "net" | "gateway")));
     let prefix = format!("{}/", dir.display());
     name.starts_with("skep") && is_server && arguments.iter().any(|word| word.starts_with(&prefix))
 }

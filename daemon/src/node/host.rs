@@ -56,6 +56,10 @@ impl Host for NodeServices {
         Arc::new(self.copies.workers.clone())
     }
 
+    fn acme(&self) -> Arc<dyn skep_backend::authority::Authority> {
+        Arc::new(crate::gateway::acme::Acme)
+    }
+
     fn free_ranges(&self) -> anyhow::Result<Ranges> {
         let layer = self.network.layer();
         Ok(Ranges { pool: layer.free_pool()?, infra: Some(layer.infra()).filter(|range| *range != INFRA.into()) })
@@ -75,6 +79,7 @@ impl Host for NodeServices {
         AgentParts {
             executor: self.executor(node, description, files),
             network: self.network.clone(),
+            gateway: Box::new(crate::gateway::NodeGateway::new(&self.config, self.network.clone())),
             streams: self.streams(),
             volumes: Arc::new(self.copies.volumes.clone()),
             copies: Arc::new(self.copies.clone()),

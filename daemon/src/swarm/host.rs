@@ -49,6 +49,8 @@ pub trait Host: Send + Sync + 'static {
 
     fn repositories(&self) -> Arc<dyn Repositories>;
 
+    fn acme(&self) -> Arc<dyn skep_backend::authority::Authority>;
+
     /// Default address ranges of a new cluster.
     fn free_ranges(&self) -> anyhow::Result<Ranges>;
 
@@ -85,6 +87,7 @@ pub struct Ranges {
 pub struct AgentParts {
     pub executor: Arc<dyn Executor>,
     pub network: Arc<dyn Network>,
+    pub gateway: Box<dyn skep_agent::gateway::Gateway>,
     pub streams: Arc<dyn StreamService>,
     pub volumes: Arc<dyn VolumeStore>,
     pub copies: Arc<dyn CopyStore>,

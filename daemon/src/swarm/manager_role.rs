@@ -179,6 +179,7 @@ impl ManagerRole {
             remote: |streams| Arc::new(skep_docker::HttpEngines::new(streams)),
             stacks: crate::stacks::parts(self.host.image_pins()),
             repositories: self.host.repositories(),
+            acme: self.host.acme(),
         };
         let manager = Manager::start(settings, deps, new_cluster).await?;
         self.manager.store(Some(Arc::new(manager)));

@@ -299,7 +299,7 @@ fn start_agent(
     let node = connector.live().identity().node;
     let facts = describe.borrow().clone();
     let files = Files::default();
-    let AgentParts { executor, network, streams, volumes, copies, instance, commits } =
+    let AgentParts { executor, network, gateway, streams, volumes, copies, instance, commits } =
         host.agent_parts(node, facts, files.clone());
     let state = state::open(&root.join("state").join("agent.redb"), commits)?;
     let deps = AgentDeps {
@@ -313,7 +313,8 @@ fn start_agent(
         files,
         instance,
     };
-    let agent = Agent::start(node, seeds(saved), state, deps, stop);
+    let mut agent = Agent::start(node, seeds(saved), state, deps, stop);
+    agent.keep_gateway(gateway, Arc::clone(&executor), describe.clone());
     let (orders, leader) = (agent.desired().volumes(), Arc::new(LeaseClient::new(connector.clone(), agent.status())));
     let mover =
         Mover { store: volumes, executor: Arc::clone(&executor), orders: orders.clone(), describe: describe.clone() };

@@ -420,6 +420,7 @@ fn cluster_record(id: ClusterId, request: &InitRequest, made: &ca::Bootstrap, fr
         ingress_removed: false,
         backup_targets: Vec::new(),
         state_backups: None,
+        gateway: None,
         infra: free.infra,
         unlock: request.spec.autolock.then(control::new_unlock_key),
     }

@@ -38,10 +38,21 @@ pub fn issue(
     now: Timestamp,
     serial: [u8; 16],
 ) -> Result<WebCertificate, SignerError> {
+    issue_as("skep dashboard", cluster, names, now, serial)
+}
+
+/// The same for another server than the dashboard.
+pub(crate) fn issue_as(
+    server: &str,
+    cluster: &Cluster,
+    names: &[String],
+    now: Timestamp,
+    serial: [u8; 16],
+) -> Result<WebCertificate, SignerError> {
     let ClusterCa { id, root, link, cert_expiry, .. } = ClusterCa::from(cluster);
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, "skep dashboard");
+    params.distinguished_name.push(DnType::CommonName, server);
     params.distinguished_name.push(DnType::OrganizationName, id.to_string());
     let names = names.iter().map(|name| match name.parse::<IpAddr>() {
         Ok(ip) => Ok(SanType::IpAddress(ip)),

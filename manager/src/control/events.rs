@@ -192,6 +192,7 @@ fn service_update(old: &Service, new: &Service) -> Vec<Difference> {
         ("image", image(old), image(new)),
         ("replicas", replicas(old), replicas(new)),
         ("updatestate", state(old), state(new)),
+        ("decision", None, new.decision.as_ref().filter(|_| new.decision != old.decision).map(|d| d.text.clone())),
     ]
 }
 

@@ -25,6 +25,7 @@ mod protection;
 mod reachability;
 mod readings;
 mod refusal;
+mod routes;
 mod secrets;
 mod services;
 mod state;
@@ -87,6 +88,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub trait Vitals: Send + Sync + 'static {
     /// Vitals of these tasks; those that are not available now are left out.
     async fn vitals(&self, tasks: &[TaskId]) -> BTreeMap<TaskId, TaskVitals>;
+
+    /// What the nodes have counted, by service and route; empty if it is not available now.
+    async fn traffic(&self) -> BTreeMap<(ServiceId, String), skep_proto::model::traffic::RouteTraffic>;
 }
 
 /// What the control plane uses.
@@ -124,7 +128,13 @@ struct AllReadings {
 impl Default for AllReadings {
     fn default() -> Self {
         Self {
-            services: Readings::new(|service| encode(&service.spec)),
+            services: Readings::new(|service| {
+                // A client's update keeps an autoscaled number of tasks, so a change of it is no conflict.
+                if !skep_proto::model::autoscale::has_any(&service.spec.annotations.labels) {
+                    return encode(&service.spec);
+                }
+                encode(&ServiceSpec { mode: skep_proto::model::ServiceMode::Global, ..service.spec.clone() })
+            }),
             nodes: Readings::new(|node| encode(&node.spec)),
             cluster: Readings::new(|cluster| encode(&cluster.spec)),
         }
@@ -336,6 +346,9 @@ impl ControlPlane for Control {
     }
     async fn move_volume(&self, name: &str, request: MoveRequest) -> Result<MoveRoute, ControlError> {
         self.move_volume(name, request).await
+    }
+    fn gateway(&self) -> Result<&dyn skep_backend::gateway::Routes, ControlError> {
+        Ok(self)
     }
     fn protect(&self) -> Result<&dyn Protect, ControlError> {
         Ok(self)

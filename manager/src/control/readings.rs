@@ -105,6 +105,8 @@ mod tests {
             update_status: None,
             pending_delete: false,
             runs: None,
+            canary: None,
+            decision: None,
         })
     }
 

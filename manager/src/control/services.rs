@@ -8,8 +8,10 @@ use skep_proto::labels::{
 };
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::schedule::Concurrency;
-use skep_proto::model::service::{Endpoint, EndpointMode, PreviousSpec, UpdateState, UpdateStatus};
-use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, dependency, volume};
+use skep_proto::model::service::{Endpoint, EndpointMode, UpdateState, UpdateStatus};
+use skep_proto::model::{
+    ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, autoscale, dependency, volume,
+};
 
 use super::{Control, files, lookup, names, networks, pods};
 use crate::cron;
@@ -48,6 +50,9 @@ impl Control {
             resolve_networks(&mut spec, state)?;
             files::check(&spec, state)?;
             check_stored_by_all(&spec, state)?;
+            crate::gateway::check(&spec, state).map_err(ControlError::InvalidArgument)?;
+            let asked = spec.mode;
+            autoscale::keep_count(&mut spec, asked);
             Ok(Change::create(&Service {
                 id,
                 meta: Meta::default(),
@@ -58,6 +63,8 @@ impl Control {
                 update_status: None,
                 pending_delete: false,
                 runs: None,
+                canary: None,
+                decision: None,
             }))
         })
         .await?;
@@ -155,6 +162,8 @@ fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Servic
     resolve_networks(&mut spec, state)?;
     files::check(&spec, state)?;
     check_stored_by_all(&spec, state)?;
+    crate::gateway::check(&spec, state).map_err(ControlError::InvalidArgument)?;
+    autoscale::keep_count(&mut spec, old.spec.mode);
     keep_registry_auth(&mut spec, old, update.auth_from_previous);
     // A job is not updated but runs again, and no rollback would ever be reported as complete.
     service.update_status = (update.rollback && !spec.mode.is_job()).then(|| UpdateStatus {
@@ -163,7 +172,7 @@ fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Servic
         completed_at: None,
         message: "manually requested rollback".into(),
     });
-    service.previous = Some(Box::new(PreviousSpec { spec: old.spec.clone(), spec_version: old.spec_version }));
+    crate::autoscale::canary::on_update(&mut service, &spec, update.rollback, state);
     service.spec = spec;
     Ok(service)
 }

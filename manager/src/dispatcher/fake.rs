@@ -343,6 +343,7 @@ pub(crate) fn cluster() -> Cluster {
         ingress_removed: false,
         backup_targets: Vec::new(),
         state_backups: None,
+        gateway: None,
         infra: None,
     }
 }
@@ -423,6 +424,8 @@ pub(crate) fn service(id: u128, networks: &[u128], port: Option<u16>) -> Service
         update_status: None,
         pending_delete: false,
         runs: None,
+        canary: None,
+        decision: None,
     }
 }
 

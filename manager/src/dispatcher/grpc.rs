@@ -127,6 +127,18 @@ impl RelayRpc for RelayService {
         Ok(Response::new(relay_wire::OpenStreamResponse {}))
     }
 
+    async fn traffic(
+        &self,
+        _: Request<relay_wire::TrafficRequest>,
+    ) -> Result<Response<relay_wire::TrafficResponse>, Status> {
+        let routes = self.0.traffic().into_iter().map(|((service, route), traffic)| relay_wire::Traffic {
+            service: id_bytes(service.0),
+            route,
+            traffic: Some((&traffic).into()),
+        });
+        Ok(Response::new(relay_wire::TrafficResponse { routes: routes.collect() }))
+    }
+
     async fn vitals(
         &self,
         request: Request<relay_wire::VitalsRequest>,

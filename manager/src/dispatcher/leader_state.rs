@@ -62,6 +62,7 @@ pub struct LeaderState {
     queue: Mutex<StatusQueue>,
     queue_changed: Notify,
     pub(super) unready: Arc<Unready>,
+    pub(super) reports: Arc<crate::autoscale::Reports>,
 }
 
 /// A node's current session, as the rest of the dispatcher uses it.
@@ -138,6 +139,7 @@ impl LeaderState {
             queue: Mutex::default(),
             queue_changed: Notify::new(),
             unready: Arc::default(),
+            reports: Arc::default(),
         }
     }
 
@@ -145,8 +147,15 @@ impl LeaderState {
     ///
     /// `changes` was made before the first session could begin, so that none is missed.
     pub(super) async fn run(&self, changes: Box<dyn ClusterWatch>) {
-        let work =
-            async { tokio::join!(self.route(changes), self.watch_nodes(), self.watch_keys(), self.propose_statuses()) };
+        let work = async {
+            tokio::join!(
+                self.route(changes),
+                self.watch_nodes(),
+                self.watch_keys(),
+                self.propose_statuses(),
+                self.prune_usage()
+            )
+        };
         tokio::select! {
             () = self.over.cancelled() => {}
             _ = work => {}
@@ -216,6 +225,7 @@ impl LeaderState {
         let mut sessions = lock(&self.sessions);
         if sessions.get(&node).is_some_and(|session| session.id == id) {
             sessions.remove(&node);
+            self.reports.measurements().lose(node, self.wall_clock());
         }
         drop(sessions);
         let mut router = lock(&self.router);
@@ -225,8 +235,8 @@ impl LeaderState {
     }
 
     /// The node reports that it has applied the first `sets` sets of its session.
-    pub(super) fn applied(&self, node: NodeId, session: u64, sets: u64) {
-        let released = lock(&self.routing).applied(node, session, sets);
+    pub(super) fn applied(&self, node: NodeId, session: u64, sets: u64, busy: &[TaskId]) {
+        let released = lock(&self.routing).applied(node, session, sets, busy);
         self.wake(released);
         let subjects = lock(&self.keys).applied(node, session, sets);
         if !subjects.is_empty() {

@@ -28,16 +28,19 @@ pub mod store_api;
 pub mod streams;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::autoscale::Reports;
 use skep_identity::Identity;
 use skep_proto::chain;
 use skep_proto::model::session::{ManagerMessage, OpenStream, TaskVitals};
-use skep_proto::model::{NodeId, TaskId, Timestamp};
+use skep_proto::model::traffic::RouteTraffic;
+use skep_proto::model::{NodeId, ServiceId, TaskId, Timestamp};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -110,6 +113,7 @@ pub struct Dispatcher {
     next_session: AtomicU64,
     clock: SteadyClock,
     sessions: TaskTracker,
+    reports: Arc<Reports>,
 }
 
 /// The time of day, computed from the time at start: it needs no system call and never goes back.
@@ -140,7 +144,7 @@ impl Dispatcher {
         let next_session = AtomicU64::new(now.0);
         let clock = SteadyClock { wall, began: now, at: Instant::now() };
         let (leader_state, sessions) = (watch::Sender::new(None), TaskTracker::new());
-        Self { store, leadership, timing, leader_state, next_session, clock, sessions }
+        Self { store, leadership, timing, leader_state, next_session, clock, sessions, reports: Arc::default() }
     }
 
     /// Follows the leadership until `stop`. Sessions end with it, after they have sent their agent the new leader's
@@ -172,7 +176,8 @@ impl Dispatcher {
                     let changes = self.store.watch();
                     let state =
                         LeaderState::new(Arc::clone(&self.store), self.timing, self.clock.clone(), over.clone());
-                    let state = Arc::new(state);
+                    *self.reports.measurements() = Default::default();
+                    let state = Arc::new(state.reporting_to(Arc::clone(&self.reports)));
                     self.leader_state.send_replace(Some(Arc::clone(&state)));
                     tracing::info!(term, "dispatching");
                     let continues = tokio::select! {
@@ -220,6 +225,24 @@ impl Dispatcher {
     pub fn vitals(&self, task: TaskId) -> Option<TaskVitals> {
         let node = self.store.view().task(task)?.node?;
         self.leader_state()?.vitals(node, task)
+    }
+
+    /// What nodes measure while this manager leads.
+    pub fn reports(&self) -> Arc<Reports> {
+        Arc::clone(&self.reports)
+    }
+
+    pub fn traffic(&self) -> std::collections::BTreeMap<(ServiceId, String), RouteTraffic> {
+        self.reports.measurements().traffic((self.clock.wall)())
+    }
+
+    /// Waits until all connected gateways have applied the state of that index, but not for one that is silent.
+    pub async fn delivered(&self, index: u64) {
+        let has_all = || self.leader_state().is_none_or(|state| state.gateways_have(index));
+        let until = Instant::now() + self.timing.drain;
+        while !has_all() && Instant::now() < until {
+            tokio::time::sleep(10 * self.timing.debounce).await;
+        }
     }
 
     /// Nodes that have a session here.

@@ -3,18 +3,22 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::transfer::VolumeOrders;
-use skep_proto::model::{Cluster, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, TaskStatus, VolumeId};
+use skep_proto::model::{
+    Cluster, Document, DocumentId, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, TaskStatus, VolumeId,
+    certificate, route,
+};
 use skep_proto::text::clip;
 
 use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, TaskFacts, Touched, TouchedTask,
 };
 use crate::store::{
-    self, Change, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose, ProposeError,
-    Reference, Refusal, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
+    self, Change, GATEWAY_VERSION, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose,
+    ProposeError, Reference, Refusal, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
 };
 use crate::volumes::{mounts, orders};
 
@@ -78,6 +82,22 @@ impl ClusterView for State {
         orders::of_node(self, node)
     }
 
+    fn gateway_of(&self, node: NodeId) -> Option<NodeGateway> {
+        crate::gateway::orders::settings(self, Self::nodes(self).get(node)?)
+    }
+
+    fn routed(&self, service: &Service) -> Option<RoutedService> {
+        crate::gateway::orders::service(self, service)
+    }
+
+    fn certificates(&self) -> Vec<DocumentId> {
+        self.documents().named_with_prefix(certificate::PREFIX).map(|document| document.id).collect()
+    }
+
+    fn document(&self, id: DocumentId) -> Option<Arc<Document>> {
+        self.documents().get(id).cloned()
+    }
+
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts> {
         let node: Option<NodeRef> = Self::nodes(self).reference(node);
         let rows = node.into_iter().flat_map(|node| self.rows_on_node(node));
@@ -98,10 +118,15 @@ impl ClusterView for State {
         let services = Self::services(self);
         let shared = Self::spec(self, services.reference(key.service)?, key.version)?;
         let current = services.get(key.service)?;
+        let mut service_labels = shared.service.spec.annotations.labels.clone();
+        // A route, which needs the task link, may have been added without a new spec.
+        if route::has_any(&current.spec.annotations.labels) && !route::has_any(&service_labels) {
+            service_labels.insert(skep_proto::labels::ROUTE_LABEL.into(), String::new());
+        }
         Some(Arc::new(AssignedSpec {
             key,
             service_name: shared.service.spec.annotations.name.clone(),
-            service_labels: shared.service.spec.annotations.labels.clone(),
+            service_labels,
             task: (*shared.task).clone(),
             ports: current.endpoint.ports.clone(),
         }))
@@ -189,6 +214,9 @@ impl ClusterStore for StoreAdapter {
             }
             if state.cluster_version() < PROTECTION_VERSION {
                 changed.description.volume_epochs.clear();
+            }
+            if state.cluster_version() < GATEWAY_VERSION {
+                changed.description.gateway_error.clear();
             }
             if changed == *node {
                 return Ok(());
@@ -299,6 +327,10 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
         cluster: ids(Kind::Cluster).next().is_some(),
         volumes: ids(Kind::ClusterVolume)
             .any(|id| state.volumes().get(VolumeId(id)).is_none_or(|v| orders::is_sent(v))),
+        certificates: Vec::from_iter(ids(Kind::Document).map(DocumentId).filter(|id| {
+            state.has_routes()
+                && state.documents().get(*id).is_none_or(|found| found.path.starts_with(certificate::PREFIX))
+        })),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {
         let services = task.service.map_or_else(

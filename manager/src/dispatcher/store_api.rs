@@ -4,12 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{
-    Cluster, Network, NetworkId, Node, NodeDescription, NodeId, NodeState, Service, ServiceId, TaskId, TaskState,
-    TaskStatus,
+    Cluster, Document, DocumentId, Network, NetworkId, Node, NodeDescription, NodeId, NodeState, Service, ServiceId,
+    TaskId, TaskState, TaskStatus,
 };
 
 use crate::store::ProposeError;
@@ -64,6 +65,21 @@ pub trait ClusterView: Send + Sync {
     fn volumes_of(&self, _node: NodeId) -> VolumeOrders {
         VolumeOrders::default()
     }
+    /// `None` if the node runs no gateway.
+    fn gateway_of(&self, _node: NodeId) -> Option<NodeGateway> {
+        None
+    }
+    /// `None` for a service without routes.
+    fn routed(&self, _service: &Service) -> Option<RoutedService> {
+        None
+    }
+    /// The records of all certificates.
+    fn certificates(&self) -> Vec<DocumentId> {
+        Vec::new()
+    }
+    fn document(&self, _id: DocumentId) -> Option<Arc<Document>> {
+        None
+    }
     /// All tasks of a node, ended ones included.
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts>;
     /// All tasks of a service, ended ones included.
@@ -100,6 +116,8 @@ pub struct Touched {
     pub cluster: bool,
     /// The record of a volume that nodes may be sent.
     pub volumes: bool,
+    /// Records of certificates, and documents that were removed.
+    pub certificates: Vec<DocumentId>,
 }
 
 /// Changes since the last ones that were read.

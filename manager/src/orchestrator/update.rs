@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
-use skep_proto::model::{Service, TaskId, TaskState, Timestamp};
+use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary};
 
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
@@ -60,7 +60,10 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     let status = service.update_status.as_ref();
     let is_rollback = status.is_some_and(|s| s.state == UpdateState::RollbackStarted);
     let config = config_of(service, is_rollback);
-    stop_older(input, slots, plan);
+    let share = canary::share(service);
+    if share.is_none() {
+        stop_older(input, slots, plan);
+    }
     let outdated: Vec<&OccupiedSlot<'_>> = slots.iter().filter(|s| s.is_outdated(service)).collect();
     match status.map(|s| s.state) {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => return,
@@ -72,6 +75,9 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
             }
             return;
         }
+    }
+    if let Some(percent) = share {
+        return start_canaries(input, slots, percent, env, plan);
     }
     let began = status.map_or(env.now, |s| s.started_at);
     if let Some(failed) = decisive_failure(input, &config, began, slots.len() + replaced)
@@ -105,6 +111,22 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     for slot in outdated.into_iter().take(width.saturating_sub(updating)) {
         replace(input, slot, input.order(&slot.slot, config.order), env, plan);
     }
+}
+
+/// Starts new tasks beside that share of the old ones. [`crate::autoscale::canary`] decides how it ends.
+fn start_canaries(input: &Input<'_>, slots: &[OccupiedSlot<'_>], percent: u8, env: &mut Env<'_>, plan: &mut Plan) {
+    let (outdated, new): (Vec<_>, Vec<_>) = slots.iter().partition(|slot| slot.is_outdated(input.service));
+    let missing = (slots.len() * usize::from(percent)).div_ceil(100).saturating_sub(new.len());
+    for slot in outdated.into_iter().take(missing) {
+        replace(input, slot, UpdateOrder::StartFirst, env, plan);
+    }
+    // The tasks of a canary that another update has overtaken.
+    let is_current = |row: &TaskRow| {
+        row.spec_version == input.service.spec_version
+            || input.service.canary.is_some_and(|c| c.stable == row.spec_version)
+    };
+    let overtaken = slots.iter().flat_map(OccupiedSlot::tasks).filter(|(_, row)| row.is_live() && !is_current(row));
+    plan.groups.extend(overtaken.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown)).map(Group::of));
 }
 
 fn config_of(service: &Service, is_rollback: bool) -> UpdateConfig {
@@ -251,6 +273,7 @@ fn on_failure(
         (FailureAction::Rollback, Some(previous)) if !is_rollback => {
             let mut changed = service.clone();
             changed.spec = previous.spec.clone();
+            autoscale::keep_count(&mut changed.spec, service.spec.mode);
             changed.previous = None;
             changed.update_status = Some(UpdateStatus {
                 state: UpdateState::RollbackStarted,

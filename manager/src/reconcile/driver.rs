@@ -10,7 +10,7 @@ use futures_util::{FutureExt, StreamExt};
 use skep_proto::model::{Clock, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use super::{Env, Plan, Planner, SWEEP, isolate};
+use super::{Env, Plan, Planner, SWEEP, Wakes, isolate};
 use crate::store::{Changes, Group, Outcome, Propose, ProposeError, State, Store, Touched};
 
 /// Pause before a key is planned again after its change was refused or not answered.
@@ -28,6 +28,10 @@ pub trait Reconciler: Send + 'static {
     const ROUNDS: usize;
     fn keys(&self, state: &State) -> Vec<Self::Key>;
     fn touched(&self, touched: &Touched, state: &State) -> Vec<Self::Key>;
+    fn wakes(&self) -> Option<Arc<Wakes<Self::Key>>> {
+        None
+    }
+
     fn start(&mut self, state: Arc<State>, keys: &[Self::Key], now: Timestamp) -> Round<Self::Key>;
 }
 
@@ -51,6 +55,7 @@ pub async fn drive<R: Reconciler>(mut reconciler: R, store: Arc<Store>, clock: C
     let mut rounds = FuturesUnordered::new();
     let mut sweep = tokio::time::interval(SWEEP);
     sweep.reset();
+    let wakes = reconciler.wakes().unwrap_or_default();
     loop {
         let now = clock();
         let keys = queue.take(R::BATCH, now);
@@ -77,6 +82,7 @@ pub async fn drive<R: Reconciler>(mut reconciler: R, store: Arc<Store>, clock: C
                     }
                 }
             }
+            keys = wakes.take() => queue.due.extend(keys),
             _ = sweep.tick() => queue.due.extend(reconciler.keys(&store.view())),
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
         }
@@ -146,6 +152,10 @@ impl<P: Planner> Reconciler for Proposing<P> {
 
     fn touched(&self, touched: &Touched, state: &State) -> Vec<P::Key> {
         self.planner.touched(touched, state)
+    }
+
+    fn wakes(&self) -> Option<Arc<Wakes<P::Key>>> {
+        self.planner.wakes()
     }
 
     fn start(&mut self, state: Arc<State>, keys: &[P::Key], now: Timestamp) -> Round<P::Key> {

@@ -7,6 +7,7 @@
 mod driver;
 #[cfg(test)]
 mod tests;
+mod wakes;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use crate::store::{Group, State, Touched};
 
 pub use driver::{Reconciler, Round, drive, run};
 pub use skep_proto::model::Clock;
+pub use wakes::Wakes;
 
 /// How often every key is planned, whether or not it changed.
 pub const SWEEP: Duration = Duration::from_secs(10);
@@ -60,6 +62,10 @@ pub trait Planner: Send + 'static {
     fn keys(&self, state: &State) -> Vec<Self::Key>;
     /// The keys that a change may concern.
     fn touched(&self, touched: &Touched, state: &State) -> Vec<Self::Key>;
+    fn wakes(&self) -> Option<std::sync::Arc<Wakes<Self::Key>>> {
+        None
+    }
+
     /// Plans one key.
     fn plan(&mut self, state: &State, key: Self::Key, env: &mut Env<'_>) -> Plan;
     /// The changes that show an operator why `key` cannot be planned.

@@ -41,6 +41,7 @@ pub const RULES: &[(&str, Access)] = &[
     ("/skep.ca.CertificateAuthority/RenewCertificate", Access::Node),
     ("/skep.ca.CertificateAuthority/RenewExpiredCertificate", Access::Open),
     ("/skep.dispatch.Relay/OpenStream", Access::Manager),
+    ("/skep.dispatch.Relay/Traffic", Access::Manager),
     ("/skep.dispatch.Relay/Vitals", Access::Manager),
     ("/skep.images.Images/Find", Access::Node),
     ("/skep.images.Images/Blob", Access::Node),

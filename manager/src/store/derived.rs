@@ -67,6 +67,8 @@ pub(super) struct Derived {
     pub addresses: Addresses,
     /// Ports of the routing mesh, with the service.
     pub ingress_ports: OrdMap<(Protocol, u16), u32>,
+    /// Host and address of each route, with its service.
+    pub routes: imbl::OrdSet<(String, String, u32)>,
     /// Networks by VXLAN identifier.
     pub vnis: OrdMap<u32, NetworkId>,
 }

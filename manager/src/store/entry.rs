@@ -31,7 +31,11 @@ pub const FORMAT: u8 = 1;
 /// | 5 | the leader carries out stored applies ([`skep_backend::stacks::APPLIES_VERSION`]) |
 /// | 6 | moves of volumes; after a failed one, a node that is not active may be assigned tasks |
 /// | 7 | backups, standbys, failover and restore of volumes; a change of their labels replaces no task |
-pub const CLUSTER_VERSION: u32 = 7;
+/// | 8 | routes: each has one owner, keeps its secrets and the gateway's ports, and the first may replace tasks; autoscaling; canaries |
+pub const CLUSTER_VERSION: u32 = 8;
+
+/// Since this version managers interpret the labels of routes, autoscaling and canaries, and nodes run the gateway.
+pub const GATEWAY_VERSION: u32 = 8;
 
 /// Since this version managers keep the fields for backups and standbys, and nodes take such orders.
 pub const PROTECTION_VERSION: u32 = 7;

@@ -20,6 +20,7 @@ mod put;
 mod refs;
 mod removed;
 mod replica;
+mod routes;
 mod row;
 mod rows;
 mod snapshot;
@@ -33,8 +34,9 @@ mod view;
 
 pub use derived::{NodeLoad, ServiceCount};
 pub use entry::{
-    CLUSTER_VERSION, Change, DOCUMENTS_VERSION, DecodeError, Entry, FORMAT, Group, INGRESS, Kind, MAX_ENTRY_BYTES,
-    MAX_ENTRY_CHANGES, MOVES_VERSION, NodeReason, Outcome, PROTECTION_VERSION, Refusal, VOLUMES_VERSION,
+    CLUSTER_VERSION, Change, DOCUMENTS_VERSION, DecodeError, Entry, FORMAT, GATEWAY_VERSION, Group, INGRESS, Kind,
+    MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, MOVES_VERSION, NodeReason, Outcome, PROTECTION_VERSION, Refusal,
+    VOLUMES_VERSION,
 };
 pub use propose::{Codec, Proposals, Propose, ProposeError};
 pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};

@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
+use skep_proto::model::route;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
@@ -154,6 +155,9 @@ impl State {
                     return Err(Refusal::Invalid { reason: "the cluster exists already".into() });
                 }
                 if let Some(old) = self.clusters.by_raw_id(id).cloned() {
+                    if object.gateway != old.gateway {
+                        self.check_gateway(&object.gateway.clone().unwrap_or_default())?;
+                    }
                     self.note_certificate_life(&old, context.at);
                     if object.ingress_removed && !old.ingress_removed {
                         self.unused(Kind::Network, INGRESS, self.services_with(uses_mesh))?;
@@ -188,6 +192,7 @@ impl State {
     fn put_service(&mut self, context: &mut Context<'_>, mut service: Service) -> Result<(), Refusal> {
         let old = self.services.get(service.id).cloned();
         self.check_mesh_ports(&service)?;
+        self.check_routes(old.as_deref(), &service)?;
         self.check_files(old.as_deref(), &service)?;
         self.check_networks(old.as_deref(), &service)?;
         let mut virtual_ips = Vec::new();
@@ -204,9 +209,12 @@ impl State {
         let same_tasks =
             if self.cluster_version() >= DOCUMENTS_VERSION { same_tasks_apart_from_names } else { same_tasks };
         let is_open = |id| self.networks.get(id).is_some_and(|network| !network.spec.internal);
-        let same_links = |old, new| {
-            self.cluster_version() < MESH_LINK_VERSION || uses_mesh_alone(old, is_open) == uses_mesh_alone(new, is_open)
+        let needs_link = |spec: &skep_proto::model::ServiceSpec| {
+            let is_routed =
+                self.cluster_version() >= super::GATEWAY_VERSION && route::has_any(&spec.annotations.labels);
+            uses_mesh_alone(spec, is_routed, is_open)
         };
+        let same_links = |old, new| self.cluster_version() < MESH_LINK_VERSION || needs_link(old) == needs_link(new);
         let same_unprotected = |old, new| {
             self.cluster_version() >= super::PROTECTION_VERSION
                 && super::spec::same_tasks_apart_from_protection(old, new, same_tasks)
@@ -238,6 +246,7 @@ impl State {
             self.derived.ingress_ports.insert(port, reference.handle());
         }
         let object = self.services.lookup(reference).expect("just put").clone();
+        self.derived.routes.extend(super::routes::keys(&object, reference.handle()));
         self.specs.entry((reference.handle(), version)).or_insert_with(|| SharedSpec::of(&object));
         self.delete_unused_specs(reference.handle());
         context.touch(Kind::Service, id.0, reference.handle());
@@ -314,6 +323,9 @@ impl State {
 
     /// Removes a service's ports and addresses from the indexes.
     fn release_service(&mut self, old: &Service) {
+        for key in self.services.reference(old.id).into_iter().flat_map(|at| super::routes::keys(old, at.handle())) {
+            self.derived.routes.remove(&key);
+        }
         for port in mesh_ports(old) {
             self.derived.ingress_ports.remove(&port);
         }
@@ -456,8 +468,10 @@ impl State {
             Kind::Secret => {
                 outgoing(&self.secrets, id, if_version)?;
                 let name = self.secrets.by_raw_id(id).map(|s| s.spec.annotations.name.clone()).unwrap_or_default();
-                let by = self
-                    .services_with(|s| s.spec.task.containers.iter().any(|c| c.secrets.iter().any(|r| r.id.0 == id)));
+                let by = self.services_with(|s| {
+                    s.spec.task.containers.iter().any(|c| c.secrets.iter().any(|r| r.id.0 == id))
+                        || (self.has_routes() && route::secrets(&s.spec.annotations.labels).any(|used| used == name))
+                });
                 self.unused(kind, &name, by)?;
                 remove_plain(&mut self.secrets, id, &mut self.digest)
             }

@@ -371,6 +371,7 @@ impl State {
                     self.derived.addresses.insert(network, vip.address.addr());
                 }
             }
+            self.derived.routes.extend(super::routes::keys(service, reference.handle()));
             for port in mesh_ports(service) {
                 self.derived.ingress_ports.insert(port, reference.handle());
             }

@@ -66,12 +66,12 @@ pub fn same_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 /// From this cluster version on, tasks are replaced when [`uses_mesh_alone`] changes.
 pub const MESH_LINK_VERSION: u32 = 4;
 
-/// Whether only the service's published ports give its tasks the link of the routing mesh, which a task gets at its
+/// Whether only the service's published ports or routes give its tasks the link of the routing mesh, which a task gets at its
 /// start. Tasks on a network of the cluster that `is_open` have that link anyway.
-pub fn uses_mesh_alone(spec: &ServiceSpec, is_open: impl Fn(NetworkId) -> bool) -> bool {
+pub fn uses_mesh_alone(spec: &ServiceSpec, is_routed: bool, is_open: impl Fn(NetworkId) -> bool) -> bool {
     let is_published = spec.endpoint.iter().flat_map(|e| &e.ports).any(|port| port.mode == PublishMode::Ingress);
     let decides = |target: &str| ["host", "none"].contains(&target) || target.parse().is_ok_and(&is_open);
-    is_published && !spec.task.networks.iter().any(|network| decides(&network.target))
+    (is_published || is_routed) && !spec.task.networks.iter().any(|network| decides(&network.target))
 }
 
 /// The same from [`super::DOCUMENTS_VERSION`] on. Names on networks are those of the service, so tasks stay when it gets
@@ -173,7 +173,7 @@ mod tests {
                 rollback: None,
                 endpoint: Some(EndpointSpec { ports, ..EndpointSpec::default() }),
             };
-            uses_mesh_alone(&spec, |id| id == NetworkId(1))
+            uses_mesh_alone(&spec, false, |id| id == NetworkId(1))
         };
         assert!(uses(&[], vec![port.clone()]) && uses(&[NetworkId(2).to_string()], vec![port.clone()]));
         assert!(!uses(&[], Vec::new()) && !uses(&[NetworkId(1).to_string()], vec![port]));

@@ -2,6 +2,7 @@
 
 use super::field::record;
 use crate::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
+use crate::model::gateway::GatewaySettings;
 use crate::model::{Cluster, ClusterSpec};
 use crate::wire::objects as wire;
 
@@ -21,6 +22,19 @@ record!(Cluster {
     infra,
     backup_targets,
     state_backups,
+    gateway,
+});
+record!(GatewaySettings {
+    http_port,
+    https_port,
+    nodes,
+    trusted_proxies,
+    proxy_protocol,
+    access_log,
+    acme_directory,
+    acme_email,
+    acme_root,
+    acme_profile,
 });
 record!(RootRotation { root, cross_signed, join_tokens });
 record!(Unlock { key });

@@ -13,6 +13,7 @@ mod container;
 mod document;
 mod error;
 mod field;
+mod gateway;
 mod network;
 mod node;
 mod pod;
@@ -35,6 +36,7 @@ use prost::Message;
 pub use error::{DecodeError, FieldError};
 pub use session::{Assembler, PART_BYTES, into_messages};
 
+use crate::model::gateway::{GatewayReport, GatewayRequest};
 use crate::model::session::{AgentMessage, AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
 use crate::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use crate::model::{
@@ -113,4 +115,6 @@ wire_form! {
     OverlayNetwork as session_wire, "overlay network", MIB;
     ServiceView as session_wire, "service view", MIB;
     EndpointView as session_wire, "endpoint view", MIB;
+    GatewayRequest as session_wire, "request to the gateway", 512 * MIB;
+    GatewayReport as session_wire, "report of the gateway", 64 * MIB;
 }

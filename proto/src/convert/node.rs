@@ -33,6 +33,7 @@ record!(NodeDescription {
     empty_volumes,
     transfers,
     volume_epochs,
+    gateway_error,
 });
 record!(NodeHealth { problems, disk_full, certificate_expires });
 record!(NodeProblem { check, failed, seen, advice });

@@ -2,6 +2,8 @@
 
 use super::DecodeError;
 use super::field::{choice, message, record, required};
+use crate::model::canary::Canary;
+use crate::model::service::Decision;
 use crate::model::service::{
     Endpoint, EndpointMode, EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode,
     ScheduledRuns, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VirtualIp,
@@ -10,7 +12,21 @@ use crate::model::{Service, ServiceMode, ServiceSpec};
 use crate::wire::objects as wire;
 use crate::wire::objects::service_mode::{Global, GlobalJob, Mode, Replicated, ReplicatedJob};
 
-record!(Service { id, meta, spec, spec_version, previous, endpoint, update_status, pending_delete, runs });
+record!(Service {
+    id,
+    meta,
+    spec,
+    spec_version,
+    previous,
+    endpoint,
+    update_status,
+    pending_delete,
+    runs,
+    canary,
+    decision
+});
+record!(Canary { stable, began, step, since });
+record!(Decision { at, text });
 record!(ScheduledRuns { decided_at, last_at, iteration });
 record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint });
 record!(PreviousSpec { spec, spec_version });

@@ -8,6 +8,7 @@ use prost::Message as _;
 use super::DecodeError;
 use super::error::{At, FieldError};
 use super::field::{Field, MAX_ITEMS, message, record, required};
+use crate::model::gateway::{GatewayReport, GatewayRequest};
 use crate::model::session::{
     AgentMessage, AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, Hello,
     ManagerMessage, ManagerPeer, OpenStream, SpecKey, StatusReport, TaskVitals, Welcome,
@@ -29,6 +30,8 @@ record!(TaskVitals { pid, container, health });
 record!(Welcome { session, heartbeat, index, data_path_port, mesh_removed, infra });
 record!(ManagerPeer { node, address });
 record!(OpenStream { manager, nonce });
+record!(GatewayRequest { sequence, complete, changes, endpoints, removed_endpoints, retire, stop });
+record!(GatewayReport { sequence, busy, routes });
 record!(SpecKey { service, version });
 record!(AssignedSpec { key, service_name, service_labels, task, ports });
 record!(AssignedFile { id, content });
@@ -43,7 +46,10 @@ impl From<&AgentMessage> for wire::AgentMessage {
             AgentMessage::Statuses(reports) => FromAgent::Statuses(wire::Statuses { reports: reports.to_wire() }),
             AgentMessage::Describe(description) => FromAgent::Describe(description.into()),
             AgentMessage::Leaving => FromAgent::Leaving(wire::Leaving {}),
-            AgentMessage::Applied { sets } => FromAgent::Applied(wire::Applied { sets: *sets }),
+            AgentMessage::Applied { sets, busy } => {
+                FromAgent::Applied(wire::Applied { sets: *sets, busy: busy.to_wire() })
+            }
+            AgentMessage::Usage(usage) => FromAgent::Usage(usage.into()),
         };
         Self { message: Some(message) }
     }
@@ -66,7 +72,10 @@ impl TryFrom<wire::AgentMessage> for AgentMessage {
             }
             FromAgent::Describe(description) => Self::Describe(description.try_into().at("describe")?),
             FromAgent::Leaving(wire::Leaving {}) => Self::Leaving,
-            FromAgent::Applied(wire::Applied { sets }) => Self::Applied { sets },
+            FromAgent::Applied(wire::Applied { sets, busy }) => {
+                Self::Applied { sets, busy: Vec::from_wire(busy).at("busy")? }
+            }
+            FromAgent::Usage(usage) => Self::Usage(usage.try_into().at("usage")?),
         })
     }
 }
@@ -88,6 +97,7 @@ impl From<&AssignmentChange> for wire::AssignmentChange {
             AssignmentChange::PutFile(file) => Change::PutFile(file.into()),
             AssignmentChange::RemoveFile(id) => Change::RemoveFile(id.into()),
             AssignmentChange::SetVolumes(all) => Change::SetVolumes((&**all).into()),
+            AssignmentChange::Gateway(change) => Change::Gateway(change.into()),
         };
         Self { change: Some(change) }
     }
@@ -111,6 +121,7 @@ impl TryFrom<wire::AssignmentChange> for AssignmentChange {
             Change::PutFile(file) => Self::PutFile(file.try_into().at("put_file")?),
             Change::RemoveFile(id) => Self::RemoveFile(id.try_into().at("remove_file")?),
             Change::SetVolumes(all) => Self::SetVolumes(Field::from_wire(all).at("set_volumes")?),
+            Change::Gateway(change) => Self::Gateway(change.try_into().at("gateway")?),
         })
     }
 }

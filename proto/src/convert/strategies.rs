@@ -10,8 +10,10 @@ use ipnet::IpNet;
 use proptest::prelude::*;
 
 use crate::model::backup::*;
+use crate::model::canary::Canary;
 use crate::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
 use crate::model::container::*;
+use crate::model::gateway::GatewaySettings;
 use crate::model::isolation::DeviceMapping;
 use crate::model::network::{IpamConfig, Subnet};
 use crate::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
@@ -20,6 +22,7 @@ use crate::model::protection::{Capture, Hooks};
 use crate::model::recovery::*;
 use crate::model::repository::*;
 use crate::model::secret::SecretData;
+use crate::model::service::Decision;
 use crate::model::service::*;
 use crate::model::session::*;
 use crate::model::standby::*;
@@ -182,7 +185,13 @@ structs! {
     Annotations { name, labels }
     Meta { version, created_at, updated_at }
     Driver { name, options }
-    Service { id, meta, spec, spec_version, previous, endpoint, update_status, pending_delete, runs }
+    Service { id, meta, spec, spec_version, previous, endpoint, update_status, pending_delete, runs, canary, decision }
+    Canary { stable, began, step, since }
+    Decision { at, text }
+    GatewaySettings {
+        http_port, https_port, nodes, trusted_proxies, proxy_protocol, access_log, acme_directory, acme_email, acme_root,
+        acme_profile
+    }
     ScheduledRuns { decided_at, last_at, iteration }
     ServiceSpec { annotations, task, mode, update, rollback, endpoint }
     PreviousSpec { spec, spec_version }
@@ -229,7 +238,7 @@ structs! {
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
-        transfers, volume_epochs
+        transfers, volume_epochs, gateway_error
     }
     TransferReport { name, epoch, stage, error, copy, backup }
     MoveFailure { reason, at, to, attempts, requested }
@@ -271,7 +280,7 @@ structs! {
     NetworkSpec { annotations, driver, ipv6, internal, ingress, attachable, ipam, ipam_options }
     IpamConfig { subnet, range, gateway, reserved }
     Subnet { subnet, range, gateway }
-    Cluster { id, meta, spec, root_ca, join_tokens, address_pools, subnet_size, data_path_port, format, unlock, rotation, ingress_removed, infra, backup_targets, state_backups }
+    Cluster { id, meta, spec, root_ca, join_tokens, address_pools, subnet_size, data_path_port, format, unlock, rotation, ingress_removed, infra, backup_targets, state_backups, gateway }
     Unlock { key }
     RootRotation { root, cross_signed, join_tokens }
     ClusterSpec {
@@ -300,7 +309,7 @@ structs! {
     Peer { node, index, data_path, wireguard, ipv4_only }
     OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port }
     ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects }
-    EndpointView { task, service, node, name, addresses, mesh, serving }
+    EndpointView { task, service, node, name, addresses, mesh, serving, is_canary }
     EndpointAddress { network, address, aliases, names }
 }
 

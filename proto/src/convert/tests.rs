@@ -128,6 +128,8 @@ fn service() -> objects::Service {
         endpoint: Default::default(),
         update_status: None,
         pending_delete: false,
+        canary: None,
+        decision: None,
         runs: None,
     };
     (&service).into()

@@ -12,7 +12,7 @@ use crate::wire::session as wire;
 record!(Peer { node, index, data_path, wireguard, ipv4_only });
 record!(OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port });
 record!(ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects });
-record!(EndpointView { task, service, node, name, addresses, mesh, serving });
+record!(EndpointView { task, service, node, name, addresses, mesh, serving, is_canary });
 record!(EndpointAddress { network, address, aliases, names });
 
 /// Additional DNS names of a service, by network.

@@ -82,6 +82,8 @@ pub struct Cluster {
     /// Stored since cluster version 7, like the next field.
     pub backup_targets: Vec<BackupTarget>,
     pub state_backups: Option<StateBackups>,
+    /// `None` for the defaults. Stored since cluster version 8.
+    pub gateway: Option<super::gateway::GatewaySettings>,
 }
 
 impl Cluster {

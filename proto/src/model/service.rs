@@ -165,6 +165,17 @@ pub struct Service {
     pub pending_delete: bool,
     /// State of a job's schedule ([`super::schedule`]); `None` for all other services.
     pub runs: Option<ScheduledRuns>,
+    /// Stored since cluster version 8, like the next field.
+    pub canary: Option<super::canary::Canary>,
+    pub decision: Option<Decision>,
+}
+
+/// The latest step of autoscaling or of a canary release. It becomes an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decision {
+    pub at: Timestamp,
+    /// With its figures.
+    pub text: String,
 }
 
 impl Service {

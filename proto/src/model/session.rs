@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::gateway::GatewayChange;
 use super::secret::SecretData;
 use super::service::PortConfig;
 use super::task::NetworkAttachment;
+use super::traffic::Usage;
 use super::transfer::VolumeOrders;
 use super::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use super::{
@@ -40,7 +42,11 @@ pub enum AgentMessage {
     Applied {
         /// Number of messages since the start of the session.
         sets: u64,
+        /// Withdrawn tasks on which its gateway still has requests. The message is repeated when they change.
+        busy: Vec<TaskId>,
     },
+    /// Only from nodes that were sent [`AssignmentChange::Gateway`].
+    Usage(Usage),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -175,6 +181,8 @@ pub enum AssignmentChange {
     RemoveFile(FileId),
     /// All that the node has to do about volumes. It is not stored on disk, and only sent since cluster version 6.
     SetVolumes(Box<VolumeOrders>),
+    /// Only sent since cluster version 8.
+    Gateway(GatewayChange),
 }
 
 /// The id of a secret or config.

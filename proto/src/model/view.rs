@@ -98,11 +98,13 @@ pub struct EndpointView {
     /// Container name (`web.1.…`), which is also a DNS name on its networks.
     pub name: String,
     pub addresses: Vec<EndpointAddress>,
-    /// The address on its node for the routing mesh, if it has ingress ports. Reported by its agent at the start.
+    /// The address on its node for the routing mesh, if it has ingress ports or a route. Reported by its agent at the start.
     pub mesh: Option<IpAddr>,
     /// Whether it gets new connections. While the task drains this is false: it is in no DNS answer, virtual address or
     /// routing mesh, but its addresses remain reachable.
     pub serving: bool,
+    /// It is not serving, but gets the canary's share of the gateway's requests.
+    pub is_canary: bool,
 }
 
 /// An address of a task on a network.

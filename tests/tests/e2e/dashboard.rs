@@ -121,6 +121,7 @@ fn every_page_is_served(lab: &Lab, browser: &Visitor) {
         ("/nodes", "Reserved by tasks"),
         ("/networks", "Between nodes"),
         ("/storage", "Volumes"),
+        ("/routes", "No service has a route"),
         ("/events", "What happened"),
         ("/apply", "Show changes"),
         ("/app.js", "use strict"),
@@ -258,7 +259,7 @@ fn a_browser_runs_the_scripts(lab: &Lab) {
         Ok(())
     });
     chromium.resize(390, 844).unwrap();
-    for path in ["/", "/services", "/services/web", "/nodes", "/networks", "/storage", "/events", "/apply"] {
+    for path in ["/", "/services", "/services/web", "/nodes", "/networks", "/storage", "/events", "/routes", "/apply"] {
         chromium.open(&format!("{base}{path}")).unwrap();
         let too_wide = chromium.evaluate("document.documentElement.scrollWidth - innerWidth").unwrap();
         assert!(too_wide.as_i64().unwrap() <= 0, "{path} is {too_wide} px wider than a phone");

@@ -54,9 +54,11 @@ fn helm_releases_a_chart(lab: &Lab, kubectl: &Kubectl<'_>, program: &Path) {
     let changes = "--set replicaCount=2 --set greeting=again";
     run(&format!("upgrade site {chart} {changes} --wait --timeout 60s"));
     assert_eq!((lab.running("m1", "shop_site").len(), page().as_str()), (2, "again"));
-    let refused =
-        try_to(&format!("upgrade site {chart} {changes} --set ingress.enabled=true")).expect_err("it is refused");
-    assert!(refused.to_string().contains("publish the Service"), "{refused:#}");
+    run(&format!("upgrade site {chart} {changes} --set ingress.enabled=true"));
+    eventually("the Ingress answers", || {
+        ensure!(lab.curl("m1", "http://any.test/")? == "again");
+        Ok(())
+    });
     run("rollback site 1 --wait --timeout 60s");
     assert_eq!((lab.running("m1", "shop_site").len(), page().as_str()), (1, "hello"));
     assert_eq!(run("history site -o json").matches("\"revision\"").count(), 4);

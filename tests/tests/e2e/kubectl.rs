@@ -227,11 +227,21 @@ pub fn a_deployment_is_edited(lab: &Lab, kubectl: &Kubectl<'_>) {
         ensure!(now.len() == 1 && now != before, "{now:?}");
         Ok(())
     });
-    let refusal = kubectl.run("autoscale deploy/site -n shop --max 3").expect_err("nothing would scale it");
-    assert!(
-        refusal.to_string().contains("HorizontalPodAutoscaler is not supported by skep: set replicas"),
-        "{refusal}"
-    );
+    run("autoscale deploy/site -n shop --min 2 --max 3");
+    eventually("the autoscaler keeps its minimum", || {
+        let listed = run("get hpa site -n shop --no-headers");
+        ensure!(
+            Vec::from_iter(listed.split_whitespace())[1..7] == ["Deployment/site", "cpu:", "80%", "2", "3", "2"],
+            "{listed}"
+        );
+        Ok(())
+    });
+    run("delete hpa site -n shop");
+    run("scale deploy/site -n shop --replicas 1");
+    run("create ingress front --rule=a.test/*=web:80 -n shop");
+    eventually("the Ingress answers", || lab.curl("m1", "http://a.test/").map(drop));
+    assert!(run("get ingress -n shop").contains(&lab.address("m1")));
+    run("delete ingress front -n shop");
 
     let forward = format!("{} port-forward -n shop deploy/web 18080:80", kubectl.program().join(" "));
     let get = "until busybox wget -qO- http://127.0.0.1:18080/ 2>/dev/null; do sleep 0.1; done";
@@ -348,9 +358,10 @@ fn a_pod_runs_for_one_command(kubectl: &Kubectl<'_>) {
 }
 
 fn refusals_say_what_to_do(lab: &Lab, kubectl: &Kubectl<'_>) {
-    let refused =
-        kubectl.run("create ingress front --rule=a.b/*=web:80 -n shop").expect_err("it is refused").to_string();
-    assert!(refused.contains("publish the Service"), "{refused}");
+    let guarded = "--annotation nginx.ingress.kubernetes.io/auth-url=https://sso.test";
+    let refused = kubectl.run(&format!("create ingress front --rule=a.test/*=web:80 -n shop {guarded}"));
+    let refused = refused.expect_err("ignoring it would open the site").to_string();
+    assert!(refused.contains("auth-url is not supported"), "{refused}");
     let pod = kubectl.names("app=web").remove(0);
     let refused =
         kubectl.run(&format!("label -n shop {pod} a=b")).expect_err("pods are those of the template").to_string();

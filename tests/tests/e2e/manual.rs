@@ -1,6 +1,7 @@
 //! The sessions of the manual: their commands in their order, and what the pages say that they print.
 
 use anyhow::ensure;
+use skep_tests::pebble::Pebble;
 use skep_tests::s3::Server;
 use skep_tests::session::{Reader, blocks};
 use skep_tests::stand_ins::Archive;
@@ -50,6 +51,16 @@ fn firewalls() {
 #[ignore = "needs root"]
 fn nodes() {
     follow(&mut installed(), include_str!("../../../docs/nodes.md"), "# Maintain nodes");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn routes() {
+    let (mut lab, page) = (Lab::up(1, 1, &[]), include_str!("../../../docs/routes.md"));
+    let Some(pebble) = Pebble::start(&lab, "w1", 86_400) else { return };
+    // In place of public DNS and roots.
+    let curl = format!("curl --cacert {} --connect-to ::{}:", pebble.root().display(), lab.address("w1"));
+    follow(&mut lab, &page.replace("$ curl", &format!("$ {curl}")), "## Put a site online");
 }
 
 #[test]

@@ -63,6 +63,16 @@ impl Loads {
 }
 
 impl Containers {
+    /// What those of these containers that run have used until now, by the caller's keys.
+    pub async fn used_by<K: Send + 'static>(&self, containers: Vec<(K, ContainerId)>) -> Vec<(K, Used)> {
+        let find = |(key, id): (K, ContainerId)| Some((key, id, self.cgroups_of(&*self.entry(id).ok()?)));
+        let found = Vec::from_iter(containers.into_iter().filter_map(find));
+        let used =
+            |(key, id, cgroups): (K, ContainerId, _)| Some((key, load::of_container(&cgroups, &id.to_string(), None)?));
+        // Fails only if the daemon stops.
+        tokio::task::spawn_blocking(move || found.into_iter().filter_map(used).collect()).await.unwrap_or_default()
+    }
+
     /// Adds a point for the node and each running container. Called every [`skep_proto::model::load::INTERVAL`].
     pub async fn measure_load(&self) {
         let running = self.entries().into_iter().filter(|entry| entry.read(|record| record.state.pid != 0));

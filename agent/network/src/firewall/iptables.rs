@@ -81,6 +81,14 @@ impl SkepRules {
         self.chains.is_empty() && self.jumps.is_empty()
     }
 
+    /// Also accepts connections to these TCP ports of the node, where the host would drop them.
+    pub fn with_ports(mut self, ports: &[u16]) -> Self {
+        if let Some(rules) = self.chains.get_mut(INPUT) {
+            rules.extend(ports.iter().map(|port| format!("-p tcp -m tcp --dport {port} -j ACCEPT")));
+        }
+        self
+    }
+
     /// Whether our chains are called from the same places in both.
     pub fn is_placed_as(&self, other: &Self) -> bool {
         self.jumps == other.jumps

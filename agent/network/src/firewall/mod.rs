@@ -51,6 +51,9 @@ impl Xtables {
 pub struct Firewalls {
     /// The last desired rules of each table, and the form in which the table listed them: iptables rewrites rules.
     settled: BTreeMap<Xtables, (SkepRules, SkepRules)>,
+    /// The gateway's TCP ports, and those that we have opened in firewalld.
+    pub ports: Vec<u16>,
+    opened: Vec<u16>,
     /// The last logged failure.
     failure: Option<String>,
 }
@@ -103,8 +106,24 @@ impl Firewalls {
             for link in std::iter::once(&names.all()).chain(own) {
                 result = result.and(update_firewalld(netns, link, open));
             }
+            result = result.and(self.update_firewalld_ports(netns, open));
         }
         result
+    }
+
+    /// In the default zone. A port that the administrator has opened is never closed.
+    fn update_firewalld_ports(&mut self, netns: &Netns, open: bool) -> Result<(), String> {
+        let wanted = if open { &self.ports[..] } else { &[] };
+        for port in self.opened.extract_if(.., |port| !wanted.contains(port)) {
+            call_firewalld(netns, &["removePort", "sss", "", &port.to_string(), "tcp"])?;
+        }
+        for port in wanted {
+            if call_firewalld(netns, &["queryPort", "sss", "", &port.to_string(), "tcp"])? != "b true" {
+                call_firewalld(netns, &["addPort", "sssi", "", &port.to_string(), "tcp", "0"])?;
+                self.opened.extend(Some(port).filter(|port| !self.opened.contains(port)));
+            }
+        }
+        Ok(())
     }
 
     fn update_xtables(
@@ -116,7 +135,7 @@ impl Firewalls {
     ) -> Result<(), String> {
         let read = || list(netns, table).map(|text| Filter::parse(&text));
         let filter = read()?;
-        let wanted = if open { filter.wanted(names, own) } else { SkepRules::default() };
+        let wanted = if open { filter.wanted(names, own).with_ports(&self.ports) } else { SkepRules::default() };
         let there = filter.skep_rules();
         let is_settled = match self.settled.get(&table) {
             Some((before, shown)) => *before == wanted && *shown == there,
@@ -152,12 +171,7 @@ fn restore(netns: &Netns, table: Xtables, script: &str) -> Result<(), String> {
 /// Adds a link, or all links with a prefix, to firewalld's trusted zone, or removes it. Only in the runtime
 /// configuration, so that nothing remains on a host where skep is no longer used.
 fn update_firewalld(netns: &Netns, link: &str, open: bool) -> Result<(), String> {
-    let call = |method: &str| {
-        let (path, interface) = ("/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone");
-        let timeout = format!("--timeout={LOCK_TIMEOUT}");
-        let to = [&timeout, "call", "org.fedoraproject.FirewallD1", path, interface, method, "ss", ZONE, link];
-        run(netns, &["busctl"], &to, "").map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
+    let call = |method: &str| call_firewalld(netns, &[method, "ss", ZONE, link]);
     let is_there = call("queryInterface")? == "b true";
     if is_there == open {
         return Ok(());
@@ -165,6 +179,14 @@ fn update_firewalld(netns: &Netns, link: &str, open: bool) -> Result<(), String>
     call(if open { "addInterface" } else { "removeInterface" })?;
     tracing::info!(zone = ZONE, open, "updated the containers' links in firewalld");
     Ok(())
+}
+
+/// `call` is a method of firewalld's zones, its signature and its arguments.
+fn call_firewalld(netns: &Netns, call: &[&str]) -> Result<String, String> {
+    let (path, interface) = ("/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone");
+    let timeout = format!("--timeout={LOCK_TIMEOUT}");
+    let arguments = [&[&timeout, "call", "org.fedoraproject.FirewallD1", path, interface], call].concat();
+    run(netns, &["busctl"], &arguments, "").map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Runs the first of the programs that exists, in the namespace.

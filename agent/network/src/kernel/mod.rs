@@ -199,6 +199,17 @@ impl NodeNetwork {
         tokio::spawn(async move { inner.apply(view).await }).await.unwrap_or(Err(NetworkError::Stopped))
     }
 
+    /// Opens these TCP ports of the node in the host's firewalls, instead of those before.
+    pub async fn open_ports(&self, ports: Vec<u16>) {
+        let inner = self.inner.clone();
+        // Fails only if the daemon stops.
+        _ = tokio::task::spawn_blocking(move || {
+            lock(&inner.firewalls).ports = ports;
+            inner.open_firewalls();
+        })
+        .await;
+    }
+
     /// Whether a network of the cluster has no way out. Waits up to 5 seconds for it to appear in the view.
     ///
     /// # Errors

@@ -133,6 +133,7 @@ mod tests {
             addresses: Vec::new(),
             mesh: None,
             serving,
+            is_canary: false,
         }
     }
 

@@ -77,6 +77,7 @@ fn endpoint(step: &Step, number: u8) -> EndpointView {
         addresses: addresses(step.network, 10 + number).into_iter().map(address).collect(),
         mesh: Some(IpAddr::V4(Ipv4Addr::new(100, 64, 0, 10 + number))),
         serving: step.what != 0,
+        is_canary: false,
     }
 }
 

@@ -228,6 +228,7 @@ mod tests {
                 .collect(),
             mesh: Some(IpAddr::V4(Ipv4Addr::new(100, 64, 64, number))),
             serving: true,
+            is_canary: false,
         }
     }
 

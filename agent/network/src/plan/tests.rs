@@ -58,6 +58,7 @@ fn endpoint(task: u128, node: NodeId, address: &str) -> EndpointView {
         }],
         mesh: Some(IpAddr::V4(Ipv4Addr::new(100, 64, 64, u8::try_from(task).unwrap()))),
         serving: true,
+        is_canary: false,
     }
 }
 

@@ -56,6 +56,7 @@ fn put_behind(w: &mut World, service: ServiceId, network: NetworkId, numbers: st
             addresses: vec![address(&v4), address(&v6)],
             mesh: None,
             serving: true,
+            is_canary: false,
         };
         w.view.endpoints.insert(endpoint.task, endpoint);
     }

@@ -119,6 +119,7 @@ fn elsewhere(number: u8, service: ServiceId, network: NetworkId) -> EndpointView
         addresses: vec![EndpointAddress { network, address, aliases: Vec::new(), names: Vec::new() }],
         mesh: None,
         serving: true,
+        is_canary: false,
     }
 }
 

@@ -303,6 +303,7 @@ impl World {
                 .collect(),
             mesh: sandbox.mesh,
             serving: true,
+            is_canary: false,
         };
         self.view.endpoints.insert(id, endpoint);
         sandbox

@@ -7,6 +7,7 @@
 //! | `/health` | `200` or `503`, according to the options or an earlier request |
 //! | `/health?status=N` | makes all later `/health` requests return N, 200 or 503 |
 //! | `/load?ms=N` | keeps one CPU busy for N milliseconds, at most a minute |
+//! | `/sleep?ms=N` | answers after N milliseconds, at most a minute |
 //!
 //! Each connection has a thread with a small stack. On SIGTERM, which has no default action for pid 1, the server
 //! finishes current requests and exits with code 0.
@@ -47,6 +48,8 @@ struct Server {
     health_override: AtomicU16,
     /// Requests in progress.
     busy: AtomicUsize,
+    /// Requests for `/` so far.
+    requests: AtomicUsize,
 }
 
 /// Serves until a signal ends the process, or probes a server.
@@ -79,8 +82,8 @@ fn serve(options: Options) -> io::Result<u8> {
         return Ok(0);
     }
     let http = listen(options.port)?;
-    let server =
-        Arc::new(Server { options, started, health_override: AtomicU16::default(), busy: AtomicUsize::default() });
+    let (health_override, busy, requests) = Default::default();
+    let server = Arc::new(Server { options, started, health_override, busy, requests });
     let (shared, options) = (server.clone(), &server.options);
     spawn("http", move || accept(&http, &shared))?;
     for port in options.tcp_echo.iter().copied() {
@@ -201,10 +204,17 @@ fn answer(request: &Request, peer: SocketAddr, server: &Server) -> (&'static str
             }
         }
         "/json" => ("200 OK", "application/json", json(request, peer, &server.options)),
+        "/sleep" => {
+            std::thread::sleep(Duration::from_millis(number("ms=").unwrap_or(0).min(60_000)));
+            ("200 OK", TEXT, "awake\n".to_owned())
+        }
         "/load" => {
             let wanted = number("ms=").unwrap_or(0);
             let rounds = load(Duration::from_millis(wanted).min(Duration::from_secs(60)));
             ("200 OK", TEXT, format!("{rounds} rounds in {wanted} ms\n"))
+        }
+        "/" if (server.requests.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(server.options.fail_every) => {
+            ("500 Internal Server Error", TEXT, "failed on purpose\n".to_owned())
         }
         "/" => ("200 OK", TEXT, text(request, peer, &server.options)),
         _ => ("404 Not Found", TEXT, "not found\n".to_owned()),
@@ -330,6 +340,7 @@ mod tests {
             started: Instant::now(),
             health_override: AtomicU16::default(),
             busy: AtomicUsize::default(),
+            requests: AtomicUsize::default(),
         })
     }
 

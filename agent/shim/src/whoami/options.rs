@@ -4,9 +4,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 pub const USAGE: &str = "usage: whoami [--port N] [--name TEXT] [--sleep SECONDS] [--crash-after SECONDS] [--exit-code N] \
-                         [--healthy-after SECONDS] [--unhealthy-after SECONDS] [--tcp-echo PORT]... [--udp-echo PORT]...";
+                         [--healthy-after SECONDS] [--unhealthy-after SECONDS] [--fail-every N] \
+[--tcp-echo PORT]... [--udp-echo PORT]...";
 
-const KNOWN: [&str; 9] = [
+const KNOWN: [&str; 10] = [
     "--port",
     "--name",
     "--sleep",
@@ -14,6 +15,7 @@ const KNOWN: [&str; 9] = [
     "--exit-code",
     "--healthy-after",
     "--unhealthy-after",
+    "--fail-every",
     "--tcp-echo",
     "--udp-echo",
 ];
@@ -34,6 +36,8 @@ pub struct Options {
     pub healthy_after: Duration,
     /// From then on `/health` returns 503.
     pub unhealthy_after: Option<Duration>,
+    /// Of that many requests for `/`, the last gets the status 500; 0 for none.
+    pub fail_every: usize,
     /// Ports of TCP echo servers.
     pub tcp_echo: Vec<u16>,
     /// Ports of UDP echo servers.
@@ -50,6 +54,7 @@ impl Default for Options {
             exit_code: 1,
             healthy_after: Duration::ZERO,
             unhealthy_after: None,
+            fail_every: 0,
             tcp_echo: Vec::new(),
             udp_echo: Vec::new(),
         }
@@ -81,6 +86,7 @@ impl Options {
                 "--exit-code" => options.exit_code = value.parse().map_err(|_| bad())?,
                 "--healthy-after" => options.healthy_after = seconds(&value).ok_or_else(bad)?,
                 "--unhealthy-after" => options.unhealthy_after = Some(seconds(&value).ok_or_else(bad)?),
+                "--fail-every" => options.fail_every = value.parse().map_err(|_| bad())?,
                 "--tcp-echo" => options.tcp_echo.push(value.parse().map_err(|_| bad())?),
                 "--udp-echo" => options.udp_echo.push(value.parse().map_err(|_| bad())?),
                 _ => options.name = value,

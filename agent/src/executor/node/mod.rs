@@ -117,6 +117,16 @@ impl NodeExecutor {
 
 #[async_trait]
 impl Executor for NodeExecutor {
+    async fn usage(&self, tasks: Vec<TaskId>) -> std::collections::BTreeMap<TaskId, super::Used> {
+        let of_task = |task| self.containers_of(task).into_iter().map(move |container| (task, container.config.id));
+        let mut all = std::collections::BTreeMap::<TaskId, super::Used>::new();
+        for (task, used) in self.runner.containers.used_by(tasks.into_iter().flat_map(of_task).collect()).await {
+            let sum = all.entry(task).or_default();
+            (sum.cpu, sum.memory) = (sum.cpu + std::time::Duration::from_nanos(used.cpu), sum.memory + used.memory);
+        }
+        all
+    }
+
     async fn tasks(&self) -> Result<Vec<TaskId>, ExecutorError> {
         let containers = self.runner.containers.list(true);
         let sandboxes = self.runner.network.sandboxes().await;

@@ -65,10 +65,11 @@ pub fn connection(
         }
     }
     let attachments = &unit.task.attachments;
-    let ingress = unit.spec.ports.iter().any(|port| port.mode == PublishMode::Ingress);
+    let ingress = unit.spec.ports.iter().any(|port| port.mode == PublishMode::Ingress)
+        || skep_proto::model::route::has_any(&unit.spec.service_labels);
     let host_ports = unit.spec.ports.iter().any(|port| port.mode == PublishMode::Host);
-    // Without any network a task is on the default bridge, as a plain container is; published ports use the routing
-    // mesh.
+    // Without any network a task is on the default bridge, as a plain container is; published ports and routes use
+    // the routing mesh.
     let bridge = bridge || (attachments.is_empty() && !ingress);
     let way_out = attachments.iter().any(|attachment| !is_internal(attachment.network));
     let default_bridge = BridgeJoin { bridge: "bridge".to_owned(), ..BridgeJoin::default() };

@@ -89,6 +89,8 @@ impl World {
             update_status: None,
             pending_delete: false,
             runs: None,
+            canary: None,
+            decision: None,
         });
         ServiceBuilder { world: self }
     }

@@ -80,6 +80,7 @@ async fn metrics_text(dashboard: &Dashboard) -> Response {
     {
         text += &metrics::of_cluster(&snapshot, backend.node());
         text += &metrics::of_tasks(&control.task_counters());
+        text += &metrics::of_routes(&snapshot.routes);
         if snapshot.overview.volumes.iter().any(|record| !record.standbys.is_empty()) {
             text += &metrics::of_standbys(&super::storage::copies(backend).await);
         }

@@ -53,7 +53,7 @@ impl App {
             Some(name) => Some(snapshot.overview.service(name)?),
             None => None,
         };
-        let known = ["/", "/services", "/nodes", "/networks", "/events"];
+        let known = ["/", "/services", "/routes", "/nodes", "/networks", "/events"];
         if service.is_none() && !known.contains(&address.path.as_str()) {
             return None;
         }
@@ -95,6 +95,7 @@ fn content(cx: &Context<'_>, address: &Address, service: Option<&ServiceOverview
     }
     match address.path.as_str() {
         "/services" => ("Services".into(), view::services::page(cx)),
+        "/routes" => ("Routes".into(), view::routes::page(cx)),
         "/nodes" => ("Nodes".into(), view::nodes::page(cx, address.value("only").unwrap_or_default())),
         "/networks" => ("Networks".into(), view::networks::page(cx, address.value("stack"))),
         "/events" => ("Events".into(), view::events::page(cx, address.value("filter").unwrap_or_default())),

@@ -8,6 +8,7 @@ pub mod messages;
 pub mod networks;
 pub mod nodes;
 pub mod overview;
+pub mod routes;
 pub mod service;
 pub mod services;
 pub mod storage;
@@ -29,13 +30,14 @@ use crate::live::piece;
 pub use components::*;
 
 /// Addresses and names of the pages in the menu.
-const PAGES: [(&str, &str); 6] = [
+const PAGES: [(&str, &str); 7] = [
     ("/", "Overview"),
     ("/services", "Services"),
     ("/nodes", "Nodes"),
     ("/networks", "Networks"),
     ("/storage", "Storage"),
     ("/events", "Events"),
+    ("/routes", "Routes"),
 ];
 
 /// Where the message about the last action is put, after the page was made for all.

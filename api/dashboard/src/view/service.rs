@@ -34,6 +34,7 @@ pub fn page(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
             a href="#tasks" { "Tasks" } a href="#changes" { "Last change" } a href="#logs" { "Logs" } a href="#configuration" { "Configuration" } a href="#actions" { "Actions" }
         }
         section #tasks { h2 { "Tasks" } (tasks(cx, service)) }
+        (super::routes::of_service(cx, service))
         (configuration::last_change(cx, service))
         (logs(service))
         (configuration::section(cx, service))

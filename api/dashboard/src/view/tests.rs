@@ -7,6 +7,7 @@ use skep_observe::observer::Loads;
 use skep_observe::overview::testing::{Observed, World};
 use skep_proto::model::TaskState;
 use skep_proto::model::backup::BackupStatus;
+use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
 use skep_proto::model::standby::StandbyStatus;
 use skep_proto::model::storage::{StorageReport, StoredVolume};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
@@ -34,7 +35,9 @@ fn snapshot() -> Snapshot {
     let outputs: Outputs = [(world.services[0].id, vec![BOLD.to_owned()])].into();
     let findings = findings::find(&overview, &outputs);
     let history = skep_observe::history::history(&overview, &[]);
-    Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads: Arc::new(Loads::default()) }
+    let (certificate, service) = (Some(CertificateStatus { error: BOLD.into(), ..Default::default() }), "web".into());
+    let routes = vec![RouteStatus { route: BOLD.into(), service, certificate, ..RouteStatus::default() }];
+    Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads: Arc::new(Loads::default()), routes }
 }
 
 /// All pages of a snapshot as somebody with this role sees them.
@@ -48,6 +51,7 @@ fn pages(snapshot: &Snapshot, role: Role) -> Vec<String> {
         service::page(&cx, service),
         nodes::page(&cx, ""),
         networks::page(&cx, None),
+        routes::page(&cx),
         events::page(&cx, BOLD),
         terminal::page(&cx, &snapshot.overview.tasks[0], BOLD),
     ];
@@ -110,7 +114,7 @@ fn a_cluster_without_services_says_how_to_start_one() {
     let overview = World::new(&["m1"]).overview();
     let made_at = overview.now;
     let (findings, history, loads) = (Vec::new(), Vec::new(), Arc::new(Loads::default()));
-    let empty = Snapshot { revision: 1, made_at, overview, findings, history, loads };
+    let empty = Snapshot { revision: 1, made_at, overview, findings, history, loads, routes: Vec::new() };
     let loads = ContainerLoads::new();
     let cx = Context { snapshot: &empty, role: Role::Viewer, path: "/", loads: &loads };
     assert!(overview::page(&cx).0.contains("docker service create --name hello"));
@@ -129,7 +133,7 @@ fn pages_of_a_thousand_nodes_stay_small() {
     let overview = world.overview();
     let history = skep_observe::history::history(&overview, &[]);
     let (findings, loads) = (Vec::new(), Arc::new(Loads::default()));
-    let large = Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads };
+    let large = Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads, routes: Vec::new() };
     for page in pages(&large, Role::Admin) {
         let title = page.find("<h1>").map_or("", |at| &page[at..at + 40]);
         assert!(page.len() < 200_000, "{title} has {} bytes", page.len());

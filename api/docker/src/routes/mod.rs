@@ -17,6 +17,7 @@ mod disk_usage;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod exec;
+pub(crate) mod gateway;
 pub(crate) mod images;
 pub(crate) mod logs;
 pub(crate) mod networks;

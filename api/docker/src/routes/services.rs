@@ -13,6 +13,7 @@ use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::{service, validate};
 use skep_docker_json::types::service as json;
 use skep_proto::model::ContainerSpec;
+use skep_proto::model::autoscale;
 use skep_proto::model::service::ServiceSpec;
 use skep_proto::reference::split_registry;
 
@@ -102,7 +103,8 @@ async fn create(
     }
     let resolve = resolution(&query.resolve_image, &headers)?;
     let mut spec = read(&*control, body, &headers).await?;
-    let warnings = pin_images(&app, &mut spec, None, resolve, &headers).await;
+    let mut warnings = pin_images(&app, &mut spec, None, resolve, &headers).await;
+    warnings.extend(skep_backend::gateway::terms(&spec, &*control));
     let id = control.create_service(spec).await?.to_string();
     Ok((StatusCode::CREATED, axum::Json(json::ServiceCreated { id, warnings })))
 }
@@ -141,7 +143,16 @@ async fn update(
     };
     let resolve = if rollback { Resolve::Never } else { resolution(&query.resolve_image, &headers)? };
     let mut spec = read(&*control, body, &headers).await?;
-    let warnings = pin_images(&app, &mut spec, Some(&id), resolve, &headers).await;
+    let mut warnings = pin_images(&app, &mut spec, Some(&id), resolve, &headers).await;
+    warnings.extend(skep_backend::gateway::terms(&spec, &*control));
+    if !rollback && autoscale::has_any(&spec.annotations.labels) {
+        let present = control.service(&id).await?.service;
+        let is_scaling = present.spec.mode != spec.mode && present.meta.version == at && present.spec.task == spec.task;
+        warnings.extend(is_scaling.then(|| {
+            "the service is autoscaled and keeps its tasks: change its labels skep.autoscale.min and .max instead"
+                .into()
+        }));
+    }
     control.update_service(&id, ServiceUpdate { at, spec, rollback, auth_from_previous }).await?;
     Ok(axum::Json(json::ServiceUpdated { warnings: (!warnings.is_empty()).then_some(warnings) }))
 }

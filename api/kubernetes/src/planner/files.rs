@@ -8,14 +8,16 @@ use skep_manifest::stack::{Content, DeclaredFile};
 pub use skep_proto::labels::CONTENT_LABEL;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::{EMPTY_LABEL, SecretData};
-use skep_proto::model::{Annotations, ConfigId, ConfigSpec, FileKind, Labels, SecretId, SecretSpec, ServiceSpec};
+use skep_proto::model::{
+    Annotations, ConfigId, ConfigSpec, FileKind, Labels, SecretId, SecretSpec, ServiceSpec, route,
+};
 
 use super::Step;
 use super::inputs::Inputs;
 
-/// Name and id in the cluster, by kind and declared name.
+/// Name and id in the cluster, by kind and declared name; and the declared names of those that are being created.
 #[derive(Default)]
-pub struct Files(BTreeMap<(FileKind, String), (String, u128)>);
+pub struct Files(BTreeMap<(FileKind, String), (String, u128)>, Vec<String>);
 
 impl Files {
     /// Finds the files, and adds a step for each that does not exist.
@@ -40,6 +42,7 @@ impl Files {
                 continue;
             }
             let Some(Content(content)) = &file.content else { continue };
+            files.1.push(file.name.clone());
             let last = versions.iter().filter_map(|known| known.number(&file.name)).max();
             let name = last.map_or_else(|| file.name.clone(), |last| format!("{}-{}", file.name, last + 1));
             let mut labels = file.labels.clone();
@@ -66,6 +69,15 @@ impl Files {
     /// Replaces the declared names by those in the cluster; false when one does not exist yet.
     pub fn resolve(&self, spec: &mut ServiceSpec) -> bool {
         let mut is_complete = true;
+        for (_, secret) in
+            spec.annotations.labels.iter_mut().filter(|(key, value)| route::secret_in(key, value).is_some())
+        {
+            match self.0.get(&(FileKind::Secret, secret.clone())) {
+                Some((name, _)) => secret.clone_from(name),
+                // An annotation may name a secret of the cluster, which the managers check.
+                None => is_complete &= !self.1.contains(secret),
+            }
+        }
         for container in &mut spec.task.containers {
             for secret in &mut container.secrets {
                 match self.0.get(&(FileKind::Secret, secret.name.clone())) {
@@ -89,10 +101,12 @@ pub fn unused(inputs: &Inputs<'_>, selects: impl Fn(&Labels) -> bool) -> Vec<Ste
     let services = inputs.world.0.services();
     let specs =
         services.iter().flat_map(|s| [Some(&s.spec), s.previous.as_ref().map(|previous| &previous.spec)]).flatten();
+    let of_routes: Vec<&str> = specs.clone().flat_map(|spec| route::secrets(&spec.annotations.labels)).collect();
     let containers: Vec<_> = specs.flat_map(|spec| &spec.task.containers).collect();
     let state = &inputs.world.0;
     let secrets = state.secrets().into_iter().filter(|secret| {
         selects(&secret.spec.annotations.labels)
+            && !of_routes.contains(&secret.spec.annotations.name.as_str())
             && !containers.iter().any(|c| c.secrets.iter().any(|used| used.id == secret.id))
     });
     let configs = state.configs().into_iter().filter(|config| {

@@ -8,7 +8,7 @@ use skep_manifest::kube::NAME_ANNOTATION;
 use skep_manifest::kube::objects::{self, Read};
 use skep_proto::model::{Document, Service};
 
-use crate::kinds::{Class, KINDS, known};
+use crate::kinds::{KINDS, known};
 use crate::view::World;
 use crate::view::meta;
 use crate::view::origin::Origin;
@@ -43,11 +43,9 @@ impl<'a> Inputs<'a> {
                 let object = meta::content(&document);
                 let is_revision =
                     matches!(kind.kind, "ReplicaSet" | "ControllerRevision") && revision::owner(&object).is_some();
-                let is_read = matches!(kind.class, Class::Workload)
-                    || matches!(kind.kind, "Service" | "ConfigMap" | "Secret" | "PersistentVolumeClaim");
                 if is_revision {
                     revisions.push((document, object));
-                } else if is_read && object["type"] != HELM_RELEASE {
+                } else if kind.is_read() && object["type"] != HELM_RELEASE {
                     manifests.push((document, object));
                 } else {
                     others.push(document);
@@ -103,7 +101,7 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// Reads a StorageClass, which belongs to no namespace.
+/// Reads a Storagewhich belongs to no namespace.
 pub fn read_class(class: &Value) -> Read {
     objects::read("", &[&prepared(class)])
 }

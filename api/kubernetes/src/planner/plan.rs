@@ -83,9 +83,12 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
 }
 
 fn file_names(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
-    spec.task.containers.iter().flat_map(|container| {
+    let mounted = spec.task.containers.iter().flat_map(|container| {
         container.secrets.iter().map(|used| &used.name).chain(container.configs.iter().map(|used| &used.name))
-    })
+    });
+    let of_routes =
+        spec.annotations.labels.iter().filter(|(key, value)| skep_proto::model::route::secret_in(key, value).is_some());
+    mounted.chain(of_routes.map(|(_, name)| name))
 }
 
 fn is_local(network: &str) -> bool {

@@ -9,11 +9,13 @@
 //! | `claim.rs` | claims, those of StatefulSets' members included |
 //! | `generation.rs` | which volume a claim has |
 //! | `service.rs`, `endpoints.rs` | Services, and the pods behind them |
+//! | `gateway.rs` | the statuses of Ingresses and autoscalers |
 //! | `node.rs`, `namespace.rs`, `event.rs` | nodes, stacks, and what happened |
 
 pub mod claim;
 pub mod endpoints;
 pub mod event;
+mod gateway;
 mod generation;
 pub mod hidden;
 pub mod image;
@@ -82,7 +84,7 @@ impl World {
             ("Job", _) => self.workload(kind, namespace, name).or_else(|| self.run(namespace, name)),
             (_, Class::Workload) => self.workload(kind, namespace, name),
             (_, Class::Refused(_)) => None,
-            _ => self.document(kind, namespace, name).map(|document| meta::stored(&document)),
+            _ => self.document(kind, namespace, name).map(|document| self.with_status(kind, &document)),
         };
         found.map(|object| finished(kind, object))
     }
@@ -121,7 +123,7 @@ impl World {
             ("Job", _) => self.workloads(kind, namespace).into_iter().chain(self.runs(namespace)).collect(),
             (_, Class::Workload) => self.workloads(kind, namespace),
             (_, Class::Refused(_)) => Vec::new(),
-            _ => self.documents(kind, namespace).iter().map(|document| meta::stored(document)).collect(),
+            _ => self.documents(kind, namespace).iter().map(|document| self.with_status(kind, document)).collect(),
         };
         found.sort_by_cached_key(key);
         found.into_iter().map(|object| finished(kind, object)).collect()

@@ -89,10 +89,8 @@ pub fn admit(
     if let (Class::Kept(reason), false) = (kind.class, is_own_class) {
         return Ok(vec![format!("the {} is kept without an effect: {reason}", kind.kind)]);
     }
-    let is_read =
-        kind.is_workload() || matches!(kind.kind, "Service" | "ConfigMap" | "Secret" | "PersistentVolumeClaim");
     let is_revision = crate::view::revision::owner(object).is_some() && kind.kind == "ReplicaSet";
-    if !(is_read || is_own_class) || is_revision {
+    if !(kind.is_read() || is_own_class) || is_revision {
         return Ok(Vec::new());
     }
     let inputs = Inputs::of(world, namespace);
@@ -107,6 +105,9 @@ pub fn admit(
         problems.map(|problem| (problem.field.clone(), problem.message.clone())).collect();
     if !causes.is_empty() {
         return Err(Refusal::invalid(kind, name, &causes));
+    }
+    if let Some(text) = (kind.kind == "Ingress").then(|| foreign_route(&inputs, &read)).flatten() {
+        return invalid("spec.rules", text);
     }
     let warnings = |(read, position): (Read, usize)| -> Vec<String> {
         let own = read.warnings.iter().filter(|warning| warning.object == position);
@@ -123,6 +124,20 @@ pub fn admit(
         found.retain(|warning| !known.contains(warning));
     }
     Ok(found)
+}
+
+/// A route that the namespace would get, and that a service outside it has. The store would refuse the workload's
+/// update, which nobody waits for.
+fn foreign_route(inputs: &Inputs<'_>, read: &Read) -> Option<String> {
+    let addresses = |labels| skep_proto::model::route::of(labels).into_iter().map(|route| route.address());
+    let wanted =
+        Vec::from_iter(read.parts.services.iter().flat_map(|service| addresses(&service.spec.annotations.labels)));
+    let is_own = |name: &str| read.parts.services.iter().any(|service| service.spec.annotations.name == name);
+    let services = inputs.world.0.services();
+    services.iter().filter(|service| !is_own(&service.spec.annotations.name)).find_map(|service| {
+        let taken = addresses(&service.spec.annotations.labels).find(|address| wanted.contains(address))?;
+        Some(format!("the route {taken} belongs to service {}", service.spec.annotations.name))
+    })
 }
 
 fn data_bytes(kind: &Kind, object: &Value) -> usize {

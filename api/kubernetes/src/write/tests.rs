@@ -98,6 +98,12 @@ fn example(kind: &Kind, name: &str) -> Value {
         "ReplicationController" => json!({"template": template}),
         "Service" => json!({"selector": {"app": name}, "ports": [{"port": 80}]}),
         "PersistentVolumeClaim" => json!({"accessModes": ["ReadWriteOnce"]}),
+        "Ingress" => {
+            let backend = json!({"service": {"name": name, "port": {"number": 80}}});
+            let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+            json!({"rules": [{"host": name, "http": {"paths": paths}}]})
+        }
+        "HorizontalPodAutoscaler" => json!({"scaleTargetRef": {"kind": "Deployment", "name": name}, "maxReplicas": 2}),
         _ if kind.is_workload() => json!({"selector": {"matchLabels": {"app": name}}, "template": template}),
         _ => return json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name}}),
     };

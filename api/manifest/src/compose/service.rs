@@ -26,6 +26,7 @@ mod keys;
 mod links;
 mod mounts;
 mod ports;
+mod routes;
 mod schedule;
 mod security;
 
@@ -151,6 +152,8 @@ impl<'a> Reader<'a> {
                 _ => container.mounts.push(mounts::tmpfs(value, problems)),
             },
             "shm_size" => container.mounts.push(mounts::shared_memory(value, problems)),
+            "x-autoscale" | "x-canary" => problems.add(value.location, "this key belongs under deploy"),
+            "x-route" => self.labels.extend(routes::routes(value, files, problems)),
             "secrets" => container.secrets = files.secrets(value, problems),
             "configs" => container.configs = files.configs(value, problems),
             "dns" | "dns_search" | "dns_opt" => self.dns(field, problems),

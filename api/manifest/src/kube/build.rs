@@ -14,6 +14,7 @@ use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPo
 use skep_proto::model::{Annotations, ConfigId, Labels, SecretId, ServiceSpec, TaskSpec};
 
 use super::extension;
+use super::ingress;
 use super::meta::{DEFAULT, Meta};
 use super::network::{Names, Networks, OF_EACH_TASK};
 use super::object::Objects;
@@ -38,6 +39,10 @@ pub fn parts(objects: &Objects, stack: &str, problems: &mut Problems) -> Parts {
         parts: Parts::default(),
     };
     objects.check_claims(stack, problems);
+    ingress::labels::check(objects, problems);
+    let unused =
+        objects.autoscalers.iter().filter(|one| !objects.workloads.iter().any(|workload| one.is_for(workload)));
+    unused.for_each(|autoscaler| autoscaler.report_missing(problems));
     let mut selected = BTreeSet::new();
     for workload in &objects.workloads {
         build.workload(workload, &mut selected, problems);
@@ -130,6 +135,7 @@ impl Build<'_> {
         selected.extend(services.iter().map(|(index, _)| *index));
         let services: Vec<&Service> = services.into_iter().map(|(_, service)| service).collect();
         let (endpoint, names) = endpoint_and_names(workload, &services, &pod, problems);
+        let routes = self.routes(&services, &pod, problems);
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
             self.networks.attach_to(declared, &names, meta.location, &mut self.parts.external_networks)
         } else if pod.host_network {
@@ -158,6 +164,10 @@ impl Build<'_> {
             endpoint: Some(endpoint),
         };
         meta.change(&mut spec, problems);
+        spec.annotations.labels.extend(routes);
+        for autoscaler in self.objects.autoscalers.iter().filter(|one| one.is_for(workload)) {
+            autoscaler.apply(&mut spec, problems);
+        }
         for container in &mut spec.task.containers {
             container.registry_auth = pod.credentials.iter().find_map(|known| known.for_image(&container.image));
         }
@@ -175,6 +185,15 @@ impl Build<'_> {
             other_names: Vec::new(),
             build: None,
         });
+    }
+
+    /// The labels that Ingresses give to the pods behind `services`.
+    fn routes(&mut self, services: &[&Service], pod: &pod::Pod, problems: &mut Problems) -> Labels {
+        let (objects, stack) = (self.objects, self.stack);
+        let mut routes = ingress::labels::Routes { objects, stack, labels: Labels::new(), files: Vec::new() };
+        routes.add_all(services, pod, problems);
+        self.uses.files.extend(routes.files.into_iter().map(|file| ((file.kind, file.name.clone()), file)));
+        routes.labels
     }
 
     fn labels(&self, workload: &Workload, image: String) -> Labels {

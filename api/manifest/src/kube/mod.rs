@@ -9,6 +9,7 @@
 //! ignoring it has no noticeable effect; `docs/kubernetes.md` lists them all.
 
 mod absent;
+mod autoscaler;
 mod build;
 mod claim;
 mod class;
@@ -16,6 +17,7 @@ mod data;
 pub mod earlier;
 pub mod export;
 mod extension;
+mod ingress;
 mod meta;
 mod network;
 mod object;

@@ -29,6 +29,8 @@ pub struct Objects {
     pub services: Vec<Service>,
     /// In the order of the files.
     pub workloads: Vec<Workload>,
+    pub ingresses: Vec<super::ingress::Ingress>,
+    pub autoscalers: Vec<super::autoscaler::Autoscaler>,
 }
 
 /// Kinds that are ignored, and why.
@@ -44,20 +46,19 @@ const IGNORED: [(&str, &str); 12] = [
     ("PersistentVolume", "volumes are made by the node that needs them: use hostPath for an existing path"),
     ("LimitRange", "set resources of the containers"),
     ("ResourceQuota", "nothing limits what a stack uses as a whole"),
-    ("IngressClass", "see Ingress"),
+    ("IngressClass", "the gateway serves the classes skep, nginx and traefik"),
 ];
+
+const GATEWAY_API: &str = "it lacks the Gateway API; use an Ingress";
 
 /// Kinds that are refused, with an alternative.
 const REFUSED: [(&str, &str); 6] = [
     (
-        "Ingress",
-        "publish the Service (type: LoadBalancer), or run a proxy such as Traefik, which finds services by their labels",
-    ),
-    (
         "NetworkPolicy",
         "put services that may reach each other into a stack or namespace of their own: other services cannot reach these networks",
     ),
-    ("HorizontalPodAutoscaler", "set replicas, or scale with skep service scale"),
+    ("Gateway", GATEWAY_API),
+    ("HTTPRoute", GATEWAY_API),
     ("CustomResourceDefinition", "skep has no Kubernetes API server"),
     ("EndpointSlice", "a Service finds its pods by its selector"),
     ("Endpoints", "a Service finds its pods by its selector"),
@@ -93,6 +94,18 @@ impl Objects {
                 self.expect(&version, "v1", node, problems);
                 let meta = meta::read(metadata, location, true, problems);
                 self.read_plain(&kind, node, meta, problems);
+            }
+            "Ingress" => {
+                self.expect(&version, "networking.k8s.io/v1", node, problems);
+                let meta = meta::read(metadata, location, true, problems);
+                self.ingresses.extend(super::ingress::read(node, meta, problems));
+            }
+            "HorizontalPodAutoscaler" => {
+                if version != "autoscaling/v1" {
+                    self.expect(&version, "autoscaling/v2", node, problems);
+                }
+                let meta = meta::read(metadata, location, true, problems);
+                self.autoscalers.extend(super::autoscaler::read(node, meta, problems));
             }
             "StorageClass" if word("provisioner") == PROVISIONER => {
                 self.expect(&version, "storage.k8s.io/v1", node, problems);
@@ -174,7 +187,9 @@ impl Objects {
 }
 
 /// The supported kinds.
-const KINDS: [&str; 13] = [
+const KINDS: [&str; 15] = [
+    "Ingress",
+    "HorizontalPodAutoscaler",
     "Deployment",
     "ReplicaSet",
     "DaemonSet",

@@ -39,7 +39,8 @@ fn unsupported_settings_are_refused_with_advice() {
             "apiVersion: v1\nkind: Deployment\nmetadata: {name: x}\nspec: {}\n".into(),
             "apiVersion of this kind is apps/v1",
         ),
-        ("apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: x}\n".into(), "publish the Service"),
+        ("apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: x}\n".into(), "has no spec"),
+        ("apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: x}\n".into(), "Ingress"),
         ("apiVersion: apps/v1\nkind: Deploymnet\nmetadata: {name: x}\n".into(), "did you mean Deployment?"),
         (
             "apiVersion: v1\nkind: Service\nmetadata: {name: x}\nspec: {type: ExternalName}\n".into(),

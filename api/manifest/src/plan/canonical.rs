@@ -29,6 +29,12 @@ const POD: &str = "Pod";
 pub fn canonical(spec: &Value) -> Value {
     let mut spec = spec.clone();
     each_reference(&mut spec, |_, reference, _, id| remove(reference, id));
+    // The cluster keeps the present number of tasks.
+    if spec["Labels"].get(format!("{}.max", skep_proto::labels::AUTOSCALE_LABEL)).is_some()
+        && let Some(replicas) = spec.pointer_mut("/Mode/Replicated/Replicas")
+    {
+        *replicas = json!(1);
+    }
     let task = &mut spec["TaskTemplate"];
     for key in ["ForceUpdate", "Runtime"] {
         remove(task, key);

@@ -99,6 +99,8 @@ struct Common {
     /// node), or empty (start elsewhere without the data; move is an older name for this)
     #[arg(long, value_parser = POLICIES)]
     volume_policy: Option<String>,
+    #[command(flatten)]
+    routes: super::routes::RouteFlags,
 }
 
 /// Create a service
@@ -333,6 +335,7 @@ impl Common {
         self.apply_counts(&mut spec.mode)?;
         set_in(&mut spec.endpoint_spec, |endpoint| &mut endpoint.mode, self.endpoint_mode.as_deref());
         spec.labels.extend(self.volume_policy.clone().map(|policy| (VOLUME_POLICY_LABEL.to_owned(), policy)));
+        self.routes.apply(&mut spec.labels);
         self.rollouts.apply(spec)?;
         let task = &mut spec.task_template;
         self.apply_resources(task)?;

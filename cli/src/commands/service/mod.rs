@@ -11,6 +11,7 @@ mod progress;
 mod publish;
 mod registry;
 mod rollout;
+mod routes;
 mod security;
 pub mod values;
 
@@ -81,6 +82,11 @@ enum Action {
         #[arg(short, long)]
         detach: bool,
     },
+    /// End the canary of a service early, and continue its update
+    Promote {
+        /// The service
+        service: String,
+    },
     /// List services
     #[command(alias = "list")]
     Ls {
@@ -139,6 +145,10 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<()>
         Action::Rollback { service, wait } => roll_back(client, &service, &wait).await?,
         Action::Scale { services, detach } => scale(client, &services, detach).await?,
         Action::Rebalance { services, all, detach } => rebalance(client, services, all, detach).await?,
+        Action::Promote { service } => {
+            client.call(Method::POST, &format!("/skep/services/{service}/promote"), None).await?;
+            println!("{service}");
+        }
         Action::Ls { filter, format, quiet } => {
             let query = filters(&filter_pairs(&filter)?);
             let services: Vec<Service> = client.get(&format!("/services?status=true&filters={query}")).await?;

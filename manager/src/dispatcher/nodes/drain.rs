@@ -2,14 +2,19 @@
 
 use std::collections::{HashMap, HashSet};
 
+use std::time::Duration;
+
 use skep_proto::model::TaskId;
 use tokio::time::Instant;
+
+/// Between two checks whether a task may still wait.
+const RECHECK: Duration = Duration::from_secs(1);
 
 /// The waiting tasks.
 #[derive(Debug, Default)]
 pub struct Draining {
-    /// Position, and until when the task waits.
-    until: HashMap<TaskId, (u32, Instant)>,
+    /// Position, the first limit, and until when the task waits.
+    until: HashMap<TaskId, (u32, Instant, Instant)>,
     /// Tasks that have waited long enough: a node that does not answer must not prevent others from stopping tasks.
     expired: HashSet<TaskId>,
 }
@@ -22,20 +27,26 @@ impl Draining {
             self.until.remove(&task);
             return false;
         }
-        self.until.entry(task).or_insert((handle, limit));
+        self.until.entry(task).or_insert((handle, limit, limit));
         true
     }
 
     /// When the next task has waited long enough.
     pub fn next(&self) -> Option<Instant> {
-        self.until.values().map(|(_, until)| *until).min()
+        self.until.values().map(|(.., until)| *until).min()
     }
 
-    /// Ends the waiting of tasks that have waited long enough, and returns their positions.
-    pub fn take_expired(&mut self, now: Instant) -> Vec<u32> {
+    /// Ends the waiting of tasks that have waited long enough, and returns their positions. `extra` returns how much
+    /// longer than its first limit a task may wait now.
+    pub fn take_expired(&mut self, now: Instant, extra: impl Fn(TaskId) -> Duration) -> Vec<u32> {
         let Self { until, expired } = self;
-        let due = until.extract_if(|_, (_, at)| *at <= now);
-        due.map(|(task, (handle, _))| {
+        let due = until.extract_if(|task, (_, first, at)| {
+            if *at <= now {
+                *at = (*first + extra(*task)).min(now + RECHECK);
+            }
+            *at <= now
+        });
+        due.map(|(task, (handle, ..))| {
             expired.insert(task);
             handle
         })
@@ -45,7 +56,6 @@ impl Draining {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
 
@@ -57,8 +67,8 @@ mod tests {
         // The first limit applies.
         assert!(draining.must_wait(TaskId(1), 1, now + second * 9, || true));
         assert_eq!(draining.next(), Some(now + second));
-        assert!(draining.take_expired(now).is_empty());
-        assert_eq!(draining.take_expired(now + second), [1]);
+        assert!(draining.take_expired(now, |_| Duration::ZERO).is_empty());
+        assert_eq!(draining.take_expired(now + second, |_| Duration::ZERO), [1]);
         assert_eq!(draining.next(), None);
         assert!(!draining.must_wait(TaskId(1), 1, now + second * 9, || true));
     }

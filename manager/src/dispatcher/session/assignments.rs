@@ -14,6 +14,7 @@ use skep_proto::wire::session as wire;
 use super::derive;
 use super::dirty::DirtyKeys;
 use super::files::{self, Files, SentFiles};
+use super::gateway::SentGateway;
 use crate::dispatcher::nodes::readiness::Unready;
 use crate::dispatcher::store_api::{ClusterView, TaskFacts};
 
@@ -46,6 +47,7 @@ pub struct AssignmentSet {
     used: HashMap<u32, Vec<NetworkId>>,
     files: SentFiles,
     volumes: VolumeOrders,
+    gateway: SentGateway,
     /// Own tasks that the node was sent as running, by position.
     live: HashMap<u32, TaskId>,
     /// Tasks of all nodes that accept no new connections.
@@ -81,6 +83,7 @@ impl AssignmentSet {
             used: HashMap::new(),
             files: SentFiles::default(),
             volumes: VolumeOrders::default(),
+            gateway: SentGateway::default(),
             live: HashMap::new(),
             unready: Arc::default(),
         }
@@ -144,6 +147,7 @@ impl AssignmentSet {
         self.diff_tasks(view, dirty, &networks, drains, &mut out);
         self.files.diff(view, &mut out);
         self.diff_volumes(view, dirty, &mut out);
+        out.extend(self.gateway.diff(view, self.node, dirty).into_iter().map(AssignmentChange::Gateway));
 
         let complete = !self.begun;
         if out.is_empty() && !complete {
@@ -320,6 +324,7 @@ impl AssignmentSet {
                 };
                 let mut endpoint = derive::endpoint(view, task, networks, by_mesh)?;
                 endpoint.serving &= !self.unready.has(task.id);
+                derive::set_aside_canary(view, task, &mut endpoint);
                 Some(endpoint)
             };
             let put = task.as_ref().and_then(view_of).map(|e| (e.task, AssignmentChange::PutEndpoint(e)));

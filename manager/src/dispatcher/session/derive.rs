@@ -99,7 +99,16 @@ pub fn endpoint(
         addresses,
         mesh,
         serving: task.state == TaskState::Running && task.desired <= TaskState::Running && !is_spare(view, task),
+        is_canary: false,
     })
+}
+
+/// During a canary release and its rollback, only tasks of the earlier spec serve.
+pub fn set_aside_canary(view: &dyn ClusterView, task: &TaskFacts, endpoint: &mut EndpointView) {
+    let Some(service) = task.service.and_then(|id| view.service(id)) else { return };
+    if service.canary.is_some_and(|canary| canary.stable != task.spec_version) {
+        endpoint.is_canary = std::mem::take(&mut endpoint.serving) && task.spec_version == service.spec_version;
+    }
 }
 
 /// Whether a task is on a lost node, and its service may have others. A task that nothing could replace stays assigned
@@ -136,10 +145,11 @@ fn container_name(view: &dyn ClusterView, task: &TaskFacts) -> Option<String> {
     })
 }
 
-/// Whether every node publishes ports of this service, or did. Connections to these ports continue while the tasks of a
+/// Whether every node publishes ports of this service or routes to it, or did. Connections to these ports continue while the tasks of a
 /// removed service stop. New connections find no port, as nodes are no longer sent the service.
 pub fn is_in_mesh(service: &Service) -> bool {
     service.endpoint.ports.iter().any(|port| port.mode == PublishMode::Ingress && port.published.is_some())
+        || skep_proto::model::route::has_any(&service.spec.annotations.labels)
 }
 
 /// Whether a node with these networks resolves or publishes this service.

@@ -26,12 +26,19 @@ pub struct DirtyKeys {
     /// The cluster's own record.
     pub cluster: bool,
     pub volumes: bool,
+    pub certificates: BTreeSet<skep_proto::model::DocumentId>,
 }
 
 impl DirtyKeys {
     fn urgency(&self) -> Urgency {
-        let Self { all, own, endpoints, services, knows_service, networks, nodes, cluster, volumes } = self;
-        if *all || *cluster || *volumes || *knows_service || !(own.is_empty() && endpoints.is_empty()) {
+        let Self { all, own, endpoints, services, knows_service, networks, nodes, cluster, volumes, certificates } =
+            self;
+        if *all
+            || *cluster
+            || *volumes
+            || *knows_service
+            || !(own.is_empty() && endpoints.is_empty() && certificates.is_empty())
+        {
             Urgency::Now
         } else if services.is_empty() && networks.is_empty() && nodes.is_empty() {
             Urgency::Clean
@@ -203,7 +210,7 @@ impl ChangeRouter {
             }
         }
         let has_objects = !(touched.services.is_empty() && touched.networks.is_empty() && touched.nodes.is_empty());
-        if has_objects || touched.cluster || touched.volumes {
+        if has_objects || touched.cluster || touched.volumes || !touched.certificates.is_empty() {
             for cell in self.cells.values() {
                 cell.mark(|dirty| {
                     dirty.services.extend(&touched.services);
@@ -211,6 +218,7 @@ impl ChangeRouter {
                     dirty.nodes.extend(&touched.nodes);
                     dirty.cluster |= touched.cluster;
                     dirty.volumes |= touched.volumes;
+                    dirty.certificates.extend(&touched.certificates);
                 });
             }
         }

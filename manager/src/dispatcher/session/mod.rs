@@ -4,6 +4,7 @@ pub(super) mod assignments;
 pub(super) mod derive;
 pub(super) mod dirty;
 mod files;
+mod gateway;
 pub(super) mod transport;
 mod writer;
 
@@ -165,7 +166,8 @@ impl AgentSession {
                         observe.send_replace(found);
                     }
                 }
-                AgentMessage::Applied { sets } => self.leader.applied(self.peer.node, self.id, sets),
+                AgentMessage::Applied { sets, busy } => self.leader.applied(self.peer.node, self.id, sets, &busy),
+                AgentMessage::Usage(usage) => self.leader.receive_usage(self.peer.node, &usage),
                 AgentMessage::Statuses(reports) => self.receive_statuses(reports),
                 AgentMessage::Describe(description) => {
                     if described.send(description).await.is_err() {
@@ -282,11 +284,13 @@ impl AgentSession {
                 Some(open) = streams.recv() => send(&self.leader, outbound, ManagerMessage::OpenStream(open)).await,
                 () = cell.wait(writer.common_due) => writer.send_changes(outbound, cell).await,
                 () = sleep_until_or_never(writer.draining.next()) => {
-                    let expired = writer.draining.take_expired(Instant::now());
-                    tracing::info!(
-                        node.id = %self.peer.node, tasks = expired.len(),
-                        "tasks are stopped although a node may still route to them: it did not answer in time"
-                    );
+                    let expired = writer.draining.take_expired(Instant::now(), |task| self.time_for_requests(task));
+                    if !expired.is_empty() {
+                        tracing::info!(
+                            node.id = %self.peer.node, tasks = expired.len(),
+                            "tasks are stopped although a node may still route to them: it did not answer in time"
+                        );
+                    }
                     cell.mark(|dirty| dirty.own.extend(expired));
                     Ok(())
                 }
@@ -299,6 +303,15 @@ impl AgentSession {
 }
 
 impl AgentSession {
+    /// How much longer than for a silent node a task waits for the requests that a gateway has on it.
+    fn time_for_requests(&self, task: skep_proto::model::TaskId) -> std::time::Duration {
+        let (view, is_busy) = (self.leader.store.view(), super::leader_state::lock(&self.leader.routing).is_busy(task));
+        let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
+        let routes =
+            service.into_iter().flat_map(|service| skep_proto::model::route::of(&service.spec.annotations.labels));
+        routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.leader.timing.drain)
+    }
+
     fn welcome(&self, index: u16) -> Welcome {
         let cluster = self.leader.store.view().cluster();
         let heartbeat = self.leader.heartbeat();

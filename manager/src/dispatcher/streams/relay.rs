@@ -9,7 +9,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::session::{OpenStream, TaskVitals};
-use skep_proto::model::{NodeId, NodeRole, TaskId};
+use skep_proto::model::traffic::RouteTraffic;
+use skep_proto::model::{NodeId, NodeRole, ServiceId, TaskId};
 use skep_proto::wire::dispatch as wire;
 use skep_proto::wire::dispatch::relay_client::RelayClient;
 use tonic::Code;
@@ -78,6 +79,20 @@ impl Vitals for Relay {
             }
         }
         found
+    }
+
+    async fn traffic(&self) -> BTreeMap<(ServiceId, String), RouteTraffic> {
+        if self.dispatcher.is_leading() {
+            return self.dispatcher.traffic();
+        }
+        let Some(leader) = self.leader() else { return BTreeMap::new() };
+        let mut call = tonic::Request::new(wire::TrafficRequest {});
+        call.set_timeout(CALL);
+        let answer = leader.max_decoding_message_size(64 << 20).traffic(call).await;
+        let routes = answer.map(|answer| answer.into_inner().routes).unwrap_or_default();
+        let read =
+            |one: wire::Traffic| Some(((ServiceId(id_of(&one.service)?), one.route), one.traffic?.try_into().ok()?));
+        routes.into_iter().filter_map(read).collect()
     }
 }
 

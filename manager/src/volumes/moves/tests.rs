@@ -15,7 +15,7 @@ use crate::world::World;
 const MINUTE: Duration = Duration::from_secs(60);
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-pub(in crate::volumes) fn world() -> World {
+pub(crate) fn world() -> World {
     let mut world = crate::volumes::tests::world();
     for node in NODES {
         world.update_node(world.named(node), |node| node.description.cluster_version = CLUSTER_VERSION);

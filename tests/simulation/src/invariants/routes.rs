@@ -36,8 +36,9 @@ impl Invariant for Routes {
             let is_balanced = |on: &NetworkAttachment| {
                 on.addresses.iter().any(|address| plans.balances_to(on.network, address.addr()))
             };
-            let is_routed = plans.view.endpoints.get(&unit.task.id).is_some_and(|endpoint| endpoint.serving)
-                || unit.task.attachments.iter().any(is_balanced);
+            let is_routed =
+                plans.view.endpoints.get(&unit.task.id).is_some_and(|endpoint| endpoint.serving || endpoint.is_canary)
+                    || unit.task.attachments.iter().any(is_balanced);
             ensure!(!is_routed, "{} stopped task {}, to which {} routes", machine.name, unit.task.id, other.name);
         }
         Ok(())

@@ -114,11 +114,16 @@ impl Host for Boot {
         Ok(())
     }
 
+    fn acme(&self) -> Arc<dyn skep_backend::authority::Authority> {
+        Arc::new(super::gateway::Acme)
+    }
+
     fn agent_parts(&self, _: NodeId, _: NodeDescription, files: Files) -> AgentParts {
         self.machine.containers.set_files(files);
         AgentParts {
             executor: self.machine.containers.clone(),
             network: self.machine.routes.clone(),
+            gateway: Box::<super::gateway::Proxy>::default(),
             streams: Arc::new(Absent),
             volumes: Arc::new(self.machine.containers.disk.clone()),
             copies: self.copies.clone(),

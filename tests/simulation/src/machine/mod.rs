@@ -4,6 +4,7 @@ pub mod clock;
 pub mod containers;
 mod copies;
 pub mod disk;
+mod gateway;
 mod host;
 mod net;
 pub mod process;

@@ -52,7 +52,7 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
     let delay = Some(Duration::from_millis(rng.random_range(0..5000)));
     let restart = Some(RestartPolicy { condition, delay, ..RestartPolicy::default() });
     ServiceSpec {
-        annotations: named(name),
+        annotations: Annotations { labels: if name == "web" { gateway(rng) } else { Labels::new() }, ..named(name) },
         task: TaskSpec { containers: vec![container], networks, restart, ..TaskSpec::default() },
         mode,
         update: (!mode.is_job()).then(|| update(rng)),
@@ -77,6 +77,23 @@ pub fn protection(rng: &mut StdRng) -> Labels {
     let labels =
         [(STANDBY_LABEL, standbys), (STANDBY_INTERVAL_LABEL, pick(&["1s", "4s"], rng)), (FAILOVER_LABEL, failover)];
     labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+}
+
+/// Labels for a route, mostly; and then perhaps for autoscaling and a canary.
+fn gateway(rng: &mut StdRng) -> Labels {
+    let route = [("skep.route", "shop.example.com,shop.lan")];
+    let autoscale = [
+        ("skep.autoscale.min", pick(&["0", "1"], rng)),
+        ("skep.autoscale.max", "5"),
+        ("skep.autoscale.requests", "4"),
+        ("skep.autoscale.window", "5s"),
+        ("skep.autoscale.idle", "8s"),
+    ];
+    let canary = [("skep.canary.steps", "20,50"), ("skep.canary.interval", "2s")];
+    let families: [&[_]; 3] =
+        [&route, if rng.random() { &autoscale } else { &[] }, if rng.random() { &canary } else { &[] }];
+    let is_routed = rng.random_ratio(3, 4);
+    families.concat().into_iter().filter(|_| is_routed).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 fn volume(rng: &mut StdRng) -> Mount {

@@ -69,6 +69,7 @@ fn task(step: &Step) -> EndpointView {
         addresses: on(step.network).chain(second).collect(),
         mesh: None,
         serving: step.bits & 1 == 0,
+        is_canary: false,
     }
 }
 
@@ -267,7 +268,16 @@ fn numbered(number: u128, service: Option<ServiceId>) -> EndpointView {
     let address = IpNet::new(Ipv4Addr::from(0x0b00_0000 + u32::try_from(number).unwrap()).into(), 8).unwrap();
     let attached = EndpointAddress { network: network(1), address, aliases: Vec::new(), names: Vec::new() };
     let (task, name) = (TaskId(number), format!("task{number}"));
-    EndpointView { task, service, node: NodeId(1), name, addresses: vec![attached], mesh: None, serving: true }
+    EndpointView {
+        task,
+        service,
+        node: NodeId(1),
+        name,
+        addresses: vec![attached],
+        mesh: None,
+        serving: true,
+        is_canary: false,
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use skep_proto::model::ServiceMode;
 use skep_proto::model::service::{EndpointMode, FailureAction, UpdateConfig, UpdateOrder};
 use skep_proto::model::task::{Limits, Placement, Reservations, Resources, RestartCondition, RestartPolicy};
 
-use super::schedule;
+use super::{routes, schedule};
 use crate::Problems;
 use crate::decode::{bytes, duration, entries, items, pairs, parsed, text, texts, unknown_key};
 use crate::problem::SourceLocation;
@@ -57,7 +57,10 @@ pub fn read(node: &Node, problems: &mut Problems) -> Deploy {
             "replicas" => {
                 replicas = Some((field.location, parsed::<u32>(value, "replicas", "a number", problems).unwrap_or(1)))
             }
-            "labels" => deploy.labels = pairs(value, "labels", problems),
+            "labels" => deploy.labels.extend(pairs(value, "labels", problems)),
+            "x-autoscale" => deploy.labels.extend(routes::autoscale(value, problems)),
+            "x-canary" => deploy.labels.extend(routes::canary(value, problems)),
+            "x-route" => problems.add(field.location, "x-route belongs beside image, not under deploy"),
             "resources" => deploy.resources = resources(value, problems),
             "restart_policy" => deploy.restart = Some(restart(value, problems)),
             "placement" => deploy.placement = placement(value, problems),

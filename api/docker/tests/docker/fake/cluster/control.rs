@@ -159,6 +159,8 @@ impl ControlPlane for World {
                     update_status: None,
                     pending_delete: false,
                     runs: None,
+                    canary: None,
+                    decision: None,
                 },
             );
             id

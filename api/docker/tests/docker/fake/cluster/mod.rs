@@ -198,6 +198,7 @@ impl World {
                 ingress_removed: false,
                 backup_targets: Vec::new(),
                 state_backups: None,
+                gateway: None,
                 infra: None,
             });
         }

@@ -1,0 +1,111 @@
+//! TLS towards clients, and towards tasks that want it.
+
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring::sign::any_supported_type;
+use rustls::crypto::ring::{Ticketer, default_provider};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::Gateway;
+
+pub const ACME: &[u8] = b"acme-tls/1";
+
+struct Certificates(Arc<Gateway>);
+
+/// A task has no name that a certificate could prove, and the way to it is encrypted already.
+#[derive(Debug)]
+struct AnyCertificate;
+
+pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions()?;
+    let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(Certificates(Arc::clone(gateway))));
+    config.alpn_protocols = [b"h2".as_slice(), b"http/1.1", b"http/1.0", ACME].map(<[u8]>::to_vec).into();
+    config.ticketer = Ticketer::new()?;
+    Ok(Arc::new(config).into())
+}
+
+pub async fn connect(address: IpAddr, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
+    static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
+        let builder =
+            ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
+        let builder = builder.expect("ring has suites for both versions").dangerous();
+        Arc::new(builder.with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth()).into()
+    });
+    CONNECTOR.connect(address.into(), stream).await
+}
+
+/// From PEM. The managers have checked that both belong together.
+pub fn load(chain: &str, key: &str) -> Option<Arc<CertifiedKey>> {
+    let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>().ok()?;
+    let key = any_supported_type(&PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?).ok()?;
+    Some(Arc::new(CertifiedKey::new(chain, key)))
+}
+
+/// The certificate that answers TLS-ALPN-01 (RFC 8737 section 3).
+pub fn challenge(host: &str, digest: &[u8; 32]) -> Option<Arc<CertifiedKey>> {
+    let (key, mut params) = (rcgen::KeyPair::generate().ok()?, rcgen::CertificateParams::new([host.to_owned()]).ok()?);
+    params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(digest));
+    // Not `from_der`: it parses the certificate, and refuses the critical extension.
+    load(&params.self_signed(&key).ok()?.pem(), &key.serialize_pem())
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let table = self.0.table.load();
+        if hello.alpn().is_some_and(|offered| offered.eq([ACME])) {
+            return table.host(hello.server_name()?)?.challenge.clone();
+        }
+        table.certificate(hello.server_name()).cloned()
+    }
+}
+
+impl std::fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Certificates")
+    }
+}
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,116 @@
+//! What is counted and logged of one request. It is a guard, because hyper drops a request's future when its client
+//! leaves.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use hyper::http::request::Parts;
+use serde_json::{Value, json};
+use skep_proto::model::traffic::Tally;
+
+use crate::connection::Client;
+use crate::table::Target;
+
+pub struct Exchange {
+    pub client: Arc<Client>,
+    pub began: Instant,
+    target: Option<Arc<Target>>,
+    stage: Stage,
+    /// The version that was drawn first.
+    pub is_canary: bool,
+    /// Also if another attempt has succeeded.
+    pub has_failed: bool,
+    pub retries: u64,
+    pub bytes: u64,
+    /// And the time until then.
+    status: Option<(StatusCode, Duration)>,
+    line: Option<Value>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// It is not meant for a task, so it neither wakes a service nor judges a canary.
+    Local,
+    Forwarded,
+    /// Its response is a stream, and is counted already.
+    Stream,
+}
+
+impl Exchange {
+    pub fn begin(client: &Arc<Client>) -> Self {
+        client.activity.open.fetch_add(1, Relaxed);
+        client.activity.progress.fetch_add(1, Relaxed);
+        let (target, is_canary, has_failed, retries, bytes, status, line) = Default::default();
+        let (client, began, stage) = (Arc::clone(client), Instant::now(), Stage::Local);
+        Self { client, began, target, stage, is_canary, has_failed, retries, bytes, status, line }
+    }
+
+    /// Without the query, which may have tokens.
+    pub fn log(&mut self, head: &Parts, client: IpAddr, host: &str) {
+        let (time, method, path) = (jiff::Timestamp::now().to_string(), head.method.as_str(), head.uri.path());
+        self.line = Some(json!({"time": time, "client": client, "method": method, "host": host, "path": path}));
+    }
+
+    pub fn count_for(&mut self, target: &Arc<Target>) {
+        self.target = Some(Arc::clone(target));
+    }
+
+    pub fn forward_to(&mut self, target: &Arc<Target>) {
+        if self.target.as_ref().is_none_or(|known| !Arc::ptr_eq(known, target)) {
+            self.count_for(target);
+        }
+        target.counters.values().change_in_flight(1, self.began);
+        self.stage = Stage::Forwarded;
+    }
+
+    pub fn answered(&mut self, status: StatusCode, is_stream: bool) {
+        self.status = Some((status, self.began.elapsed()));
+        self.has_failed |= status.is_server_error();
+        if is_stream {
+            self.count(1);
+            self.stage = Stage::Stream;
+        }
+    }
+
+    fn count(&mut self, streams: i32) {
+        let Some(target) = &self.target else { return };
+        let mut values = target.counters.values();
+        values.streams = values.streams.saturating_add_signed(streams);
+        values.counts.bytes += self.bytes;
+        if let Some((status, latency)) = self.status.filter(|_| self.stage != Stage::Stream) {
+            values.counts.count(status.as_u16(), latency);
+            values.counts.retries += self.retries;
+        }
+        if self.stage == Stage::Forwarded {
+            values.change_in_flight(-1, Instant::now());
+            let tally = Tally { requests: 1, failures: self.has_failed.into() };
+            if self.is_canary { &mut values.canary } else { &mut values.stable }.add(tally);
+            if self.is_canary && self.has_failed {
+                self.client.gateway.urgent.notify_one();
+            }
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.count(-i32::from(self.stage == Stage::Stream));
+        let activity = &self.client.activity;
+        activity.progress.fetch_add(1, Relaxed);
+        activity.open.fetch_sub(1, Relaxed);
+        if self.status.is_none() {
+            activity.abandoned.fetch_add(1, Relaxed);
+        }
+        if let Some(mut line) = self.line.take() {
+            // nginx's number for a client that has left.
+            line["status"] = self.status.map_or(499, |(status, _)| status.as_u16()).into();
+            line["seconds"] = self.began.elapsed().as_secs_f64().into();
+            line["bytes"] = self.bytes.into();
+            line["service"] = self.target.as_ref().map(|target| target.backend.members.load().name.clone()).into();
+            self.client.gateway.log.write(line);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Finds a task that takes a request, and waits for the head of its response.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use hyper::body::{Body, Incoming};
+use hyper::{Request, Response};
+use skep_proto::model::route::Route;
+use tokio::time::timeout;
+
+use super::body::{self, Upload};
+use super::exchange::Exchange;
+use super::own::Own;
+use crate::table::Target;
+use crate::table::counters::Counters;
+use crate::table::task::{AVOID_REFUSING, Lease};
+
+/// For one route of a node.
+const MAX_HELD: u32 = 1000;
+/// How often a repeatable request is sent to tasks that may have read it.
+const MAX_SENDS: u64 = 3;
+/// A task gets this many times its share of the held requests at once, so that later tasks get some too.
+const RELEASE: u32 = 4;
+
+struct Held<'a>(&'a Counters);
+
+/// Any request moves on to another task while none of it was sent; after that only a repeatable one does. `mark` names
+/// the task of a sticky session.
+pub async fn send(
+    exchange: &mut Exchange,
+    target: &Arc<Target>,
+    options: &Route,
+    mark: Option<u64>,
+    mut request: Request<Upload>,
+) -> Result<(Response<Incoming>, Lease), Own> {
+    let has_body = !request.body().is_end_stream();
+    let is_repeatable = request.method().is_idempotent() && !has_body;
+    exchange.forward_to(target);
+    loop {
+        let mut lease = acquire(exchange, target, options.hold, mark, is_repeatable).await?;
+        let copy = is_repeatable.then(|| (request.method().clone(), request.uri().clone(), request.headers().clone()));
+        let sent = {
+            let (mut sent, mut seen) =
+                (std::pin::pin!(lease.send(request)), exchange.client.activity.progress.load(Relaxed));
+            loop {
+                if let Ok(sent) = timeout(options.timeout, &mut sent).await {
+                    break sent;
+                }
+                // An upload may take any time.
+                let progress = exchange.client.activity.progress.load(Relaxed);
+                if std::mem::replace(&mut seen, progress) == progress || !has_body {
+                    return Err(Own::Timeout);
+                }
+            }
+        };
+        let mut error = match sent {
+            Ok(response) => return Ok((response, lease)),
+            Err(error) => error,
+        };
+        request = match (error.take_message(), copy) {
+            (Some(unsent), _) if exchange.began.elapsed() < options.hold.max(Duration::from_secs(1)) => unsent,
+            (None, Some(copy)) if exchange.retries + 1 < MAX_SENDS => {
+                (exchange.retries, exchange.has_failed) = (exchange.retries + 1, true);
+                let mut again = Request::new(Upload::default());
+                (*again.method_mut(), *again.uri_mut(), *again.headers_mut()) = copy;
+                again
+            }
+            _ => return Err(body::cause(&error.into_error()).unwrap_or(Own::Failed)),
+        };
+    }
+}
+
+/// Holds the request until a task accepts a connection.
+async fn acquire(
+    exchange: &mut Exchange,
+    target: &Target,
+    hold: Duration,
+    mark: Option<u64>,
+    is_repeatable: bool,
+) -> Result<Lease, Own> {
+    let (mut held, mut now) = (None, exchange.began);
+    if exchange.retries > 0 || target.passwords.is_some() {
+        now = Instant::now();
+    }
+    loop {
+        let changed = target.backend.changed.notified();
+        let (chosen, has_tasks) = {
+            let members = target.backend.members.load();
+            let is_fresh = !exchange.has_failed;
+            let chosen = mark.filter(|_| is_fresh).and_then(|mark| members.find(mark));
+            let chosen = chosen.or_else(|| members.choose(is_fresh && members.draws_canary()));
+            let is_metered = held.is_some() && members.concurrency > 0 && now - exchange.began < hold / 2;
+            let chosen = chosen.filter(|(task, _)| !is_metered || task.in_flight() < RELEASE * members.concurrency);
+            (chosen.map(|(task, is_canary)| (Arc::clone(task), is_canary)), !members.stable.is_empty())
+        };
+        if let Some((task, is_canary)) = &chosen {
+            if !exchange.has_failed {
+                exchange.is_canary = *is_canary;
+            }
+            if let Some(lease) =
+                Arc::clone(task).lease((target.route.port, target.route.protocol), is_repeatable, now).await
+            {
+                return Ok(lease);
+            }
+            exchange.has_failed |= *is_canary && task.should_listen();
+        }
+        let is_withdrawn = chosen.as_ref().is_some_and(|(task, _)| task.is_withdrawn());
+        let left =
+            hold.checked_sub(exchange.began.elapsed()).or(is_withdrawn.then_some(Duration::ZERO)).ok_or(Own::NoTask)?;
+        if chosen.is_none() {
+            if held.is_none() {
+                held = Some(Held::new(&target.counters).ok_or(Own::NoTask)?);
+                if !has_tasks {
+                    exchange.client.gateway.urgent.notify_one();
+                }
+            }
+            _ = timeout(if target.backend.size() > 0 { AVOID_REFUSING } else { left }, changed).await;
+        }
+        now = Instant::now();
+    }
+}
+
+impl<'a> Held<'a> {
+    fn new(counters: &'a Counters) -> Option<Self> {
+        let mut values = counters.values();
+        (values.held < MAX_HELD).then(|| {
+            values.held += 1;
+            Self(counters)
+        })
+    }
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.0.values().held -= 1;
+    }
+}

@@ -1,0 +1,184 @@
+//! What the gateway reads in headers, and what it changes.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hyper::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, SET_COOKIE, TE,
+    TRANSFER_ENCODING, UPGRADE,
+};
+use hyper::http::request::Parts;
+use hyper::http::uri::{Authority, Scheme};
+use hyper::{Response, StatusCode, Uri, Version};
+use skep_proto::model::gateway::NodeGateway;
+use skep_proto::model::route::{Route, TaskProtocol};
+
+use super::{Origin, with_path};
+use crate::connection::Client;
+use crate::table::task::Task;
+use crate::table::{Rule, Target};
+
+static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+static FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+const COOKIE_NAME: &str = "skep_task";
+
+/// Each trusted proxy has appended its own client, so the last address that is not trusted is the first to be true.
+pub fn origin(client: &Client, settings: &NodeGateway, headers: &HeaderMap) -> Origin {
+    let mut origin = Origin { address: client.address, is_https: client.is_tls };
+    if client.is_trusted {
+        let hops =
+            headers.get_all(&FORWARDED_FOR).iter().rev().flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
+        for address in hops.map_while(|hop| hop.trim().parse::<IpAddr>().ok()) {
+            origin.address = address.to_canonical();
+            if !settings.trusted_proxies.iter().any(|proxies| proxies.contains(&origin.address)) {
+                break;
+            }
+        }
+        origin.is_https = headers.get(&FORWARDED_PROTO).map_or(client.is_tls, |scheme| scheme == "https");
+    }
+    origin
+}
+
+/// The host that selects the rule. The task gets the same one in `Host`, and a target without it.
+pub fn take_host(head: &mut Parts) -> Option<String> {
+    if head.headers.get_all(HOST).iter().nth(1).is_some() {
+        return None;
+    }
+    if let Some(authority) = head.uri.authority() {
+        head.headers.insert(HOST, HeaderValue::from_str(authority.as_str()).ok()?);
+        head.uri = Uri::from(head.uri.path_and_query()?.clone());
+    }
+    let whole = head.headers.get(HOST)?.to_str().ok()?;
+    let (name, port) = whole.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).unwrap_or((whole, ""));
+    let is_name = |name: &str| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+    };
+    let is_ipv6 =
+        || name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).is_some_and(|a| a.parse::<IpAddr>().is_ok());
+    let is_valid = (is_name(name) || is_ipv6()) && port.bytes().all(|byte| byte.is_ascii_digit());
+    is_valid.then(|| name.trim_end_matches('.').to_ascii_lowercase())
+}
+
+/// Other protocols, such as h2c, would carry requests past the rules.
+pub fn wants_websocket(headers: &HeaderMap) -> bool {
+    headers.get(UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+pub fn is_event_stream(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"))
+}
+
+pub fn to_task(
+    head: &mut Parts,
+    client: &Client,
+    origin: &Origin,
+    route: &Route,
+    protocol: TaskProtocol,
+    upgrades: bool,
+) {
+    let headers = &mut head.headers;
+    let host = headers.get(HOST).cloned().expect("the rule was found by it");
+    let forwarded_host = client.is_trusted.then(|| headers.get(&FORWARDED_HOST).cloned()).flatten();
+    // CGI and its descendants read `_` in a name as `-`, and `Proxy` as HTTP_PROXY.
+    let is_ours = |name: &str| matches!(name, "forwarded" | "x-real-ip" | "proxy") || name.starts_with("x-forwarded-");
+    remove_hop_by_hop(headers, |name| is_ours(name) || (name.contains('_') && is_ours(&name.replace('_', "-"))));
+    if upgrades {
+        allow_upgrade(headers);
+    }
+    // RFC 9113 section 8.2.3.
+    if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
+        let crumbs = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
+        headers.insert(COOKIE, HeaderValue::from_bytes(&crumbs.join(&b"; "[..])).expect("it is made of valid values"));
+    }
+    // After the removals, because `Connection` may name any of these.
+    let address =
+        if origin.address == client.address { client.header.clone() } else { value(origin.address.to_string()) };
+    headers.append(&FORWARDED_FOR, address.clone());
+    headers.append(&REAL_IP, address);
+    headers.append(&FORWARDED_PROTO, HeaderValue::from_static(if origin.is_https { "https" } else { "http" }));
+    headers.append(&FORWARDED_HOST, forwarded_host.unwrap_or_else(|| host.clone()));
+    if route.strips_path && !route.path.is_empty() {
+        headers.append(&FORWARDED_PREFIX, value(route.path.clone()));
+        let rest = Some(&head.uri.path()[route.path.len()..]).filter(|rest| !rest.is_empty());
+        head.uri = with_path(&head.uri, rest.unwrap_or("/")).unwrap_or_default();
+    }
+    if protocol == TaskProtocol::H2c {
+        let mut parts = std::mem::take(&mut head.uri).into_parts();
+        (parts.scheme, parts.authority) = (Some(Scheme::HTTP), Authority::try_from(host.as_bytes()).ok());
+        (head.uri, head.version) = (Uri::from_parts(parts).unwrap_or_default(), Version::HTTP_2);
+        headers.remove(HOST);
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    } else {
+        headers.insert(HOST, host);
+        head.version = Version::HTTP_11;
+    }
+}
+
+pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
+    // A task's HTTP/1.0 must not end the client's connection.
+    *response.version_mut() = Version::HTTP_11;
+    let upgrades = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    remove_hop_by_hop(headers, |_| false);
+    if upgrades {
+        allow_upgrade(headers);
+    }
+    if let Some(cookie) = cookie {
+        headers.append(SET_COOKIE, cookie);
+    }
+}
+
+/// The service and the task that a session's cookie names, if they still serve.
+pub fn sticky<'a>(rule: &'a Rule, headers: &HeaderMap) -> Option<(&'a Arc<Target>, Option<u64>)> {
+    if !rule.first().route.is_sticky {
+        return None;
+    }
+    let cookies = headers.get_all(COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    let values =
+        cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().strip_prefix(COOKIE_NAME)?.strip_prefix('='));
+    // Routes for several paths of a host have a cookie each.
+    values.take(16).filter_map(|mark| u64::from_str_radix(mark, 16).ok()).find_map(|mark| {
+        let target = rule.targets.iter().find(|target| target.backend.members.load().find(mark).is_some())?;
+        Some((target, Some(mark)))
+    })
+}
+
+pub fn cookie(target: &Target, task: &Task, origin: &Origin) -> HeaderValue {
+    let path = if target.route.path.is_empty() { "/" } else { &target.route.path };
+    let secure = if origin.is_https { "; Secure" } else { "" };
+    value(format!("{COOKIE_NAME}={:x}; Path={path}; HttpOnly; SameSite=Lax{secure}", task.mark()))
+}
+
+fn allow_upgrade(headers: &mut HeaderMap) {
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+}
+
+/// RFC 9110 section 7.6.1. A length beside chunks goes too (RFC 9112 section 6.3).
+fn remove_hop_by_hop(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    let mut unwanted = Vec::new();
+    for (name, value) in &*headers {
+        if name == CONNECTION && value != "keep-alive" {
+            let named = value.as_bytes().split(|byte| *byte == b',');
+            unwanted.extend(named.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()));
+        } else if name == TRANSFER_ENCODING {
+            unwanted.push(CONTENT_LENGTH);
+        }
+        let text = name.as_str();
+        if matches!(text, "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
+            || is_unwanted(text)
+        {
+            unwanted.push(name.clone());
+        }
+    }
+    for name in unwanted {
+        headers.remove(name);
+    }
+}
+
+fn value(text: String) -> HeaderValue {
+    HeaderValue::try_from(text).expect("addresses and the paths of routes are printable ASCII")
+}

@@ -1,0 +1,57 @@
+//! What has happened on a route since the last report.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use skep_proto::model::traffic::{Counts, RouteUsage, Tally};
+use skep_proto::model::{ServiceId, Timestamp};
+
+use crate::lock;
+
+#[derive(Default)]
+pub struct Counters(Mutex<Values>);
+
+#[derive(Default)]
+pub struct Values {
+    pub counts: Counts,
+    pub held: u32,
+    pub streams: u32,
+    pub stable: Tally,
+    pub canary: Tally,
+    in_flight: u32,
+    /// The integral of `in_flight` until `at`. Requests that never end count too, or a stuck service would seem idle.
+    busy: Duration,
+    at: Option<Instant>,
+    /// The last report had open requests, so the next one must say that they have ended.
+    was_open: bool,
+}
+
+impl Counters {
+    pub fn values(&self) -> MutexGuard<'_, Values> {
+        lock(&self.0)
+    }
+
+    /// `None` if nothing has happened.
+    pub fn take(&self, service: ServiceId, route: &str, span: Duration, release: Timestamp) -> Option<RouteUsage> {
+        let mut values = self.values();
+        let is_open = values.in_flight > 0 || values.streams > 0;
+        let was_open = std::mem::replace(&mut values.was_open, is_open);
+        if !(is_open || was_open) && values.counts.responses.is_empty() && values.busy.is_zero() {
+            return None;
+        }
+        values.change_in_flight(0, Instant::now());
+        let Values { counts, stable, canary, busy, in_flight, held, streams, .. } = &mut *values;
+        let (counts, stable, canary) = (std::mem::take(counts), std::mem::take(stable), std::mem::take(canary));
+        let (route, busy, in_flight, held, streams) =
+            (route.to_owned(), std::mem::take(busy), *in_flight, *held, *streams);
+        Some(RouteUsage { service, route, counts, span, busy, in_flight, held, streams, stable, canary, release })
+    }
+}
+
+impl Values {
+    pub fn change_in_flight(&mut self, by: i32, now: Instant) {
+        let before = self.at.unwrap_or(now);
+        self.busy += now.saturating_duration_since(before) * self.in_flight;
+        (self.at, self.in_flight) = (Some(now.max(before)), self.in_flight.saturating_add_signed(by));
+    }
+}

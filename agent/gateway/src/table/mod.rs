@@ -1,0 +1,121 @@
+//! Hosts, rules and certificates. A table never changes; backends, tasks and counters continue in the next one.
+
+pub mod backend;
+pub mod builder;
+pub mod counters;
+pub mod task;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use rustls::sign::CertifiedKey;
+use skep_proto::model::gateway::NodeGateway;
+use skep_proto::model::route::Route;
+
+use self::backend::Backend;
+use self::counters::Counters;
+use crate::request::auth::Passwords;
+
+#[derive(Default, Clone)]
+pub struct Table {
+    pub settings: Arc<NodeGateway>,
+    /// Wildcards are under `*.NAME`, and the rules for all hosts under the empty name.
+    hosts: imbl::HashMap<String, Arc<Host>>,
+    /// A host that is an address, for clients that name no server.
+    nameless: Option<String>,
+}
+
+#[derive(Default)]
+pub struct Host {
+    exact: HashMap<String, Arc<Rule>>,
+    /// Without the empty one, and the length of the longest.
+    prefixes: HashMap<String, Arc<Rule>>,
+    longest: usize,
+    root: Option<Arc<Rule>>,
+    certificate: Option<Arc<CertifiedKey>>,
+    /// While an ACME order is open: for TLS-ALPN-01, and for HTTP-01.
+    pub challenge: Option<Arc<CertifiedKey>>,
+    pub thumbprint: String,
+}
+
+/// A host and path, with the services behind it. The first one has no weight, if any has none, and sets the options.
+pub struct Rule {
+    pub targets: Vec<Arc<Target>>,
+}
+
+/// A route of one service.
+pub struct Target {
+    pub route: Route,
+    pub backend: Arc<Backend>,
+    pub counters: Arc<Counters>,
+    pub passwords: Option<Passwords>,
+    /// From a secret.
+    certificate: Option<Arc<CertifiedKey>>,
+}
+
+impl Table {
+    /// An exact host comes before a wildcard, and that before the rules for all hosts.
+    pub fn rule(&self, host: &str, path: &str) -> Option<&Arc<Rule>> {
+        let of = |name: &str| self.hosts.get(name)?.rule(path);
+        of(host).or_else(|| of(&wildcard(host)?)).or_else(|| of(""))
+    }
+
+    pub fn host(&self, name: &str) -> Option<&Host> {
+        self.hosts.get(name).map(|host| &**host)
+    }
+
+    pub fn certificate(&self, name: Option<&str>) -> Option<&Arc<CertifiedKey>> {
+        let (name, of) = (name.or(self.nameless.as_deref())?, |name: &str| self.hosts.get(name)?.certificate.as_ref());
+        of(name).or_else(|| of(&wildcard(name)?))
+    }
+}
+
+impl Host {
+    /// An exact path comes before the longest prefix of whole segments.
+    fn rule(&self, path: &str) -> Option<&Arc<Rule>> {
+        let ends = (1..=self.longest.min(path.len()))
+            .rev()
+            .filter(|end| matches!(path.as_bytes().get(*end), None | Some(b'/')));
+        let by_prefix = || { ends }.find_map(|end| self.prefixes.get(&path[..end]));
+        self.exact.get(path).or_else(by_prefix).or(self.root.as_ref())
+    }
+
+    fn add(&mut self, rule: Rule) {
+        let Route { path, is_exact, .. } = rule.first().route.clone();
+        if is_exact {
+            self.exact.insert(path, Arc::new(rule));
+        } else if path.is_empty() {
+            self.root = Some(Arc::new(rule));
+        } else {
+            self.longest = self.longest.max(path.len());
+            self.prefixes.insert(path, Arc::new(rule));
+        }
+    }
+}
+
+impl Rule {
+    pub fn first(&self) -> &Arc<Target> {
+        &self.targets[0]
+    }
+
+    /// Those with a weight get that percentage while they have tasks. The others share the rest by their tasks.
+    pub fn draw(&self) -> &Arc<Target> {
+        if self.targets.len() == 1 {
+            return self.first();
+        }
+        let sized = || self.targets.iter().map(|target| (target, target.backend.size()));
+        let pick = |mut left: usize, weight: &dyn Fn(&Target, usize) -> usize| {
+            sized().find(|(target, size)| left.checked_sub(weight(target, *size)).map(|rest| left = rest).is_none())
+        };
+        let by_weight = |target: &Target, size: usize| size.min(1) * usize::from(target.route.weight.unwrap_or(0));
+        let by_size = |target: &Target, size| if target.route.weight.is_none() { size } else { 0 };
+        let total: usize = sized().map(|(target, size)| by_size(target, size)).sum();
+        let drawn = pick(rand::random_range(0..100), &by_weight)
+            .or_else(|| pick(rand::random_range(0..total.max(1)), &by_size));
+        drawn.map_or(self.first(), |(target, _)| target)
+    }
+}
+
+fn wildcard(host: &str) -> Option<String> {
+    Some(format!("*.{}", host.split_once('.')?.1))
+}

@@ -1,0 +1,222 @@
+//! One task behind a route: its connections, and its requests in flight.
+
+use std::net::IpAddr;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use skep_proto::model::TaskId;
+use skep_proto::model::route::TaskProtocol;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+use crate::connection::{KEEPALIVE, MAX_HEAD, keep_alive, tls};
+use crate::lock;
+use crate::request::body::Upload;
+
+/// Longer than the first retransmission of a SYN, after 1 s (RFC 6298).
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// A task that refuses is about to listen; one that is silent may have lost its node.
+pub const AVOID_REFUSING: Duration = Duration::from_millis(10);
+const AVOID_SILENT: Duration = Duration::from_secs(5);
+/// A request that cannot be repeated must not meet the server's closing of an idle connection.
+const FRESH: Duration = Duration::from_secs(1);
+const IDLE: Duration = Duration::from_secs(30);
+const MAX_IDLE: usize = 512;
+/// A task without a health check is offered before it listens.
+const STARTING: Duration = Duration::from_secs(10);
+
+/// A port of a task, and what it speaks.
+pub type Port = (u16, TaskProtocol);
+
+pub struct Task {
+    pub id: TaskId,
+    pub address: IpAddr,
+    offered_at: Instant,
+    in_flight: AtomicU32,
+    withdrawn: AtomicBool,
+    pool: Mutex<Pool>,
+    urgent: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Pool {
+    /// The newest is last. One of HTTP/2 stays here while it is used.
+    idle: Vec<(Port, Instant, Sender)>,
+    avoid_until: Option<Instant>,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<Upload>),
+    Http2(http2::SendRequest<Upload>),
+}
+
+/// The right to send one request. The task is busy until this is dropped.
+pub struct Lease {
+    pub task: Arc<Task>,
+    port: Port,
+    sender: Option<Sender>,
+}
+
+impl Task {
+    pub fn new(id: TaskId, address: IpAddr, urgent: Arc<Notify>) -> Arc<Self> {
+        let (in_flight, withdrawn, pool) = Default::default();
+        Arc::new(Self { id, address, offered_at: Instant::now(), in_flight, withdrawn, pool, urgent })
+    }
+
+    /// `None` if the task was withdrawn or accepts no connection. Nothing was sent then.
+    pub async fn lease(self: Arc<Self>, port: Port, is_repeatable: bool, now: Instant) -> Option<Lease> {
+        // Count, then check. The control thread withdraws, then reads the count: one of the two sees the other.
+        self.in_flight.fetch_add(1, SeqCst);
+        let mut lease = Lease { task: self, port, sender: None };
+        if lease.task.is_withdrawn() {
+            return None;
+        }
+        lease.sender = lease.task.take_idle(port, is_repeatable, now);
+        if lease.sender.is_none() {
+            lease.sender = Some(Box::pin(lease.task.connect_or_avoid(port)).await?);
+        }
+        Some(lease)
+    }
+
+    pub fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.withdrawn.store(is_withdrawn, SeqCst);
+        if is_withdrawn {
+            lock(&self.pool).idle.clear();
+        }
+    }
+
+    pub fn is_withdrawn(&self) -> bool {
+        self.withdrawn.load(SeqCst)
+    }
+
+    pub fn is_usable(&self) -> bool {
+        let mut pool = lock(&self.pool);
+        pool.avoid_until.take_if(|until| *until <= Instant::now());
+        pool.avoid_until.is_none()
+    }
+
+    /// Whether a refused connection says something about its health.
+    pub fn should_listen(&self) -> bool {
+        !self.is_withdrawn() && self.offered_at.elapsed() > STARTING
+    }
+
+    pub fn in_flight(&self) -> u32 {
+        self.in_flight.load(SeqCst)
+    }
+
+    /// Its name in a cookie.
+    pub fn mark(&self) -> u64 {
+        self.id.0 as u64
+    }
+
+    pub fn close_idle(&self) {
+        lock(&self.pool).idle.retain(|(_, since, sender)| since.elapsed() < IDLE && !sender.is_closed());
+    }
+
+    fn take_idle(&self, port: Port, is_repeatable: bool, now: Instant) -> Option<Sender> {
+        let idle = &mut lock(&self.pool).idle;
+        let at = idle.iter().rposition(|(of, since, sender)| {
+            *of == port
+                && match sender {
+                    Sender::Http1(sender) => sender.is_ready() && (is_repeatable || now - *since < FRESH),
+                    Sender::Http2(sender) => !sender.is_closed(),
+                }
+        })?;
+        if let (_, since, Sender::Http2(shared)) = &mut idle[at] {
+            *since = now;
+            return Some(Sender::Http2(shared.clone()));
+        }
+        Some(idle.remove(at).2)
+    }
+
+    fn put_idle(&self, port: Port, sender: Sender) {
+        let idle = &mut lock(&self.pool).idle;
+        if !self.is_withdrawn() && !sender.is_closed() {
+            if idle.len() == MAX_IDLE {
+                idle.remove(0);
+            }
+            idle.push((port, Instant::now(), sender));
+        }
+    }
+
+    async fn connect_or_avoid(&self, port: Port) -> Option<Sender> {
+        let avoid = match tokio::time::timeout(CONNECT_TIMEOUT, self.connect(port)).await {
+            Ok(Ok(sender)) => return Some(sender),
+            Ok(Err(_)) => AVOID_REFUSING,
+            Err(_) => AVOID_SILENT,
+        };
+        let mut pool = lock(&self.pool);
+        pool.idle.retain(|(of, ..)| *of != port);
+        pool.avoid_until = Some(Instant::now() + avoid);
+        None
+    }
+
+    async fn connect(&self, (number, protocol): Port) -> Result<Sender, Box<dyn std::error::Error + Send + Sync>> {
+        let stream = TcpStream::connect((self.address, number)).await?;
+        stream.set_nodelay(true)?;
+        keep_alive(&stream)?;
+        let mut http1 = http1::Builder::new();
+        http1.max_buf_size(2 * MAX_HEAD).max_headers(200);
+        Ok(match protocol {
+            TaskProtocol::Http => {
+                let (sender, connection) = http1.handshake(TokioIo::new(stream)).await?;
+                tokio::spawn(connection.with_upgrades());
+                Sender::Http1(sender)
+            }
+            TaskProtocol::Https => {
+                let (sender, connection) =
+                    http1.handshake(TokioIo::new(tls::connect(self.address, stream).await?)).await?;
+                tokio::spawn(connection.with_upgrades());
+                Sender::Http1(sender)
+            }
+            TaskProtocol::H2c => {
+                let mut http2 = http2::Builder::new(TokioExecutor::new());
+                // gRPC servers end a connection that pings more often than every five minutes.
+                http2.timer(TokioTimer::new()).keep_alive_interval(10 * KEEPALIVE);
+                let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
+                tokio::spawn(connection);
+                self.put_idle((number, protocol), Sender::Http2(sender.clone()));
+                Sender::Http2(sender)
+            }
+        })
+    }
+}
+
+impl Sender {
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_closed(),
+            Self::Http2(sender) => sender.is_closed(),
+        }
+    }
+}
+
+impl Lease {
+    pub async fn send(
+        &mut self,
+        request: Request<Upload>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
+        match self.sender.as_mut().expect("a lease has a connection until it is dropped") {
+            Sender::Http1(sender) => sender.try_send_request(request).await,
+            Sender::Http2(sender) => sender.try_send_request(request).await,
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // It may become ready a moment later, or close because its response was not read.
+        if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
+            self.task.put_idle(self.port, sender);
+        }
+        if self.task.in_flight.fetch_sub(1, SeqCst) == 1 && self.task.is_withdrawn() {
+            self.task.urgent.notify_one();
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Routes, autoscaling and canaries: what managers do for clients.
+
+use async_trait::async_trait;
+use skep_proto::model::ServiceSpec;
+use skep_proto::model::certificate::ACCOUNTS;
+use skep_proto::model::gateway::{GatewaySettings, LETS_ENCRYPT, RouteStatus};
+use skep_proto::model::route::{self, Tls};
+
+use crate::ControlError;
+
+/// A part of [`crate::ControlPlane`].
+#[async_trait]
+pub trait Routes: Send + Sync {
+    /// By host and path. Their traffic is empty while the leader does not answer.
+    async fn routes(&self) -> Result<Vec<RouteStatus>, ControlError>;
+
+    async fn set_gateway(&self, settings: GatewaySettings) -> Result<(), ControlError>;
+
+    /// Ends a canary early: the update continues as usual.
+    async fn promote_service(&self, reference: &str) -> Result<(), ControlError>;
+}
+
+/// What the user must know before the cluster's first order: it agrees to the authority's terms.
+pub fn terms(spec: &ServiceSpec, control: &dyn crate::ControlPlane) -> Option<String> {
+    route::of(&spec.annotations.labels).iter().find(|route| route.tls == Tls::Acme)?;
+    let state = control.state();
+    let is_usual = state.cluster()?.gateway.as_ref().is_none_or(|settings| settings.acme_directory == LETS_ENCRYPT);
+    (is_usual && state.documents(ACCOUNTS).is_empty()).then(|| {
+        "certificates are ordered from Let's Encrypt, which means agreeing to https://letsencrypt.org/repository/"
+            .into()
+    })
+}

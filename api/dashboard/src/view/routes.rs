@@ -1,0 +1,70 @@
+//! Routes, with their requests and certificates.
+
+use maud::{Markup, html};
+use skep_observe::overview::ServiceOverview;
+use skep_proto::model::gateway::RouteStatus;
+use skep_proto::model::traffic::RouteTraffic;
+
+use super::{Context, command, when};
+use crate::live::piece;
+
+/// Rows of a table.
+const ROWS: usize = 500;
+
+pub fn page(cx: &Context<'_>) -> Markup {
+    let all = Vec::from_iter(&cx.snapshot.routes);
+    html! {
+        div.head {
+            h1 { "Routes" }
+            input.filter type="search" placeholder="Filter by host or service" aria-label="Filter" data-rows="#routes tbody tr";
+        }
+        (piece("routes", &html! { div #routes {
+            @if all.is_empty() {
+                p.quiet { "No service has a route. This gives one to the service web:" }
+                (command("skep service update --route shop.example.com web"))
+            } @else { (table(cx, all)) }
+        } }))
+    }
+}
+
+/// Nothing is visible for a service without routes and without a decision about its scale or its canary.
+pub fn of_service(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+    let own = Vec::from_iter(cx.snapshot.routes.iter().filter(|status| status.service == service.name()));
+    let mut sum = RouteTraffic::default();
+    own.iter().for_each(|status| sum.add(&status.traffic));
+    let ([rate, failed, latency], decision) = (sum.describe(), &service.service.decision);
+    let section = html! {
+        section #requests hidden[own.is_empty() && decision.is_none()] {
+            h2 { "Load" }
+            @if sum.recent.requests() > 0 { p { (rate) " requests a second; " (failed) " fail, and 95 % are answered in " (latency) "." } }
+            @if let Some(decision) = decision { p { (when(decision.at)) ": " (decision.text) } }
+            @if !own.is_empty() { (table(cx, own)) }
+        }
+    };
+    piece("requests", &section)
+}
+
+/// Routes whose certificate has a problem come first.
+fn table(cx: &Context<'_>, mut routes: Vec<&RouteStatus>) -> Markup {
+    let is_bad = |status: &RouteStatus| status.certificate.as_ref().is_some_and(|one| !one.error.is_empty());
+    routes.sort_by_key(|status| !is_bad(status));
+    html! {
+        div.wide { table.list {
+            thead { tr { @for title in ["Route", "Service", "Tasks", "Requests", "Failed", "Latency (95 %)", "Certificate"] { th { (title) } } } }
+            tbody { @for status in routes.iter().take(ROWS) { tr {
+                @let [rate, failed, latency] = status.traffic.describe();
+                th scope="row" { code { (status.route) } }
+                td { a href={ "/services/" (status.service) } { (status.service) } small { "port " (status.port) } }
+                td { (status.tasks) }
+                td { (rate) "/s" }
+                td { (failed) }
+                td { (latency) }
+                td { @match &status.certificate {
+                    Some(certificate) => span.error[is_bad(status)] { (certificate.describe(cx.snapshot.made_at)) },
+                    None => span.quiet { "plain HTTP" },
+                } }
+            } } }
+        } }
+        @if routes.len() > ROWS { p { (ROWS) " of " (routes.len()) " are shown: " (command("skep route ls")) } }
+    }
+}

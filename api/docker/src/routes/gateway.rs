@@ -1,0 +1,41 @@
+//! Routes, the gateway and canaries, which Docker does not have.
+
+use axum::Router;
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
+
+use crate::error::ApiError;
+use crate::extract::Json;
+use crate::state::App;
+
+pub(crate) fn routes() -> Router<App> {
+    Router::new()
+        .route("/skep/gateway", get(settings).post(set))
+        .route("/skep/routes", get(list))
+        .route("/skep/services/{id}/promote", post(promote))
+}
+
+/// `GET /skep/gateway`: the settings of the gateway (`skep gateway inspect`).
+async fn settings(app: App) -> Result<axum::Json<GatewaySettings>, ApiError> {
+    Ok(axum::Json(app.control()?.cluster().await?.gateway.clone().unwrap_or_default()))
+}
+
+/// `POST /skep/gateway`: replaces all settings of the gateway (`skep gateway update`).
+async fn set(app: App, Json(settings): Json<GatewaySettings>) -> Result<StatusCode, ApiError> {
+    app.control()?.gateway()?.set_gateway(settings).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `GET /skep/routes`: all routes, with their certificates and requests (`skep route ls`).
+async fn list(app: App) -> Result<axum::Json<Vec<RouteStatus>>, ApiError> {
+    Ok(axum::Json(app.control()?.gateway()?.routes().await?))
+}
+
+/// `POST /skep/services/{id}/promote`: ends a service's canary early, so that its update continues (`skep service
+/// promote`).
+async fn promote(app: App, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+    app.control()?.gateway()?.promote_service(&id).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,94 @@
+//! The annotations of ingress-nginx and Traefik. One that is not understood is refused: ignoring it may open a site.
+
+use skep_proto::labels::{ROUTE_LABEL, family};
+use skep_proto::model::{Labels, route};
+
+use crate::kube::meta::Meta;
+use crate::problem::Problems;
+
+const NGINX: &str = "nginx.ingress.kubernetes.io/";
+const TRAEFIK: &str = "traefik.ingress.kubernetes.io/";
+/// They tune nginx, or name what skep names itself.
+const IGNORED: [&str; 13] = [
+    "auth-realm",
+    "affinity-mode",
+    "client-body-buffer-size",
+    "proxy-buffer-size",
+    "proxy-buffering",
+    "proxy-buffers-number",
+    "proxy-connect-timeout",
+    "proxy-http-version",
+    "proxy-request-buffering",
+    "proxy-send-timeout",
+    "session-cookie-expires",
+    "session-cookie-max-age",
+    "session-cookie-name",
+];
+
+#[derive(Debug, Default)]
+pub struct Options {
+    /// Options of routes, by name.
+    pub route: Labels,
+    /// The Secret whose key `auth` has the users.
+    pub users: Option<String>,
+    pub redirects_www: bool,
+    pub rewrite: Option<String>,
+    pub is_regex: bool,
+}
+
+pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
+    let mut options = Options::default();
+    let nginx = |name: &str| meta.annotations.get(&format!("{NGINX}{name}")).map_or("", String::as_str);
+    for (key, value) in &meta.annotations {
+        let refuse = |problems: &mut Problems, why| problems.add(meta.location, format!("the annotation {key} {why}"));
+        let mut set = |option: &str, value: &str| drop(options.route.insert(option.to_owned(), value.to_owned()));
+        if key.strip_prefix(TRAEFIK).is_some_and(|name| !["router.entrypoints", "router.tls"].contains(&name)) {
+            refuse(problems, "is not supported by skep");
+        }
+        let Some(name) = key.strip_prefix(NGINX) else { continue };
+        match (name, value.to_ascii_lowercase().as_str()) {
+            ("backend-protocol", protocol @ ("http" | "https" | "grpc")) => set("protocol", protocol),
+            ("ssl-redirect", "false") if nginx("force-ssl-redirect") != "true" => set("redirect-http", "false"),
+            ("proxy-body-size", size) => set("max-body", size),
+            ("proxy-read-timeout", seconds) => set("timeout", &format!("{}s", seconds.trim_end_matches('s'))),
+            ("whitelist-source-range" | "allowlist-source-range", networks) => set("allow", networks),
+            ("affinity", "cookie") => set("sticky", "true"),
+            ("canary", "true") => set("weight", Some(nginx("canary-weight")).filter(|n| !n.is_empty()).unwrap_or("0")),
+            ("auth-type", "basic") if nginx("auth-secret").is_empty() => refuse(problems, "needs auth-secret"),
+            ("auth-secret", _) => options.users = Some(value.clone()),
+            ("from-to-www-redirect", flag) => options.redirects_www = flag == "true",
+            ("rewrite-target", _) => options.rewrite = Some(value.clone()),
+            ("use-regex", flag) => options.is_regex = flag == "true",
+            ("ssl-redirect" | "force-ssl-redirect" | "canary" | "canary-weight", _)
+            | ("auth-type", "basic")
+            | ("auth-secret-type", "auth-file") => {}
+            _ if IGNORED.contains(&name) => problems.warn(meta.location, format!("the annotation {key} has no effect")),
+            _ => refuse(problems, "is not supported by skep, or not with this value"),
+        }
+    }
+    for (option, value) in family(&meta.annotations, ROUTE_LABEL) {
+        if route::secret_in(&format!("{ROUTE_LABEL}.{option}"), value).is_some() || !route::OPTIONS.contains(&option) {
+            problems
+                .add(meta.location, format!("an Ingress cannot have the annotation {ROUTE_LABEL}.{option}={value}"));
+        }
+        options.route.insert(option.to_owned(), value.to_owned());
+    }
+    options
+}
+
+impl Options {
+    /// The prefix that a path means, and whether it is stripped. `None` for any other regular expression or rewriting.
+    pub fn prefix<'a>(&self, path: &'a str) -> Option<(&'a str, bool)> {
+        let endings: &[&str] = match self.rewrite.as_deref() {
+            None if self.is_regex => &["/?(.*)", "/(.*)", "/.*", ""],
+            None => return Some((path.strip_suffix("/*").unwrap_or(path), false)),
+            Some("/$2") => &["(/|$)(.*)"],
+            Some("/$1") => &["/?(.*)", "/(.*)"],
+            // Charts still have this from before ingress-nginx 0.22, where it changed nothing.
+            Some("/") if path == "/" => return Some((path, false)),
+            Some(_) => &[],
+        };
+        let prefix = endings.iter().find_map(|ending| path.strip_suffix(ending))?;
+        (!prefix.contains(|c| "()[]{}|^$*+?\\".contains(c))).then_some((prefix, self.rewrite.is_some()))
+    }
+}

@@ -1,0 +1,115 @@
+use skep_proto::model::Labels;
+use skep_proto::model::autoscale::{Autoscale, Target};
+use skep_proto::model::route::{self, Route, TaskProtocol, Tls};
+
+use crate::fake::{self, FakeDisk};
+
+const WEB: &str = "\
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: web, image: web, ports: [{name: http, containerPort: 8080}]}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{name: front, port: 80, targetPort: http}]}
+---
+";
+const BACKEND: &str = "{service: {name: web, port: {number: 80}}}";
+
+/// The labels of the Deployment, or the problems.
+fn labels(objects: &str) -> Result<Labels, String> {
+    let read = fake::read(&[("k.yml", &format!("{WEB}{objects}"))], &fake::options(), &FakeDisk::default());
+    let stack = read.map_err(|problems| problems.into_error().to_string())?;
+    Ok(stack.parts.services[0].spec.annotations.labels.clone())
+}
+
+/// `annotation` is one of ingress-nginx, and `more` continues the spec.
+fn routes(annotations: &[&str], path: &str, more: &str) -> Result<Vec<Route>, String> {
+    let annotations = Vec::from_iter(annotations.iter().map(|one| format!("nginx.ingress.kubernetes.io/{one}")));
+    let ingress = format!(
+        "apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{name: web, annotations: {{{}}}}}\nspec:\n  \
+         rules: [{{host: a.example.com, http: {{paths: [{{path: '{path}', pathType: Prefix, backend: {BACKEND}}}]}}}}]\n{more}",
+        annotations.join(", ")
+    );
+    labels(&ingress).map(|labels| route::read(&labels).unwrap())
+}
+
+fn autoscale(version: &str, more: &str) -> Result<Autoscale, String> {
+    let target = "scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}";
+    let head = format!("apiVersion: autoscaling/{version}\nkind: HorizontalPodAutoscaler\nmetadata: {{name: web}}");
+    let labels = labels(&format!("{head}\nspec: {{{target}, maxReplicas: 9, {more}}}"))?;
+    Ok(Autoscale::read(&labels).unwrap().unwrap())
+}
+
+#[test]
+fn a_rule_leads_to_the_port_of_the_pod() {
+    let all = routes(&[], "/api", "  defaultBackend: {service: {name: web, port: {name: front}}}").unwrap();
+    let found = Vec::from_iter(all.iter().map(|route| (route.address(), route.port, route.tls.clone())));
+    assert_eq!(found, [("a.example.com/api".into(), 8080, Tls::None), ("*".into(), 8080, Tls::None)]);
+}
+
+#[test]
+fn a_secret_that_the_files_lack_is_ordered() {
+    let tls = "  tls: [{hosts: [a.example.com], secretName: own}]\n";
+    assert_eq!(routes(&[], "/", tls).unwrap()[0].tls, Tls::Acme);
+    let secret = "---\napiVersion: v1\nkind: Secret\nmetadata: {name: own}\nstringData: {tls.crt: c, tls.key: k}";
+    assert!(matches!(routes(&[], "/", &format!("{tls}{secret}")).unwrap()[0].tls, Tls::Secret { .. }));
+}
+
+#[test]
+fn annotations_of_ingress_nginx_are_followed_or_refused() {
+    let known =
+        ["rewrite-target: /$2", "backend-protocol: GRPC", "proxy-body-size: 8m", "allowlist-source-range: 10.0.0.0/24"];
+    let route = routes(&known, "/something(/|$)(.*)", "").unwrap().remove(0);
+    assert_eq!((&*route.path, route.strips_path, route.protocol), ("/something", true, TaskProtocol::H2c));
+    assert_eq!((route.max_body, route.allow.len()), (Some(8 << 20), 1));
+    for (annotation, path, expected) in [
+        ("auth-url: https://sso.example.com", "/", "auth-url is not supported"),
+        ("auth-secret: users", "/", "no Secret users"),
+        ("use-regex: 'true'", "/v[0-9]", "is not supported"),
+        ("rewrite-target: /other", "/a", "can only strip a prefix"),
+        ("whitelist-source-range: office", "/", "a list like"),
+    ] {
+        let error = routes(&[annotation], path, "").unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn both_versions_of_an_autoscaler_become_labels() {
+    let usual = autoscale("v1", "").unwrap();
+    assert_eq!((usual.min, usual.max, usual.cpu), (1, 9, Some(Target::Percent(80))));
+    assert_eq!(autoscale("v1", "targetCPUUtilizationPercentage: 50").unwrap().cpu, Some(Target::Percent(50)));
+    let memory = "{type: Resource, resource: {name: memory, target: {type: AverageValue, averageValue: 500Mi}}}";
+    let spec =
+        format!("minReplicas: 2, metrics: [{memory}], behavior: {{scaleDown: {{stabilizationWindowSeconds: 60}}}}");
+    let Autoscale { min, cpu, memory, window, .. } = autoscale("v2", &spec).unwrap();
+    assert_eq!((min, cpu, memory, window.as_secs()), (2, None, Some(Target::Amount(500 << 20)), 60));
+    assert!(autoscale("v2", "metrics: [{type: External}]").unwrap_err().contains("type External is not supported"));
+    assert!(autoscale("v2", "minReplicas: 0").unwrap_err().contains("needs a route"));
+}
+
+#[test]
+fn a_compose_file_says_the_same_in_short() {
+    let read = |service: &str| {
+        let text = format!("services:\n  shop:\n    image: shop\n{service}");
+        let stack = fake::read(&[("compose.yml", &text)], &fake::options(), &FakeDisk::default());
+        stack.map(|mut stack| stack.parts.services.remove(0).spec).map_err(|problems| problems.into_error().to_string())
+    };
+    let long = "{host: a.test, path: api, port: 3000, allow: [10.0.0.0/8, '::1']}";
+    let spec =
+        read(&format!("    x-route: [shop.example.com, {long}]\n    deploy: {{x-autoscale: 0-5, x-canary: true}}"));
+    let (spec, of) = (spec.unwrap(), |route: &Route| (route.address(), route.port, route.allow.len()));
+    let found = Vec::from_iter(route::of(&spec.annotations.labels).iter().map(of));
+    assert_eq!(found, [("shop.example.com".into(), 80, 0), ("a.test/api".into(), 3000, 2)]);
+    assert_eq!(Autoscale::of(&spec).map(|bounds| (bounds.min, bounds.max)), Some((0, 5)));
+    assert_eq!(skep_proto::model::canary::CanaryRules::of(&spec).unwrap().steps, [10, 50]);
+    let error = read("    x-route: {host: a.test, stiky: true}").unwrap_err();
+    assert!(error.contains("compose.yml:4") && error.contains("sticky"), "{error}");
+}

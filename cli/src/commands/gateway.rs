@@ -1,0 +1,161 @@
+//! `skep route` and `skep gateway`.
+
+use std::process::ExitCode;
+use std::time::SystemTime;
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use skep_daemon::gateway::process::{self, ServeFlags};
+use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
+use skep_proto::model::route::parse_network;
+
+use super::block_on;
+use crate::client::Client;
+use crate::output::format::Format;
+use crate::output::table::Table;
+
+/// Show the hosts and paths at which services answer
+#[derive(Debug, Args)]
+pub struct RouteCommand {
+    #[command(subcommand)]
+    action: RouteAction,
+}
+
+#[derive(Debug, Subcommand)]
+enum RouteAction {
+    /// List routes, with their requests of the last minute and their certificates
+    #[command(alias = "list")]
+    Ls {
+        /// json, or a text with fields such as {{.Route}}
+        #[arg(long)]
+        format: Option<String>,
+    },
+}
+
+/// Configure the gateway, which serves routes over HTTP and HTTPS
+#[derive(Debug, Args)]
+pub struct GatewayCommand {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print the settings as JSON
+    Inspect,
+    /// Change settings; an empty value removes one
+    Update(Box<UpdateFlags>),
+    /// Answer requests for routes; started by the daemon
+    #[command(hide = true)]
+    Serve(ServeFlags),
+}
+
+#[derive(Debug, Args)]
+struct UpdateFlags {
+    /// Port for HTTP [at first: 80]
+    #[arg(long)]
+    http_port: Option<u16>,
+    /// Port for HTTPS [at first: 443]
+    #[arg(long)]
+    https_port: Option<u16>,
+    /// Constraint on the nodes that run it and get the keys, like node.labels.edge==true; may be repeated
+    #[arg(long)]
+    nodes: Vec<String>,
+    /// Address or network of proxies whose X-Forwarded-For is believed; may be repeated
+    #[arg(long)]
+    trusted_proxy: Vec<String>,
+    /// The trusted proxies begin each connection with a header of the PROXY protocol
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    proxy_protocol: Option<bool>,
+    /// Write a line for each request to gateway/access.log in each node's root
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    access_log: Option<bool>,
+    /// URL of the certificate authority's directory [at first: Let's Encrypt]
+    #[arg(long)]
+    acme_directory: Option<String>,
+    /// Address at which the authority may reach you
+    #[arg(long)]
+    acme_email: Option<String>,
+    /// File with the root of the directory's own certificate, in PEM
+    #[arg(long)]
+    acme_root: Option<String>,
+    /// The authority's profile of certificates, like tlsserver
+    #[arg(long)]
+    acme_profile: Option<String>,
+}
+
+pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result<()> {
+    let RouteAction::Ls { format } = command.action;
+    let mut table = Table::new(&["ROUTE", "SERVICE", "PORT", "TASKS", "REQUESTS", "FAILED", "LATENCY", "CERTIFICATE"]);
+    for RouteStatus { route, service, port, tasks, certificate, traffic } in
+        client.get::<Vec<_>>("/skep/routes").await?
+    {
+        let [rate, failed, latency] = traffic.describe();
+        let certificate = certificate.map_or("-".into(), |status| status.describe(SystemTime::now().into()));
+        table.row([
+            route,
+            service,
+            port.to_string(),
+            tasks.to_string(),
+            format!("{rate}/s"),
+            failed,
+            latency,
+            certificate,
+        ]);
+    }
+    table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
+    Ok(())
+}
+
+pub fn run(command: GatewayCommand, client: impl FnOnce() -> anyhow::Result<Client>) -> anyhow::Result<ExitCode> {
+    let flags = match command.action {
+        Action::Serve(flags) => return process::run(flags),
+        Action::Inspect => None,
+        Action::Update(flags) => Some(flags),
+    };
+    let client = client()?;
+    block_on(async {
+        let mut settings: GatewaySettings = client.get("/skep/gateway").await?;
+        match flags {
+            None => println!("{}", serde_json::to_string_pretty(&settings)?),
+            Some(flags) => {
+                flags.apply(&mut settings)?;
+                client.post("/skep/gateway", &settings).await?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+impl UpdateFlags {
+    fn apply(self, settings: &mut GatewaySettings) -> anyhow::Result<()> {
+        fn set<T>(setting: &mut T, value: Option<T>) {
+            value.into_iter().for_each(|value| *setting = value);
+        }
+        let list = |texts: Vec<String>| {
+            (!texts.is_empty()).then(|| Vec::from_iter(texts.into_iter().filter(|text| !text.is_empty())))
+        };
+        let network = |text: &String| {
+            parse_network(text).with_context(|| format!("--trusted-proxy is like 192.0.2.0/24, not {text:?}"))
+        };
+        let read = |file: String| match file.is_empty() {
+            true => Ok(file),
+            false => std::fs::read_to_string(&file).with_context(|| format!("reading {file}")),
+        };
+        let usual = |url: String| if url.is_empty() { GatewaySettings::default().acme_directory } else { url };
+        set(&mut settings.http_port, self.http_port);
+        set(&mut settings.https_port, self.https_port);
+        set(&mut settings.nodes, list(self.nodes));
+        set(
+            &mut settings.trusted_proxies,
+            list(self.trusted_proxy).map(|all| all.iter().map(network).collect()).transpose()?,
+        );
+        set(&mut settings.proxy_protocol, self.proxy_protocol);
+        set(&mut settings.access_log, self.access_log);
+        set(&mut settings.acme_directory, self.acme_directory.map(usual));
+        set(&mut settings.acme_email, self.acme_email);
+        set(&mut settings.acme_root, self.acme_root.map(read).transpose()?);
+        set(&mut settings.acme_profile, self.acme_profile);
+        Ok(())
+    }
+}

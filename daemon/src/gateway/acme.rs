@@ -1,0 +1,236 @@
+//! The leader's client of an ACME authority (RFC 8555).
+
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use instant_acme::{
+    AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error, HttpClient,
+    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use skep_backend::authority::{Account, Authority, AuthorityError, Window};
+use skep_proto::model::Timestamp;
+use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
+use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::repository::Confidential;
+
+/// For one request, and for a validation or an issuance.
+const REQUEST: Duration = Duration::from_secs(30);
+const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
+/// Bytes of an answer.
+const MAX_ANSWER: usize = 128 << 10;
+/// After a refusal for the rate that names no time.
+const LIMITED: Duration = Duration::from_secs(3600);
+
+pub struct Acme;
+
+/// instant-acme's own client knows neither the proxy settings nor a further root, and its errors lose `Retry-After`.
+#[derive(Clone)]
+struct Http {
+    client: reqwest::Client,
+    retry_after: Arc<Mutex<Option<Duration>>>,
+}
+
+#[async_trait]
+impl Authority for Acme {
+    async fn register(&self, settings: &GatewaySettings) -> Result<Confidential, AuthorityError> {
+        let (http, contact) = (Http::new(settings)?, format!("mailto:{}", settings.acme_email));
+        let contact = Vec::from_iter((!settings.acme_email.is_empty()).then_some(contact.as_str()));
+        let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+        let builder = instant_acme::Account::builder_with_http(Box::new(http.clone()));
+        let (_, credentials) =
+            builder.create(&new, settings.acme_directory.clone(), None).await.map_err(|e| http.explain(e))?;
+        serde_json::to_string(&credentials).map(Confidential).map_err(refused)
+    }
+
+    async fn order(
+        &self,
+        account: &Account<'_>,
+        host: &str,
+        record: &CertificateRecord,
+    ) -> Result<PendingOrder, AuthorityError> {
+        let (http, own) = open(account).await?;
+        let (names, profile) = ([Identifier::Dns(host.to_owned())], &*account.settings.acme_profile);
+        // An authority without profiles would ignore it.
+        if !profile.is_empty() && !own.profiles().any(|known| known.name == profile) {
+            return Err(refused(format!("it has no profile {profile}")));
+        }
+        let new = || if profile.is_empty() { NewOrder::new(&names) } else { NewOrder::new(&names).profile(profile) };
+        // A renewal that names its predecessor is exempt from limits. That is refused for another account's certificate.
+        let replaced = match identifier(&record.pem.0).filter(|_| record.ask_at.is_some()) {
+            Some(before) => own.new_order(&new().replaces(before)).await.ok(),
+            None => None,
+        };
+        let mut order = match replaced {
+            Some(order) => order,
+            None => own.new_order(&new()).await.map_err(|error| http.explain(error))?,
+        };
+        let mut digest = None;
+        if let Some(authorization) = order.authorizations().next().await.filter(|_| record.by_alpn) {
+            let mut authorization = authorization.map_err(|error| http.explain(error))?;
+            let challenge = authorization.challenge(ChallengeType::TlsAlpn01);
+            digest = challenge.and_then(|challenge| challenge.key_authorization().digest().as_ref().try_into().ok());
+        }
+        let key = Confidential(rcgen::KeyPair::generate().map_err(refused)?.serialize_pem());
+        Ok(PendingOrder {
+            url: order.url().into(),
+            key,
+            thumbprint: own.key_thumbprint().into(),
+            digest,
+            settings: String::new(),
+        })
+    }
+
+    async fn finish(
+        &self,
+        account: &Account<'_>,
+        host: &str,
+        pending: &PendingOrder,
+    ) -> Result<String, AuthorityError> {
+        let (http, own) = open(account).await?;
+        let explain = |error| http.explain(error);
+        let mut order = own.order(pending.url.clone()).await.map_err(explain)?;
+        if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
+            let kind = if pending.digest.is_some() { ChallengeType::TlsAlpn01 } else { ChallengeType::Http01 };
+            if let Some(why) = validate(&mut order, kind).await.map_err(explain)? {
+                return Err(AuthorityError::NotValidated(why));
+            }
+        }
+        if order.state().status == OrderStatus::Ready {
+            let mut params = rcgen::CertificateParams::new([host.to_owned()]).map_err(refused)?;
+            // rcgen's default common name is no host, and authorities refuse it.
+            params.distinguished_name = rcgen::DistinguishedName::new();
+            let request = params.serialize_request(&rcgen::KeyPair::from_pem(&pending.key.0).map_err(refused)?);
+            order.finalize_csr(request.map_err(refused)?.der()).await.map_err(explain)?;
+        }
+        order.poll_certificate(&POLLING).await.map_err(explain)
+    }
+
+    async fn window(&self, account: &Account<'_>, pem: &str) -> Result<Option<Window>, AuthorityError> {
+        let ((http, own), Some(certificate)) = (open(account).await?, identifier(pem)) else { return Ok(None) };
+        let at = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0) * 1000);
+        match own.renewal_info(&certificate).await {
+            Ok((info, valid_for)) => {
+                let (start, end) = (info.suggested_window.start, info.suggested_window.end);
+                Ok(Some(Window { start: at(start.unix_timestamp()), end: at(end.unix_timestamp()), valid_for }))
+            }
+            Err(Error::Unsupported(_)) => Ok(None),
+            Err(error) => Err(http.explain(error)),
+        }
+    }
+
+    async fn look_up(&self, host: &str) -> Vec<IpAddr> {
+        let found = tokio::time::timeout(Duration::from_secs(5), tokio::net::lookup_host((host, 0))).await;
+        let addresses = found.into_iter().flatten().flatten().map(|address| address.ip());
+        std::collections::BTreeSet::from_iter(addresses).into_iter().take(16).collect()
+    }
+}
+
+async fn open(account: &Account<'_>) -> Result<(Http, instant_acme::Account), AuthorityError> {
+    let http = Http::new(account.settings)?;
+    let credentials = serde_json::from_str(&account.credentials.0).map_err(|_| AuthorityError::NoAccount)?;
+    let own = instant_acme::Account::builder_with_http(Box::new(http.clone())).from_credentials(credentials).await;
+    own.map_err(|error| http.explain(error)).map(|own| (http, own))
+}
+
+/// Returns why the authority does not accept the host.
+async fn validate(order: &mut Order, kind: ChallengeType) -> Result<Option<String>, Error> {
+    if let Some(authorization) = order.authorizations().next().await {
+        let mut authorization = authorization?;
+        if authorization.status == AuthorizationStatus::Pending {
+            let Some(mut challenge) = authorization.challenge(kind) else {
+                return Ok(Some("it offers no such challenge".into()));
+            };
+            // An earlier leader may have asked already.
+            if challenge.status == instant_acme::ChallengeStatus::Pending {
+                challenge.set_ready().await?;
+            }
+        }
+    }
+    let polled = order.poll_ready(&POLLING).await;
+    if matches!(polled, Ok(OrderStatus::Ready)) {
+        return Ok(None);
+    }
+    // The reason is in the challenge, of which the order has an earlier copy.
+    let mut authorizations = order.authorizations();
+    let problem = match authorizations.next().await {
+        Some(authorization) => authorization?.refresh().await?.challenges.iter().find_map(|one| one.error.clone()),
+        None => None,
+    };
+    match problem {
+        Some(problem) => Ok(Some(problem.detail.unwrap_or_default())),
+        None => polled.map(|_| Some("the order is invalid".into())),
+    }
+}
+
+fn identifier(pem: &str) -> Option<CertificateIdentifier<'static>> {
+    let chain = skep_identity::pem::certificates(pem).ok()?;
+    Some(CertificateIdentifier::try_from(chain.first()?).ok()?.into_owned())
+}
+
+fn refused(why: impl ToString) -> AuthorityError {
+    AuthorityError::Refused(why.to_string())
+}
+
+impl Http {
+    fn new(settings: &GatewaySettings) -> Result<Self, AuthorityError> {
+        // It fails if the process has a provider already.
+        _ = rustls::crypto::ring::default_provider().install_default();
+        let roots = reqwest::Certificate::from_pem_bundle(settings.acme_root.as_bytes()).map_err(refused)?;
+        let builder =
+            reqwest::Client::builder().user_agent(concat!("skep/", env!("CARGO_PKG_VERSION"))).https_only(true);
+        let client = builder.timeout(REQUEST).tls_certs_merge(roots).build();
+        let client = client.map_err(|error| AuthorityError::Unreachable(skep_proto::chain(&error)))?;
+        Ok(Self { client, retry_after: Arc::default() })
+    }
+
+    fn explain(&self, error: Error) -> AuthorityError {
+        let Error::Api(problem) = error else {
+            let text = std::iter::successors(Some::<&dyn std::error::Error>(&error), |error| (*error).source()).last();
+            return AuthorityError::Unreachable(text.map(ToString::to_string).unwrap_or_default());
+        };
+        let detail = problem.detail.unwrap_or_default();
+        match problem.r#type.as_deref().and_then(|kind| kind.rsplit(':').next()) {
+            Some("rateLimited") => AuthorityError::Limited(
+                detail,
+                self.retry_after.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(LIMITED),
+            ),
+            Some("accountDoesNotExist") => AuthorityError::NoAccount,
+            Some("serverInternal" | "badNonce") => AuthorityError::Unreachable(detail),
+            _ => AuthorityError::Refused(detail),
+        }
+    }
+
+    async fn send(
+        self,
+        request: http::Request<BodyWrapper<Bytes>>,
+    ) -> Result<BytesResponse, Box<dyn std::error::Error + Send + Sync>> {
+        let (head, body) = request.into_parts();
+        let body = body.collect().await?.to_bytes();
+        let answer: http::Response<reqwest::Body> =
+            self.client.execute(http::Request::from_parts(head, body).try_into()?).await?.into();
+        let (parts, body) = answer.into_parts();
+        let seconds =
+            parts.headers.get(http::header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        *self.retry_after.lock().unwrap_or_else(PoisonError::into_inner) =
+            seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        Ok(BytesResponse {
+            parts,
+            body: Box::new(http_body_util::Limited::new(body, MAX_ANSWER).collect().await?.to_bytes()),
+        })
+    }
+}
+
+impl HttpClient for Http {
+    fn request(
+        &self,
+        request: http::Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+        let sent = self.clone().send(request);
+        Box::pin(async { sent.await.map_err(Error::Other) })
+    }
+}

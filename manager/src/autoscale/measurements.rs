@@ -1,0 +1,161 @@
+//! What nodes have measured. It is in the leader's memory only, so a new leader begins with nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage};
+use skep_proto::model::{NodeId, ServiceId, TaskId, Timestamp};
+
+/// The two periods over which a load is averaged.
+pub const LONG: Duration = Duration::from_secs(60);
+pub const SHORT: Duration = Duration::from_secs(6);
+/// A node with something to report does so within this time.
+const FRESH: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub struct Measurements(BTreeMap<ServiceId, Measured>);
+
+/// Of one service.
+#[derive(Debug, Default)]
+pub struct Measured {
+    routes: BTreeMap<String, RouteRecord>,
+    /// The last [`LONG`] of each node, oldest first.
+    loads: BTreeMap<NodeId, VecDeque<Load>>,
+    /// The last [`SHORT`] of each task.
+    tasks: BTreeMap<TaskId, VecDeque<(Timestamp, TaskUsage)>>,
+    /// When a node last reported a request for a task, or an open stream.
+    pub last_request: Option<Timestamp>,
+    /// When a node with requests last lost its session. Its silence does not mean that it is idle.
+    pub lost_at: Option<Timestamp>,
+    /// The canary that is counted, and the tallies of the old and the new version.
+    release: (Timestamp, Tally, Tally),
+}
+
+#[derive(Debug)]
+struct Load {
+    at: Timestamp,
+    span: Duration,
+    busy: Duration,
+}
+
+#[derive(Debug, Default)]
+struct RouteRecord {
+    total: Counts,
+    /// Two periods of half of [`LONG`]: their beginnings and counts.
+    earlier: (Timestamp, Counts),
+    current: (Timestamp, Counts),
+    /// By node: the time of the report, and the requests in flight and held.
+    open: BTreeMap<NodeId, (Timestamp, u32, u32)>,
+}
+
+impl Measurements {
+    pub fn of(&self, service: ServiceId) -> Option<&Measured> {
+        self.0.get(&service)
+    }
+
+    /// Returns whether the planner should look at the service at once.
+    pub fn add_route(&mut self, node: NodeId, usage: &RouteUsage, now: Timestamp) -> bool {
+        let measured = self.0.entry(usage.service).or_default();
+        let route = measured.routes.entry(usage.route.clone()).or_default();
+        if now.since(route.current.0) >= LONG / 2 {
+            let began = Timestamp(now.0.saturating_sub(usage.span.min(FRESH).as_millis() as u64));
+            let ended = std::mem::replace(&mut route.current, (began, Counts::default()));
+            route.earlier = if now.since(ended.0) < LONG { ended } else { route.current.clone() };
+            route.open.retain(|_, (at, ..)| now.since(*at) < FRESH);
+        }
+        route.total.add(&usage.counts);
+        route.current.1.add(&usage.counts);
+        route.open.insert(node, (now, usage.in_flight, usage.held));
+
+        let loads = measured.loads.entry(node).or_default();
+        loads.push_back(Load { at: now, span: usage.span, busy: usage.busy });
+        while loads.front().is_some_and(|load| now.since(load.at) > LONG + FRESH) {
+            loads.pop_front();
+        }
+        if usage.in_flight > 0 || usage.streams > 0 || usage.stable.requests > 0 || usage.canary.requests > 0 {
+            measured.last_request = Some(now);
+        }
+        if usage.release > measured.release.0 {
+            measured.release = (usage.release, Tally::default(), Tally::default());
+        }
+        if usage.release == measured.release.0 {
+            measured.release.1.add(usage.stable);
+            measured.release.2.add(usage.canary);
+        }
+        usage.held > 0 || usage.canary.failures > 0
+    }
+
+    pub fn add_task(&mut self, service: ServiceId, usage: TaskUsage, now: Timestamp) {
+        let samples = self.0.entry(service).or_default().tasks.entry(usage.task).or_default();
+        samples.retain(|(at, _)| now.since(*at) < SHORT);
+        samples.push_back((now, usage));
+    }
+
+    pub fn lose(&mut self, node: NodeId, now: Timestamp) {
+        for measured in self.0.values_mut() {
+            if measured.loads.get(&node).and_then(VecDeque::back).is_some_and(|load| now.since(load.at) < LONG) {
+                measured.lost_at = Some(now);
+            }
+        }
+    }
+
+    /// Forgets what is old or gone. `routes` returns the addresses of a service's routes, if it exists.
+    pub fn prune(&mut self, now: Timestamp, routes: impl Fn(ServiceId) -> Option<Vec<String>>) {
+        self.0.retain(|service, measured| {
+            let Some(routes) = routes(*service) else { return false };
+            measured.routes.retain(|address, _| routes.contains(address));
+            measured.loads.retain(|_, loads| loads.back().is_some_and(|load| now.since(load.at) < LONG));
+            measured.tasks.retain(|_, samples| samples.back().is_some_and(|(at, _)| now.since(*at) < FRESH));
+            true
+        });
+    }
+
+    pub fn traffic(&self, now: Timestamp) -> BTreeMap<(ServiceId, String), RouteTraffic> {
+        let routes = self.0.iter().flat_map(|(id, measured)| measured.routes.iter().map(move |route| (*id, route)));
+        routes.map(|(id, (address, route))| ((id, address.clone()), route.traffic(now))).collect()
+    }
+}
+
+impl RouteRecord {
+    fn traffic(&self, now: Timestamp) -> RouteTraffic {
+        let mut traffic = RouteTraffic { total: self.total.clone(), ..RouteTraffic::default() };
+        for (began, counts) in
+            [&self.current, &self.earlier].into_iter().filter(|(began, _)| now.since(*began) < LONG + FRESH)
+        {
+            traffic.recent.add(counts);
+            traffic.recent_millis = now.0.saturating_sub(began.0);
+        }
+        for (_, in_flight, held) in self.open.values().filter(|(at, ..)| now.since(*at) < FRESH) {
+            traffic.in_flight += u64::from(*in_flight);
+            traffic.held += u64::from(*held);
+        }
+        traffic
+    }
+}
+
+impl Measured {
+    /// The mean number of requests in flight. Each node's period ends with its latest report, so that the moments at
+    /// which reports arrive cause no ripple.
+    pub fn in_flight(&self, period: Duration, now: Timestamp) -> f64 {
+        let of_node = |loads: &VecDeque<Load>| {
+            let end = loads.back().map(|load| load.at).filter(|at| now.since(*at) < FRESH).unwrap_or(now);
+            let within = |load: &Load| {
+                period.saturating_sub(end.since(load.at)).div_duration_f64(load.span.max(Duration::from_millis(1)))
+            };
+            loads.iter().map(|load| load.busy.as_secs_f64() * within(load).min(1.0)).sum::<f64>()
+        };
+        self.loads.values().map(of_node).sum::<f64>() / period.as_secs_f64()
+    }
+
+    /// The mean CPU and the latest memory of a task; `None` if its node is silent.
+    pub fn task(&self, task: TaskId, now: Timestamp) -> Option<TaskUsage> {
+        let samples = self.tasks.get(&task)?;
+        let (_, latest) = samples.back().filter(|(at, _)| now.since(*at) < FRESH)?;
+        Some(TaskUsage { cpu: samples.iter().map(|(_, usage)| usage.cpu / samples.len() as u64).sum(), ..*latest })
+    }
+
+    /// The requests of the old and the new version since a canary began.
+    pub fn tallies(&self, began: Timestamp) -> (Tally, Tally) {
+        if self.release.0 == began { (self.release.1, self.release.2) } else { Default::default() }
+    }
+}

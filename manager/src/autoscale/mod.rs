@@ -1,0 +1,123 @@
+//! The planner for what depends on measurements: the number of a service's tasks, and its [`canary`].
+//!
+//! Only its decisions go through Raft. Each is recorded in the service, with its figures, and so becomes an event.
+
+pub mod canary;
+pub mod measurements;
+mod rule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use skep_proto::model::autoscale::{self, Autoscale};
+use skep_proto::model::service::Decision;
+use skep_proto::model::{Service, ServiceId, ServiceMode, TaskState, Timestamp};
+
+use self::measurements::{Measured, Measurements};
+use self::rule::History;
+use crate::reconcile::{Env, Plan, Planner, Wakes};
+use crate::store::{Change, GATEWAY_VERSION, Group, Kind, ServiceRef, State, TaskRow, Touched};
+
+/// Between two looks at a service that has tasks.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// What the dispatcher passes to the planner.
+#[derive(Default)]
+pub struct Reports {
+    measurements: Mutex<Measurements>,
+    pub wakes: Arc<Wakes<ServiceId>>,
+}
+
+/// Its key is a service.
+pub struct Autoscaler {
+    reports: Arc<Reports>,
+    histories: BTreeMap<ServiceId, History>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Input<'a> {
+    state: &'a State,
+    reference: ServiceRef,
+    service: &'a Service,
+    measured: &'a Measured,
+    now: Timestamp,
+}
+
+impl Reports {
+    pub fn measurements(&self) -> MutexGuard<'_, Measurements> {
+        self.measurements.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Autoscaler {
+    pub fn new(reports: Arc<Reports>) -> Self {
+        Self { reports, histories: BTreeMap::new() }
+    }
+}
+
+impl Planner for Autoscaler {
+    type Key = ServiceId;
+    const NAME: &'static str = "autoscaler";
+
+    fn keys(&self, state: &State) -> Vec<ServiceId> {
+        state.services().values().filter(|service| is_watched(service)).map(|service| service.id).collect()
+    }
+
+    fn touched(&self, touched: &Touched, state: &State) -> Vec<ServiceId> {
+        let changed =
+            touched.objects.iter().filter(|object| object.kind == Kind::Service).map(|object| ServiceId(object.id));
+        let is_known = |id: &ServiceId| {
+            self.histories.contains_key(id) || state.services().get(*id).is_some_and(|s| is_watched(s))
+        };
+        // A canary's task that ends must not wait for the next look.
+        let of_tasks = touched.tasks.iter().filter_map(|task| state.services().at(task.service?));
+        changed.filter(is_known).chain(of_tasks.filter(|service| service.canary.is_some()).map(|s| s.id)).collect()
+    }
+
+    fn wakes(&self) -> Option<Arc<Wakes<ServiceId>>> {
+        Some(Arc::clone(&self.reports.wakes))
+    }
+
+    fn plan(&mut self, state: &State, id: ServiceId, env: &mut Env<'_>) -> Plan {
+        let found = state.services().get(id).filter(|s| is_watched(s) && state.cluster_version() >= GATEWAY_VERSION);
+        let Some((service, reference)) = found.zip(state.services().reference(id)) else {
+            self.histories.remove(&id);
+            return Plan::default();
+        };
+        let (measurements, nothing, now) = (self.reports.measurements(), Measured::default(), env.now);
+        let input = Input { state, reference, service, measured: measurements.of(id).unwrap_or(&nothing), now };
+        let ServiceMode::Replicated { replicas } = service.spec.mode else { return Plan::default() };
+        let history = self.histories.entry(id).or_insert_with(|| History::new(replicas, now));
+        let changed = service.canary.and_then(|canary| canary::judge(&input, canary)).or_else(|| {
+            let (count, why) = rule::decide(&input, &Autoscale::of(&service.spec)?, replicas, history)?;
+            // Not an update, which would overwrite the previous spec and begin a canary again.
+            let mut scaled = (**service).clone();
+            scaled.spec.mode = ServiceMode::Replicated { replicas: count };
+            scaled.decision = Some(Decision { at: now, text: format!("scaled from {replicas} to {count}: {why}") });
+            Some(scaled)
+        });
+        let groups = Vec::from_iter(changed.map(|service| Group::of(Change::update(&service))));
+        Plan { groups, recheck_at: (replicas > 0).then(|| now.after(PERIOD)) }
+    }
+}
+
+impl<'a> Input<'a> {
+    fn rows(&self) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
+        self.state.rows_of_service(self.reference).map(|(_, row)| row)
+    }
+
+    fn live(&self) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
+        self.rows().filter(|row| row.is_live())
+    }
+
+    fn running(&self) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
+        self.live().filter(|row| row.state == TaskState::Running)
+    }
+}
+
+fn is_watched(service: &Service) -> bool {
+    !service.pending_delete && (service.canary.is_some() || autoscale::has_any(&service.spec.annotations.labels))
+}

@@ -1,0 +1,66 @@
+//! Requests about routes, the gateway and canaries.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use skep_backend::ControlError;
+use skep_backend::gateway::Routes;
+use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
+use skep_proto::model::service::Decision;
+use skep_proto::model::{Service, canary, route};
+
+use super::{Control, services};
+use crate::gateway;
+use crate::store::Change;
+
+/// For the leader's counts. Pages and metrics wait for them.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+
+#[async_trait]
+impl Routes for Control {
+    async fn routes(&self) -> Result<Vec<RouteStatus>, ControlError> {
+        let state = self.parts.store.view();
+        if !state.has_routes() {
+            return Ok(Vec::new());
+        }
+        let mut traffic = tokio::time::timeout(PATIENCE, self.parts.vitals.traffic()).await.unwrap_or_default();
+        let (mut certificates, mut all) = (BTreeMap::new(), Vec::new());
+        for (reference, service) in state.services().iter().filter(|(_, service)| !service.pending_delete) {
+            for route in route::of(&service.spec.annotations.labels) {
+                let status = || gateway::certificate_status(&state, &route.host);
+                all.push(RouteStatus {
+                    route: route.address(),
+                    service: service.spec.annotations.name.clone(),
+                    port: route.port,
+                    tasks: state.count(reference).running.into(),
+                    certificate: certificates.entry(route.host.clone()).or_insert_with(status).clone(),
+                    traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
+                });
+            }
+        }
+        all.sort_by(|a, b| (&a.route, &a.service).cmp(&(&b.route, &b.service)));
+        Ok(all)
+    }
+
+    async fn set_gateway(&self, settings: GatewaySettings) -> Result<(), ControlError> {
+        self.change_latest(|state| {
+            gateway::check_settings(&settings, state).map_err(ControlError::InvalidArgument)?;
+            let mut cluster = (**state.cluster().ok_or(ControlError::NotInSwarm)?).clone();
+            cluster.gateway = Some(settings.clone());
+            Ok(Some(Change::update(&cluster)))
+        })
+        .await
+    }
+
+    async fn promote_service(&self, reference: &str) -> Result<(), ControlError> {
+        self.change_latest(|state| {
+            let service = services::find(state, reference)?;
+            let name = &service.spec.annotations.name;
+            let idle = || ControlError::FailedPrecondition(format!("service {name} has no canary in progress"));
+            let text = format!("the canary was promoted at {} %", canary::share(&service).ok_or_else(idle)?);
+            let decision = Some(Decision { at: state.now(), text });
+            Ok(Some(Change::update(&Service { canary: None, decision, ..(*service).clone() })))
+        })
+        .await
+    }
+}

@@ -1,0 +1,96 @@
+//! What one node has been sent for its gateway and for autoscaling. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use prost::Message as _;
+use skep_proto::model::autoscale::Autoscale;
+use skep_proto::model::gateway::{GatewayChange, NodeGateway};
+use skep_proto::model::{DocumentId, NodeId, Service, ServiceId};
+use skep_proto::wire::gateway as wire;
+
+use super::dirty::DirtyKeys;
+use crate::dispatcher::store_api::ClusterView;
+use crate::gateway::orders;
+use crate::store::GATEWAY_VERSION;
+
+#[derive(Debug, Default)]
+pub struct SentGateway {
+    settings: Option<Arc<NodeGateway>>,
+    /// Digests of what was sent.
+    services: BTreeMap<ServiceId, u64>,
+    /// The host and the version of each record.
+    certificates: BTreeMap<DocumentId, (String, u64)>,
+    measured: BTreeSet<ServiceId>,
+}
+
+impl SentGateway {
+    pub fn diff(&mut self, view: &dyn ClusterView, node: NodeId, dirty: &DirtyKeys) -> Vec<GatewayChange> {
+        // With the upgrade of the last manager, routes that were stored earlier take effect.
+        let may_differ = dirty.all || dirty.cluster || !(dirty.nodes.is_empty() && dirty.services.is_empty());
+        let is_able = || view.node(node).is_some_and(|node| node.description.cluster_version >= GATEWAY_VERSION);
+        if (!may_differ && dirty.certificates.is_empty()) || !is_able() {
+            return Vec::new();
+        }
+        let (mut out, settings) = (Vec::new(), view.gateway_of(node).map(Arc::new));
+        let is_whole = dirty.all || dirty.nodes.contains(&node) || (settings.is_some() && self.settings.is_none());
+        if settings != self.settings {
+            out.push(settings.clone().map_or(GatewayChange::Unset, GatewayChange::Set));
+            if settings.is_none() {
+                *self = Self { measured: std::mem::take(&mut self.measured), ..Self::default() };
+            }
+            self.settings = settings;
+        }
+        let (mut services, mut certificates) = (dirty.services.clone(), dirty.certificates.clone());
+        if is_whole {
+            services.extend(
+                view.services().iter().map(|service| &service.id).chain(self.services.keys()).chain(&self.measured),
+            );
+            certificates.extend(view.certificates().iter().chain(self.certificates.keys()));
+        }
+        for id in services {
+            self.diff_service(view, id, &mut out);
+        }
+        if self.settings.is_some() {
+            self.diff_certificates(view, certificates, &mut out);
+        }
+        out
+    }
+
+    fn diff_service(&mut self, view: &dyn ClusterView, id: ServiceId, out: &mut Vec<GatewayChange>) {
+        let service = view.service(id);
+        let needs_usage =
+            |service: &Arc<Service>| Autoscale::of(&service.spec).is_some_and(|a| a.cpu.or(a.memory).is_some());
+        if service.as_ref().is_some_and(needs_usage) {
+            out.extend(self.measured.insert(id).then_some(GatewayChange::Measure(id)));
+        } else {
+            out.extend(self.measured.remove(&id).then_some(GatewayChange::StopMeasuring(id)));
+        }
+        match service.filter(|_| self.settings.is_some()).and_then(|service| view.routed(&service)) {
+            Some(routed) => {
+                let mut hasher = DefaultHasher::new();
+                wire::RoutedService::from(&routed).encode_to_vec().hash(&mut hasher);
+                let is_new = self.services.insert(id, hasher.finish()) != Some(hasher.finish());
+                out.extend(is_new.then(|| GatewayChange::PutService(Arc::new(routed))));
+            }
+            None => out.extend(self.services.remove(&id).map(|_| GatewayChange::RemoveService(id))),
+        }
+    }
+
+    /// Removals come first, since a host may have a new record.
+    fn diff_certificates(&mut self, view: &dyn ClusterView, ids: BTreeSet<DocumentId>, out: &mut Vec<GatewayChange>) {
+        let mut puts = Vec::new();
+        for id in ids {
+            let Some(document) = view.document(id) else {
+                out.extend(self.certificates.remove(&id).map(|(host, _)| GatewayChange::RemoveCertificate(host)));
+                continue;
+            };
+            let sent = (document.name().to_owned(), document.meta.version.0);
+            if self.certificates.insert(id, sent.clone()) != Some(sent) {
+                puts.extend(orders::certificate(&document).map(|one| GatewayChange::PutCertificate(Arc::new(one))));
+            }
+        }
+        out.extend(puts);
+    }
+}

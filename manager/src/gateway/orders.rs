@@ -1,0 +1,56 @@
+//! What a node is sent for its gateway. Pure.
+
+use skep_proto::labels::ROUTE_LABEL;
+use skep_proto::model::autoscale::Autoscale;
+use skep_proto::model::certificate::{CertificateRecord, PREFIX};
+use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
+use skep_proto::model::repository::Confidential;
+use skep_proto::model::{Availability, Document, Node, Service, canary, route};
+
+use crate::scheduler::constraint;
+use crate::store::{GATEWAY_VERSION, State};
+
+/// `None` if the node runs no gateway.
+pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
+    if !state.has_routes() || node.description.cluster_version < GATEWAY_VERSION {
+        return None;
+    }
+    let all = state.gateway();
+    all.nodes.iter().all(|text| constraint::parse(text).is_ok_and(|one| one.matches(node))).then(|| NodeGateway {
+        http_port: all.http_port,
+        https_port: all.https_port,
+        trusted_proxies: all.trusted_proxies.clone(),
+        proxy_protocol: all.proxy_protocol,
+        access_log: all.access_log,
+        is_drained: node.spec.availability == Availability::Drain,
+    })
+}
+
+pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
+    let all = &service.spec.annotations.labels;
+    if service.pending_delete || !route::has_any(all) {
+        return None;
+    }
+    let labels = all.iter().filter(|(key, _)| key.starts_with(ROUTE_LABEL)).map(|(k, v)| (k.clone(), v.clone()));
+    let content = |name: &str| Some((name.to_owned(), Confidential(super::secret(state, name)?)));
+    let requests = Autoscale::of(&service.spec).and_then(|autoscale| autoscale.requests);
+    let release = service.canary.zip(canary::share(service));
+    Some(RoutedService {
+        id: service.id,
+        name: service.spec.annotations.name.clone(),
+        labels: labels.collect(),
+        secrets: route::secrets(all)
+            .filter_map(content)
+            .filter(|(_, text)| text.0.len() <= super::MAX_SECRET)
+            .collect(),
+        canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
+        concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
+    })
+}
+
+pub fn certificate(document: &Document) -> Option<HostCertificate> {
+    let host = document.path.strip_prefix(PREFIX)?.to_owned();
+    let CertificateRecord { pem, order, .. } = CertificateRecord::of(document);
+    let (thumbprint, digest) = order.map(|order| (order.thumbprint, order.digest)).unwrap_or_default();
+    Some(HostCertificate { host, pem, thumbprint, digest })
+}

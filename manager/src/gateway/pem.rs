@@ -1,0 +1,25 @@
+//! Reads certificates and keys that users and authorities supply.
+
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::sign::CertifiedKey;
+use skep_identity::pem;
+use skep_proto::model::Timestamp;
+
+/// The beginning and the end of the first certificate.
+pub fn validity(text: &str) -> Option<(Timestamp, Timestamp)> {
+    let chain = pem::certificates(text).ok()?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    let [from, to] = [leaf.validity().not_before, leaf.validity().not_after];
+    let time = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
+    Some((time(from.timestamp()), time(to.timestamp())))
+}
+
+pub fn check_pair(chain: &str, key: &str) -> Result<(), &'static str> {
+    let chain = pem::certificates(chain).map_err(|_| "it has no certificate in the format PEM")?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
+    let key = key.map_err(|_| "it has no private key without a password; append one, or name a secret in tls-key")?;
+    let key = rustls::crypto::ring::sign::any_supported_type(&key);
+    let key = key.map_err(|_| "its key is not RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")?;
+    CertifiedKey::new(chain, key).keys_match().map_err(|_| "the key does not belong to its first certificate")
+}

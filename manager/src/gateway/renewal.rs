@@ -1,0 +1,127 @@
+//! Decides what a host's certificate needs next. Pure.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+use skep_backend::authority::AuthorityError;
+use skep_proto::model::Timestamp;
+use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
+use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::route::Tls;
+
+use crate::store::State;
+
+/// Minutes after each failure in a row. The other challenge is tried at once. No hour has more than the five failed
+/// validations that Let's Encrypt allows.
+const PAUSES: [u64; 9] = [0, 1, 5, 15, 45, 60, 120, 240, 360];
+/// Between two lookups of a host whose order has failed.
+pub const LOOKUP: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing until then, or until something changes.
+    Rest(Option<Timestamp>),
+    Remove,
+    /// By the cluster's root.
+    Sign,
+    Order,
+    /// Has the open order validated, and fetches its certificate.
+    Finish,
+    /// Asks the authority when to renew.
+    AskWindow,
+    /// An order is tried early if the host's addresses have changed.
+    LookUp,
+}
+
+pub fn record(state: &State, host: &str) -> Option<CertificateRecord> {
+    state.documents().named(&CertificateRecord::path(host)).map(|document| CertificateRecord::of(document))
+}
+
+pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
+    let (stored, settings) = (record(state, host), state.gateway());
+    let record = stored.clone().unwrap_or_default();
+    let is_good = |issuer: &str| !record.pem.0.is_empty() && record.issuer == issuer && now < record.renew_at;
+    match super::source(state, host) {
+        Tls::Internal if is_good(&own_issuer(state)) => Step::Rest(Some(record.renew_at)),
+        Tls::Internal => Step::Sign,
+        Tls::Acme => {
+            let current = fingerprint(&settings);
+            let waiting =
+                record.failure.as_ref().filter(|failure| failure.settings == current && now < failure.retry_at);
+            let is_open = record.order.as_ref().is_some_and(|order| order.settings == current);
+            match (waiting, record.ask_at) {
+                (_, Some(at)) if is_good(&settings.acme_directory) && at <= now => Step::AskWindow,
+                (_, at) if is_good(&settings.acme_directory) => {
+                    Step::Rest(at.into_iter().chain([record.renew_at]).min())
+                }
+                (Some(failure), _) if failure.is_limited || is_open => Step::Rest(Some(failure.retry_at)),
+                (Some(_), _) => Step::LookUp,
+                (None, _) if is_open => Step::Finish,
+                (None, _) => Step::Order,
+            }
+        }
+        Tls::None | Tls::Secret { .. } if stored.is_none() => Step::Rest(None),
+        // A stack that is removed and deployed again must not use up the authority's five certificates a week.
+        Tls::None | Tls::Secret { .. } if record.issuer.starts_with("https://") && now < record.expires => {
+            Step::Rest(Some(record.expires))
+        }
+        Tls::None | Tls::Secret { .. } => Step::Remove,
+    }
+}
+
+/// Without advice from the authority, a certificate is renewed with a third of its life left.
+pub fn issued(record: &mut CertificateRecord, pem: String, issuer: String, now: Timestamp) {
+    let (from, expires) = super::pem::validity(&pem).unwrap_or((now, now));
+    let from = from.max(now);
+    // Where a clock is wrong, a new certificate may seem to be due at once.
+    let renew_at = from.after((expires.since(from) * 2 / 3).max(LOOKUP));
+    (record.pem.0, record.issuer, record.expires, record.renew_at) = (pem, issuer, expires, renew_at);
+    (record.order, record.failure, record.ask_at) = (None, None, None);
+}
+
+pub fn failed(
+    record: &mut CertificateRecord,
+    error: &AuthorityError,
+    settings: &GatewaySettings,
+    addresses: Vec<IpAddr>,
+    now: Timestamp,
+) {
+    let settings = fingerprint(settings);
+    let before = record.failure.take().filter(|failure| failure.settings == settings);
+    let (count, since) = before.map_or((0, now), |failure| (failure.count, failure.since));
+    let pause = Duration::from_secs(60 * PAUSES[(count as usize).min(PAUSES.len() - 1)]);
+    let limit = if let AuthorityError::Limited(_, time) = error { Some(*time) } else { None };
+    // An order whose answer was lost may have its certificate already.
+    record.order.take_if(|_| !matches!(error, AuthorityError::Unreachable(_) | AuthorityError::Limited(..)));
+    record.by_alpn ^= matches!(error, AuthorityError::NotValidated(_));
+    record.failure = Some(OrderFailure {
+        reason: skep_proto::text::clip(&error.to_string()).to_owned(),
+        count: count.saturating_add(1),
+        since,
+        retry_at: now.after(pause.max(limit.unwrap_or_default())),
+        is_limited: limit.is_some(),
+        addresses,
+        settings,
+    });
+}
+
+/// Names the root that signs now.
+pub fn own_issuer(state: &State) -> String {
+    let roots = state.cluster().map(|cluster| cluster.trusted_roots()).unwrap_or_default();
+    digest(&roots)
+}
+
+/// An order and a failure count only under the settings with which they began.
+pub fn fingerprint(settings: &GatewaySettings) -> String {
+    let GatewaySettings { acme_directory, acme_email, acme_root, acme_profile, http_port, https_port, nodes, .. } =
+        settings;
+    digest(&format!(
+        "{acme_directory} {acme_email} {acme_profile} {http_port} {https_port} {} {acme_root}",
+        nodes.join(",")
+    ))
+}
+
+pub fn digest(text: &str) -> String {
+    hex::encode(&Sha256::digest(text)[..16])
+}

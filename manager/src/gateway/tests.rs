@@ -1,0 +1,169 @@
+use std::time::Duration;
+
+use skep_backend::authority::AuthorityError;
+use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::{Document, DocumentId, Meta, Service, ServiceId, ServiceMode};
+
+use super::renewal::{self, Step};
+use super::*;
+use crate::store::{Change, Group, Outcome};
+use crate::volumes::moves::tests::world;
+use crate::world::World;
+
+const HOST: &str = "shop.example.com";
+const DAY: Duration = Duration::from_secs(86_400);
+
+impl World {
+    fn add_site(&mut self, name: &str, route: &str) -> ServiceId {
+        self.add_service(name, ServiceMode::Replicated { replicas: 1 }, |spec| {
+            spec.annotations.labels.extend(Some(("skep.route".into(), route.into())).filter(|_| !route.is_empty()));
+        })
+    }
+
+    /// The store's answer, as a text.
+    fn try_change(&mut self, id: ServiceId, change: impl FnOnce(&mut ServiceSpec)) -> Result<(), String> {
+        let mut service = Service::clone(&self.service(id).unwrap());
+        change(&mut service.spec);
+        match self.propose(vec![Group::of(Change::update(&service))]).remove(0) {
+            Outcome::Applied { .. } => Ok(()),
+            refused => Err(format!("{refused:?}")),
+        }
+    }
+
+    /// Changes the host's record, and returns the step that follows.
+    fn change_record(&mut self, change: impl FnOnce(&mut CertificateRecord)) -> Step {
+        let (mut record, path) =
+            (renewal::record(&self.view(), HOST).unwrap_or_default(), CertificateRecord::path(HOST));
+        change(&mut record);
+        let content = SecretData(serde_json::to_vec(&record).unwrap().into());
+        self.apply(match self.view().documents().named(&path) {
+            Some(stored) => Change::update(&Document { content, ..Document::clone(stored) }),
+            None => Change::create(&Document { id: DocumentId(1), meta: Meta::default(), path, content }),
+        });
+        self.step()
+    }
+
+    fn fail(&mut self, error: &AuthorityError) -> Step {
+        let (settings, now) = (self.view().gateway().into_owned(), self.now);
+        self.change_record(|record| renewal::failed(record, error, &settings, vec![[192, 0, 2, 1].into()], now))
+    }
+
+    fn step(&self) -> Step {
+        renewal::next(&self.view(), HOST, self.now)
+    }
+}
+
+fn label(key: &str, value: &str) -> impl FnOnce(&mut ServiceSpec) {
+    move |spec| drop(spec.annotations.labels.insert(key.into(), value.into()))
+}
+
+/// For the first 90 days of 1970, in which tests take place.
+fn certificate() -> (String, String) {
+    let (key, mut params) =
+        (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::new([HOST.into()]).unwrap());
+    (params.not_before, params.not_after) = (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 4, 1));
+    (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+}
+
+#[test]
+fn a_route_has_one_owner_unless_both_name_its_group() {
+    let mut world = world();
+    let (first, second) = (world.add_site("first", "a.test/api"), world.add_site("second", "a.test"));
+    let taken = world.try_change(second, label("skep.route", "A.test/api/")).unwrap_err();
+    assert!(taken.contains("the route a.test/api belongs to service first"), "{taken}");
+    world.try_change(second, label("skep.route.group", "api")).unwrap();
+    world.try_change(second, label("skep.route", "a.test/api")).unwrap_err();
+    world.try_change(first, label("skep.route.group", "api")).unwrap();
+    world.try_change(second, label("skep.route", "a.test/api")).unwrap();
+    assert_eq!(world.reopened().routes_of("a.test").len(), 2);
+}
+
+#[test]
+fn the_gateway_and_a_published_port_exclude_each_other_in_either_order() {
+    let publish = |port| {
+        move |spec: &mut ServiceSpec| {
+            let (name, protocol, mode) = (String::new(), Protocol::Tcp, PublishMode::Host);
+            spec.endpoint.as_mut().unwrap().ports =
+                vec![PortConfig { name, protocol, target: 80, published: Some(port), mode }];
+        }
+    };
+    let mut world = world();
+    let (proxy, site) = (world.add_site("proxy", ""), world.add_site("site", ""));
+    world.try_change(proxy, publish(443)).unwrap();
+    let refusal = world.try_change(site, label("skep.route", HOST)).unwrap_err();
+    assert!(refusal.contains("service proxy cannot both have port 443"), "{refusal}");
+    world.try_change(proxy, publish(8443)).unwrap();
+    world.try_change(site, label("skep.route", HOST)).unwrap();
+    assert!(world.try_change(proxy, publish(80)).unwrap_err().contains("port 80"));
+}
+
+#[test]
+fn an_order_continues_from_its_record_and_its_certificate_outlives_the_route() {
+    let mut world = world();
+    let id = world.add_site("shop", HOST);
+    assert_eq!(world.step(), Step::Order);
+    let (settings, now) = (world.view().gateway().into_owned(), world.now);
+    let order = PendingOrder { settings: renewal::fingerprint(&settings), ..PendingOrder::default() };
+    assert_eq!(world.change_record(|record| record.order = Some(order)), Step::Finish);
+    assert_eq!(world.fail(&AuthorityError::Unreachable("reset".into())), Step::Finish, "it may have been issued");
+
+    let issued = world.change_record(|record| renewal::issued(record, certificate().0, settings.acme_directory, now));
+    assert!(matches!(issued, Step::Rest(Some(at)) if at.since(now).as_secs() / DAY.as_secs() == 59), "{issued:?}");
+    world.now = now.after(61 * DAY);
+    assert_eq!(world.step(), Step::Order);
+    world.try_change(id, |spec| spec.annotations.labels.clear()).unwrap();
+    assert!(matches!(world.step(), Step::Rest(Some(_))));
+    world.now = now.after(90 * DAY);
+    assert_eq!(world.step(), Step::Remove);
+}
+
+/// Let's Encrypt's "Rate Limits": five failed authorizations for a name in an hour.
+#[test]
+fn failures_stay_within_the_authoritys_limit_and_say_where_the_name_resolves() {
+    let mut world = world();
+    world.add_site("shop", HOST);
+    let (began, mut attempts) = (world.now, Vec::new());
+    while world.now.since(began) < DAY {
+        if world.step() == Step::Order {
+            attempts.push(world.now);
+            world.fail(&AuthorityError::NotValidated("connection refused".into()));
+        }
+        world.now = world.now.after(Duration::from_secs(20));
+    }
+    assert!(attempts.len() > 6 && attempts.windows(6).all(|six| six[5].since(six[0]).as_secs() >= 3600));
+    let status = certificate_status(&world.view(), HOST).unwrap();
+    assert!(status.error.ends_with("connection refused (shop.example.com resolves to 192.0.2.1)"), "{status:?}");
+
+    let until = world.now.after(7 * DAY);
+    assert_eq!(world.fail(&AuthorityError::Limited("too many".into(), 7 * DAY)), Step::Rest(Some(until)));
+    let other = GatewaySettings { acme_directory: "https://acme.test".into(), ..GatewaySettings::default() };
+    world.update_cluster(|cluster| cluster.gateway = Some(other));
+    assert_eq!(world.step(), Step::Order);
+}
+
+#[test]
+fn a_certificate_needs_its_own_key() {
+    let ((chain, key), (_, other)) = (certificate(), certificate());
+    assert_eq!(pem::check_pair(&(key.clone() + &chain), &(chain.clone() + &key)), Ok(()));
+    assert!(pem::check_pair(&chain, &other).unwrap_err().contains("does not belong"));
+    assert!(pem::check_pair(&chain, &chain).unwrap_err().contains("no private key"));
+}
+
+#[test]
+fn only_chosen_nodes_of_this_release_get_routes_and_keys() {
+    let mut world = world();
+    let runs = |world: &World| {
+        let state = world.view();
+        let running = state.nodes().values().filter(|node| orders::settings(&state, node).is_some());
+        Vec::from_iter(running.map(|node| node.description.hostname.clone()))
+    };
+    world.add_node("old", |node| node.description.cluster_version = GATEWAY_VERSION - 1);
+    assert!(runs(&world).is_empty(), "there is no route");
+    world.add_site("shop", HOST);
+    assert!(runs(&world).len() > 1 && !runs(&world).contains(&"old".into()));
+    let nodes = vec!["node.hostname==n2".into()];
+    world.update_cluster(|cluster| cluster.gateway = Some(GatewaySettings { nodes, ..GatewaySettings::default() }));
+    assert_eq!(runs(&world), ["n2"]);
+}

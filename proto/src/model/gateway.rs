@@ -1,0 +1,202 @@
+//! The gateway: its settings, what nodes are sent for it, and what clients see of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use super::repository::Confidential;
+use super::traffic::{RouteTraffic, RouteUsage};
+use super::view::EndpointView;
+use super::{Labels, ServiceId, TaskId, Timestamp};
+
+pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+/// `GET` and `POST /skep/gateway`. The JSON format is skep's own; fields are only ever added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct GatewaySettings {
+    pub http_port: u16,
+    pub https_port: u16,
+    /// Constraints on the nodes that run it, and so get the keys of certificates.
+    pub nodes: Vec<String>,
+    /// Their `X-Forwarded-*` headers are believed.
+    pub trusted_proxies: Vec<IpNet>,
+    /// The trusted proxies begin each connection with a header of the PROXY protocol.
+    pub proxy_protocol: bool,
+    pub access_log: bool,
+    pub acme_directory: String,
+    pub acme_email: String,
+    /// PEM: a root for the directory's own certificate, besides those of the system.
+    pub acme_root: String,
+    pub acme_profile: String,
+}
+
+/// The settings for one node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct NodeGateway {
+    pub http_port: u16,
+    pub https_port: u16,
+    pub trusted_proxies: Vec<IpNet>,
+    pub proxy_protocol: bool,
+    pub access_log: bool,
+    /// Load balancers should stop using the node.
+    pub is_drained: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoutedService {
+    pub id: ServiceId,
+    pub name: String,
+    /// Those that define its routes.
+    pub labels: Labels,
+    /// The content of the secrets that they name.
+    pub secrets: BTreeMap<String, Confidential>,
+    pub canary: Option<CanaryShare>,
+    /// The requests in flight for which a task is meant; 0 if unknown.
+    pub concurrency: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CanaryShare {
+    /// See [`super::canary::Canary::began`].
+    pub began: Timestamp,
+    pub percent: u8,
+}
+
+/// A certificate that the cluster manages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostCertificate {
+    pub host: String,
+    /// Chain and key; empty before the first one is issued.
+    pub pem: Confidential,
+    /// Of the ACME account's key while an order is open, for HTTP-01 (RFC 8555 section 8.1).
+    pub thumbprint: String,
+    /// Of the key authorization, for TLS-ALPN-01 (RFC 8737 section 3).
+    pub digest: Option<[u8; 32]>,
+}
+
+/// What a node has to do about routes and autoscaling. It has keys, so it is never stored on disk.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct GatewayOrders {
+    /// `None` if the node runs no gateway.
+    pub settings: Option<Arc<NodeGateway>>,
+    pub services: OrdMap<ServiceId, Arc<RoutedService>>,
+    pub certificates: OrdMap<String, Arc<HostCertificate>>,
+    /// The services whose tasks' CPU and memory the leader needs.
+    pub measured: BTreeSet<ServiceId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GatewayChange {
+    Set(Arc<NodeGateway>),
+    /// The node runs no gateway, and forgets all routes and certificates.
+    Unset,
+    PutService(Arc<RoutedService>),
+    RemoveService(ServiceId),
+    PutCertificate(Arc<HostCertificate>),
+    RemoveCertificate(String),
+    Measure(ServiceId),
+    StopMeasuring(ServiceId),
+}
+
+/// A message from the daemon to a gateway's process.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct GatewayRequest {
+    /// Reports repeat the latest one.
+    pub sequence: u64,
+    /// The process forgets everything that this message does not name.
+    pub complete: bool,
+    pub changes: Vec<GatewayChange>,
+    pub endpoints: Vec<EndpointView>,
+    pub removed_endpoints: Vec<TaskId>,
+    /// A successor accepts the new connections. The process ends with its last one.
+    pub retire: bool,
+    /// It ends at once.
+    pub stop: bool,
+}
+
+/// A message from a gateway's process: after each request, and whenever it has news.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct GatewayReport {
+    pub sequence: u64,
+    /// Tasks that are no longer in the table, and have requests in flight.
+    pub busy: Vec<TaskId>,
+    pub routes: Vec<RouteUsage>,
+}
+
+/// A route and service in `GET /skep/routes`. The JSON format is skep's own; fields are only ever added.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RouteStatus {
+    /// Host and path.
+    pub route: String,
+    pub service: String,
+    pub port: u16,
+    /// Those that run.
+    pub tasks: u64,
+    /// `None` for plain HTTP.
+    pub certificate: Option<CertificateStatus>,
+    pub traffic: RouteTraffic,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CertificateStatus {
+    pub host: String,
+    /// `acme`, `internal` or `secret`.
+    pub source: String,
+    /// `None` while there is no certificate.
+    pub expires: Option<Timestamp>,
+    /// Why the last order has failed.
+    pub error: String,
+}
+
+impl Default for GatewaySettings {
+    fn default() -> Self {
+        Self {
+            http_port: 80,
+            https_port: 443,
+            nodes: Vec::new(),
+            trusted_proxies: Vec::new(),
+            proxy_protocol: false,
+            access_log: false,
+            acme_directory: LETS_ENCRYPT.into(),
+            acme_email: String::new(),
+            acme_root: String::new(),
+            acme_profile: String::new(),
+        }
+    }
+}
+
+impl GatewayOrders {
+    pub fn apply(&mut self, change: GatewayChange) {
+        match change {
+            GatewayChange::Set(settings) => self.settings = Some(settings),
+            GatewayChange::Unset => *self = Self { measured: std::mem::take(&mut self.measured), ..Self::default() },
+            GatewayChange::PutService(service) => drop(self.services.insert(service.id, service)),
+            GatewayChange::RemoveService(id) => drop(self.services.remove(&id)),
+            GatewayChange::PutCertificate(one) => drop(self.certificates.insert(one.host.clone(), one)),
+            GatewayChange::RemoveCertificate(host) => drop(self.certificates.remove(&host)),
+            GatewayChange::Measure(id) => drop(self.measured.insert(id)),
+            GatewayChange::StopMeasuring(id) => drop(self.measured.remove(&id)),
+        }
+    }
+}
+
+impl CertificateStatus {
+    /// Its end, and why there is none or no new one.
+    pub fn describe(&self, now: Timestamp) -> String {
+        let life = match self.expires.map(|at| at.since(now).as_secs()) {
+            None if self.error.is_empty() => "being ordered".to_owned(),
+            None => "none".to_owned(),
+            Some(0) => "expired".to_owned(),
+            Some(left @ ..7200) => format!("{}, {} minutes left", self.source, left / 60),
+            Some(left @ ..172_800) => format!("{}, {} hours left", self.source, left / 3600),
+            Some(left) => format!("{}, {} days left", self.source, left / 86_400),
+        };
+        if self.error.is_empty() { life } else { format!("{life}: {}", self.error) }
+    }
+}

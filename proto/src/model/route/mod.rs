@@ -1,0 +1,126 @@
+//! Routes of the gateway, as the labels of a service define them.
+//!
+//! | label | value |
+//! |---|---|
+//! | `skep.route`, `skep.route.NAME` | `[http://]HOST[/PATH] [-> PORT]`; several with commas between them |
+//! | `skep.route.OPTION`, `skep.route.NAME.OPTION` | one of [`OPTIONS`], for the routes of that label |
+
+pub mod path;
+mod read;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+use super::{Labels, ServiceSpec};
+use crate::labels::{ROUTE_LABEL, family};
+pub use read::{OPTIONS, parse_network, read};
+
+/// Routes of one service at most.
+pub const MAX_ROUTES: usize = 1000;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    /// In lower case. It may begin with `*.`, for one label of a name, and is empty for all hosts.
+    pub host: String,
+    /// Normalised. A prefix has no final slash, so that of all paths is empty.
+    pub path: String,
+    pub is_exact: bool,
+    /// Of the tasks.
+    pub port: u16,
+    pub protocol: TaskProtocol,
+    pub tls: Tls,
+    /// Plain requests are redirected once the host has a certificate.
+    pub redirects_http: bool,
+    pub strips_path: bool,
+    /// A URL to which the rest of the path is appended; empty to pass requests to tasks.
+    pub redirect_to: String,
+    /// Empty for all clients.
+    pub allow: Vec<IpNet>,
+    /// The secret with users in the format of htpasswd; empty for none.
+    pub basic_auth: String,
+    pub is_sticky: bool,
+    /// How long a request waits for a task that accepts it.
+    pub hold: Duration,
+    /// How long a task that is to stop waits for its requests.
+    pub drain: Duration,
+    /// From the last byte of a request to the head of its response.
+    pub timeout: Duration,
+    pub max_body: Option<u64>,
+    /// Services may share a host and path if they name the same group.
+    pub group: String,
+    /// The percentage of the group's requests; the others share the rest by their numbers of tasks.
+    pub weight: Option<u8>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskProtocol {
+    Http,
+    /// HTTP/2 without TLS, as gRPC uses it.
+    H2c,
+    /// HTTP/1.1 over TLS. The task's certificate is not checked: the way there is encrypted already.
+    Https,
+}
+
+/// Where a host's certificate comes from. If its routes differ, the greatest wins.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tls {
+    None,
+    /// The cluster's own root signs it.
+    Internal,
+    Acme,
+    /// Names of secrets with PEM; both may be the same.
+    Secret {
+        chain: String,
+        key: String,
+    },
+}
+
+impl Route {
+    /// Host and path as lists and metrics show them. Two routes conflict if this is equal.
+    pub fn address(&self) -> String {
+        let host = if self.host.is_empty() { "*" } else { &self.host };
+        format!("{host}{}{}", self.path, if self.is_exact { " (exact)" } else { "" })
+    }
+}
+
+pub fn has_any(labels: &Labels) -> bool {
+    family(labels, ROUTE_LABEL).next().is_some()
+}
+
+/// For labels that were checked. A service whose labels an earlier release has stored unchecked may have no route.
+pub fn of(labels: &Labels) -> Vec<Route> {
+    read(labels).unwrap_or_default()
+}
+
+/// The name of the secret that a label refers to.
+pub fn secret_in<'a>(key: &str, value: &'a str) -> Option<&'a str> {
+    let option = key.strip_prefix(ROUTE_LABEL)?.strip_prefix('.')?.rsplit('.').next()?;
+    let is_secret = match option {
+        "tls" => !["auto", "internal", "none"].contains(&value),
+        "tls-key" | "basic-auth" => true,
+        _ => false,
+    };
+    is_secret.then_some(value)
+}
+
+/// The secrets that the routes of a service use.
+pub fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
+    labels.iter().filter_map(|(key, value)| secret_in(key, value))
+}
+
+/// What is wrong with the routes, the autoscaling and the canary of a service, whatever the cluster's state.
+///
+/// # Errors
+/// A text that names the label, and says what to do.
+pub fn check(spec: &ServiceSpec) -> Result<(), String> {
+    let routes = read(&spec.annotations.labels)?;
+    let own = spec.task.networks.iter().find(|network| ["host", "none"].contains(&network.target.as_str()));
+    if let Some(network) = own.filter(|_| !routes.is_empty()) {
+        return Err(format!("a service on the network {} cannot have a route: remove the network", network.target));
+    }
+    super::autoscale::check(spec, !routes.is_empty())?;
+    super::canary::check(spec, !routes.is_empty())
+}

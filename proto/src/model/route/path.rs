@@ -1,0 +1,53 @@
+//! Paths of requests, as routes are compared with them.
+
+use std::borrow::Cow;
+
+/// Decodes escapes of unreserved characters, writes the others in upper case, and resolves dot segments (RFC 3986
+/// section 6.2.2). `None` for a path that does not begin with a slash, has a broken escape, or leaves the root.
+pub fn normalised(path: &str) -> Option<Cow<'_, str>> {
+    if !path.starts_with('/') {
+        return None;
+    }
+    if !path.contains('%') && !path.contains("/.") {
+        return Some(Cow::Borrowed(path));
+    }
+    let mut parts = path.split('%');
+    let mut decoded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (digits, rest) =
+            part.split_at_checked(2).filter(|(digits, _)| digits.bytes().all(|b| b.is_ascii_hexdigit()))?;
+        match u8::from_str_radix(digits, 16).ok()? {
+            0 => return None,
+            byte if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => decoded.push(byte.into()),
+            _ => decoded.extend(["%", &digits.to_ascii_uppercase()]),
+        }
+        decoded.push_str(rest);
+    }
+    without_dots(decoded[1..].split('/')).map(Cow::Owned)
+}
+
+/// A normalised path as a lenient server may read it: with escaped and backward slashes as separators, and without
+/// empty segments and parameters. `None` if there is no difference.
+pub fn lenient(path: &str) -> Option<String> {
+    if !(path.bytes().any(|byte| b"%\\;".contains(&byte)) || path.contains("//")) {
+        return None;
+    }
+    let separated = path.replace("%2F", "/").replace("%5C", "/").replace("%3B", ";");
+    let segments = separated.split(['/', '\\']).filter_map(|segment| segment.split(';').next());
+    let read = without_dots(segments.filter(|segment| !segment.is_empty())).unwrap_or_else(|| "/".into());
+    (read != path).then_some(read)
+}
+
+fn without_dots<'a>(segments: impl Iterator<Item = &'a str>) -> Option<String> {
+    let (mut kept, mut is_folder) = (Vec::new(), false);
+    for segment in segments {
+        is_folder = matches!(segment, "." | "..");
+        match segment {
+            "." => {}
+            ".." => drop(kept.pop()?),
+            name => kept.push(name),
+        }
+    }
+    kept.extend(is_folder.then_some(""));
+    Some(format!("/{}", kept.join("/")))
+}

@@ -1,0 +1,106 @@
+//! Certificates of routes: by ACME from Pebble, from the cluster's root, and from a secret.
+
+use std::collections::BTreeSet;
+use std::net::{TcpListener, TcpStream};
+
+use anyhow::{Context, ensure};
+use skep_tests::pebble::Pebble;
+use skep_tests::{Lab, eventually};
+
+fn create(lab: &Lab, name: &str, flags: &str) {
+    lab.skep("m1", &format!("service create -d --name {name} {flags} skep/whoami:latest")).expect("it is created");
+}
+
+/// The serial number of the certificate that a node serves for a host, which curl has verified.
+fn serial(lab: &Lab, node: &str, host: &str, root: &std::path::Path) -> anyhow::Result<String> {
+    let text = lab.curl(node, &format!("-o /dev/null -w %{{certs}} --cacert {} https://{host}/", root.display()))?;
+    text.lines().find_map(|line| line.strip_prefix("Serial Number:")).map(str::to_owned).context("no serial number")
+}
+
+/// Waits until all these nodes serve one certificate.
+fn served(lab: &Lab, nodes: &[&str], host: &str, root: &std::path::Path) {
+    eventually(&format!("the nodes have one certificate for {host}"), || {
+        let serials: BTreeSet<_> = nodes.iter().map(|node| serial(lab, node, host, root)).collect::<Result<_, _>>()?;
+        ensure!(serials.len() == 1, "{serials:?}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_order_is_answered_by_a_worker_and_continued_by_the_next_leader() {
+    let lab = Lab::up(3, 1, &[]);
+    let Some(pebble) = Pebble::start(&lab, "w1", 86_400) else { return };
+    create(&lab, "shop", "--route shop.example.com --constraint node.role==worker");
+    served(&lab, &["m1", "m2", "m3", "w1"], "shop.example.com", &pebble.root());
+    assert_eq!((pebble.count("Added order"), pebble.count("Issued certificate")), (1, 1));
+
+    // The test stands between the authority and the worker, and kills the leader before it passes the challenge on.
+    let between = TcpListener::bind((lab.gateway(), 80)).expect("the port is free");
+    pebble.resolve("late.example.com", &lab.gateway());
+    create(&lab, "late", "--route late.example.com --constraint node.role==worker");
+    // Pebble validates three times.
+    let challenges = Vec::from_iter(between.incoming().take(3).flatten());
+    let nodes = lab.docker("m1", &["node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"]).expect("it lists");
+    let leader = nodes.lines().find_map(|line| line.strip_suffix(" Leader")).expect("there is a leader");
+    lab.lab(&["kill", leader]).expect("the leader dies");
+    for outer in challenges {
+        let inner = TcpStream::connect((lab.address("w1"), 80)).expect("the worker listens");
+        for (mut from, mut to) in
+            [(&outer, &inner), (&inner, &outer)].map(|(a, b)| (a.try_clone().unwrap(), b.try_clone().unwrap()))
+        {
+            std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+        }
+    }
+    let others = Vec::from_iter(["m1", "m2", "m3", "w1"].into_iter().filter(|node| *node != leader));
+    served(&lab, &others, "late.example.com", &pebble.root());
+    assert_eq!((pebble.count("Added order"), pebble.count("Issued certificate")), (2, 2));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_certificate_is_renewed_under_load_and_a_missing_one_is_explained() {
+    let lab = Lab::up(1, 1, &[]);
+    let Some(pebble) = Pebble::start(&lab, "w1", 75) else { return };
+    // Without port 80 only TLS-ALPN-01 can succeed.
+    lab.skep("m1", "gateway update --http-port 8080").expect("the port is free");
+    pebble.resolve("lost.example.com", &lab.gateway());
+    create(&lab, "shop", "--route shop.example.com --route lost.example.com");
+    served(&lab, &["m1", "w1"], "shop.example.com", &pebble.root());
+    eventually("the list and the doctor say why", || {
+        let doctor = lab.skep_command("m1", "doctor").output()?.stdout;
+        for text in [lab.skep("m1", "route ls")?, String::from_utf8(doctor)?] {
+            ensure!(text.contains("could not validate") && text.contains("lost.example.com resolves to"), "{text}");
+        }
+        Ok(())
+    });
+    let first = serial(&lab, "w1", "shop.example.com", &pebble.root()).expect("it is valid");
+    while serial(&lab, "w1", "shop.example.com", &pebble.root()).expect("no request fails") == first {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn local_names_get_the_clusters_certificate_and_a_secret_replaces_it() {
+    let lab = Lab::up(1, 1, &[]);
+    let root = lab.root("m1").join("root.pem");
+    std::fs::write(&root, lab.docker("m1", "swarm ca").expect("there is a root")).expect("the directory is ours");
+    create(&lab, "shop", "--route shop.test");
+    served(&lab, &["m1", "w1"], "shop.test", &root);
+    let trusting = format!("--cacert {}", root.display());
+    let answer = lab.curl("w1", &format!("{trusting} -L -w %{{http_version}} http://shop.test/")).expect("it answers");
+    assert!(answer.contains("x-forwarded-proto: https") && answer.ends_with('2'), "{answer}");
+
+    let own = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).expect("a key can be made");
+    lab.docker_with_input("m1", "secret create half -", &own.cert.pem()).expect("it is created");
+    let refusal = lab.docker("m1", "service update -d --label-add skep.route.tls=half shop").expect_err("no key");
+    assert!(refusal.to_string().contains("no private key"), "{refusal}");
+    let (both, tasks) = (own.cert.pem() + &own.signing_key.serialize_pem(), lab.running("m1", "shop"));
+    lab.docker_with_input("m1", "secret create whole -", &both).expect("it is created");
+    lab.docker("m1", "service update -d --label-add skep.route.tls=whole shop").expect("it is valid");
+    std::fs::write(&root, own.cert.pem()).expect("the directory is ours");
+    served(&lab, &["m1", "w1"], "shop.test", &root);
+    assert_eq!(lab.running("m1", "shop"), tasks, "a change of a route replaces no task");
+    assert!(lab.docker("m1", "secret rm whole").expect_err("it is in use").to_string().contains("shop"));
+}
