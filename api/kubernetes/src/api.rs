@@ -22,7 +22,7 @@ use crate::view::node::VERSION;
 use crate::view::{Key, World};
 use crate::watch::{self, Feeds, History, Shared, computed};
 use crate::write::{self, Answer};
-use crate::{access, discovery, metrics, review, stream, table};
+use crate::{access, autoscale_v1, discovery, metrics, review, stream, table};
 
 /// Maximum number of warnings in an answer, for the object and for parameters.
 const MAX_WARNINGS: usize = 20;
@@ -139,10 +139,13 @@ impl Api {
                 metrics::answer(&self.backend, &*control, &path, &selector).await?
             }
             _ => {
+                let earlier_spec = autoscale_v1::upgrade(call).await?;
                 let target = Target::read(&call.path).ok_or_else(Refusal::no_path)?;
                 let verb = target.verb(&call.method)?;
                 review::authorize(&call.user, verb, &target)?;
-                return self.of_objects(call, verb, &target, credential).await;
+                let response = self.of_objects(call, verb, &target, credential).await?;
+                let Some(spec) = earlier_spec else { return Ok(response) };
+                return Ok(autoscale_v1::downgrade(response, spec).await);
             }
         };
         Ok(json_response(StatusCode::OK, &document))

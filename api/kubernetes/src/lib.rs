@@ -9,6 +9,7 @@
 
 pub mod access;
 mod api;
+mod autoscale_v1;
 mod discovery;
 #[cfg(test)]
 mod fake;
