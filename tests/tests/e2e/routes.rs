@@ -8,7 +8,9 @@ use skep_tests::{Lab, Programs, eventually, host, images};
 /// The processes of a node's gateway.
 fn gateways(lab: &Lab, node: &str) -> Vec<u64> {
     let wanted = format!("gateway\0serve\0--dir\0{}\0", lab.daemon_root(node).join("gateway").display());
-    let pids = std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let pids = std::fs::read_dir("/proc")
+        .expect("it is mounted")
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter(|pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(&wanted)))
         .collect()
 }
