@@ -2,6 +2,7 @@
 //! a zero byte.
 
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, bail};
@@ -32,12 +33,22 @@ impl Chromium {
     /// # Errors
     /// When it does not start.
     pub fn start() -> anyhow::Result<Option<Self>> {
+        Self::start_in(Path::new("/proc/self/ns/net"))
+    }
+
+    /// The same in a network namespace. Chromium aborts its requests whenever a link or an address changes in its own, as
+    /// on the host while other labs come and go.
+    ///
+    /// # Errors
+    /// When it does not start.
+    pub fn start_in(netns: &Path) -> anyhow::Result<Option<Self>> {
         let version = Command::new("chromium").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
         if !version.is_ok_and(|status| status.success()) {
             return Ok(None);
         }
         let profile = tempfile::tempdir()?;
-        let mut command = Command::new("sh");
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", netns.display())).arg("sh");
         command.args(["-c", START, "sh"]).arg(profile.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn()?;
         let input = process.stdin.take().context("the input is a pipe")?;

@@ -125,9 +125,6 @@ cat >/dev/null
 #[test]
 #[ignore = "needs root"]
 fn chromium_loads_a_page_over_http2_and_opens_a_websocket() {
-    let Some(mut browser) = Chromium::start().expect("it starts") else {
-        return skep_test_support::missing::left_out("Chromium");
-    };
     let lab = Lab::up(1, 0, &[]);
     images::load_busybox(&lab);
     lab.create_config("m1", "server", WEBSOCKET.as_bytes()).expect("it is created");
@@ -135,6 +132,9 @@ fn chromium_loads_a_page_over_http2_and_opens_a_websocket() {
     lab.skep("m1", &format!("service create -d --init --config server --route {address} {server}")).expect("created");
     wait_for_answers(&lab, &format!("-k https://{address}/"));
 
+    let Some(mut browser) = Chromium::start_in(&lab.root("m1").join("../netns/m1")).expect("it starts") else {
+        return skep_test_support::missing::left_out("Chromium");
+    };
     browser.open(&format!("http://{address}/")).expect("it opens");
     let page = browser
         .evaluate("document.body.innerText + ' ' + performance.getEntriesByType('navigation')[0].nextHopProtocol");
