@@ -29,6 +29,8 @@ pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
     let builder =
         ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions()?;
     let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(Certificates(Arc::clone(gateway))));
+    // Scanners ask for an order of the server's, although all suites are strong.
+    config.ignore_client_order = true;
     config.alpn_protocols = [b"h2".as_slice(), b"http/1.1", b"http/1.0", ACME].map(<[u8]>::to_vec).into();
     config.ticketer = Ticketer::new()?;
     Ok(Arc::new(config).into())
