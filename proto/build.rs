@@ -7,7 +7,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 /// Messages with secrets. Their `Debug` is implemented in `src/wire.rs`, so that no log can contain the secrets.
-const SECRET_MESSAGES: [&str; 6] = [
+const SECRET_MESSAGES: [&str; 7] = [
+    ".skep.session.Values",
     ".skep.objects.Confidential",
     ".skep.objects.RootCa",
     ".skep.objects.JoinTokens",

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
+use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::service::PortConfig;
 use skep_proto::model::session::{AssignedSpec, AssignedTask};
 use skep_proto::model::transfer::TaskImage;
@@ -84,18 +85,21 @@ pub struct Running {
     pub unready: bool,
     /// Some containers start later. This process must have prepared the task by then.
     pub unfinished: bool,
+    /// Only for a pod with details.
+    pub progress: Option<Progress>,
 }
 
 impl Running {
     /// The part whose changes [`Executor::wait`] returns.
     pub fn seen(&self) -> Seen {
-        Seen { health: self.health, unready: self.unready }
+        Seen { health: self.health, unready: self.unready, progress: self.progress.clone() }
     }
 }
 
 /// The part of [`Running`] that changes while the containers run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Seen {
+    pub progress: Option<Progress>,
     /// See [`Running::health`].
     pub health: Option<HealthStatus>,
     /// See [`Running::unready`].

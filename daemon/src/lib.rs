@@ -121,7 +121,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let router = api::timed(router, backend.requests.clone());
     let stop = CancellationToken::new();
     let mut servers = JoinSet::new();
-    servers.spawn(serve_kubernetes(&config, backend, swarm.clone(), stop.clone()));
+    servers.spawn(serve_kubernetes(&config, backend, (swarm.clone(), services.clone()), stop.clone()));
     let engine = (services.engine.clone(), stop.clone());
     servers.spawn(async move {
         engine.0.run(engine.1).await;
@@ -180,11 +180,20 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
 fn serve_kubernetes(
     config: &Config,
     backend: Backend,
-    swarm: Arc<NodeSwarm>,
+    (swarm, services): (Arc<NodeSwarm>, Arc<NodeServices>),
     stop: CancellationToken,
 ) -> impl Future<Output = std::io::Result<()>> + use<> {
     let api = kubernetes::Api::new(backend, env!("CARGO_PKG_VERSION"));
-    let settings = kubernetes::Settings { listen: config.kubernetes, tls: Arc::new(move || swarm.user_tls()) };
+    let cluster: Arc<dyn Swarm> = swarm.clone();
+    let for_pods = api::ClusterCertificate::with_names(cluster.clone(), move || {
+        cluster.control().map(|control| kubernetes::access::names_for_pods(control.state())).unwrap_or_default()
+    });
+    let settings = kubernetes::Settings {
+        listen: config.kubernetes,
+        tls: Arc::new(move || swarm.user_tls()),
+        mesh: Arc::new(move || services.network.layer().mesh_address()),
+        pod_tls: Arc::new(move || for_pods.current().ok()),
+    };
     async move {
         api.run(settings, stop).await;
         Ok(())

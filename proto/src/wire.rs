@@ -27,6 +27,7 @@ macro_rules! hide_in_debug {
 }
 
 hide_in_debug!(
+    session::Values,
     objects::Confidential,
     objects::RootCa,
     objects::JoinTokens,

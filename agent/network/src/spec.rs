@@ -411,7 +411,15 @@ pub fn resolv_conf(dns: &Resolver, node: &str) -> String {
         lines.next_back().into_iter().flat_map(str::split_whitespace).collect()
     };
     let asked = |words: &'_ [String]| words.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
-    let search = if dns.search.is_empty() { of_node("search").join(" ") } else { asked(&dns.search) };
+    let search = match dns.search.last() {
+        None => of_node("search").join(" "),
+        // A pod searches the domains of its cluster, then those of its node.
+        Some(last) if last == "cluster.local" => {
+            let own = dns.search.iter().map(String::as_str);
+            own.chain(of_node("search").into_iter().filter(|domain| *domain != ".")).collect::<Vec<_>>().join(" ")
+        }
+        Some(_) => asked(&dns.search),
+    };
     let mut options = if dns.options.is_empty() { of_node("options").join(" ") } else { asked(&dns.options) };
     // So that a resolver tries a name without dots unchanged first, as Docker's embedded server requires.
     if !options.split(' ').any(|option| option.starts_with("ndots:")) {

@@ -8,6 +8,7 @@ use skep_engine::volumes::{NewVolume, Volumes};
 use skep_proto::labels::PINNED_LABEL;
 use skep_proto::model::container::{ANONYMOUS_VOLUME as ANONYMOUS, ContainerSpec, Mount, MountKind};
 use skep_proto::model::engine::{ImageConfig, ResolvedMount};
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::{ContainerId, Labels};
 use skep_proto::path::clean_absolute;
 
@@ -32,7 +33,7 @@ pub async fn resolve(
     for mount in &wanted {
         let one = match mount.kind {
             MountKind::Bind => bind(mount).await,
-            MountKind::Volume => volume(volumes, container, mount, driver).await,
+            MountKind::Volume => volume(volumes, container, mount, (driver, PodDetails::of(spec).is_some())).await,
             MountKind::Tmpfs => Ok(show(mount, "tmpfs", String::new(), PathBuf::new(), String::new())),
         };
         match one {
@@ -132,7 +133,7 @@ async fn volume(
     volumes: &Volumes,
     container: ContainerId,
     mount: &Mount,
-    default_driver: &str,
+    (default_driver, is_pod): (&str, bool),
 ) -> Result<ResolvedMount, RunError> {
     let options = mount.volume.clone().unwrap_or_default();
     if !Path::new(&options.subpath).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
@@ -151,9 +152,11 @@ async fn volume(
     if options.pinned {
         new.labels.entry(PINNED_LABEL.to_owned()).or_default();
     }
+    // A new claim is open to every user, as with k3s.
+    let is_open = options.scratch || (is_pod && options.pinned && volumes.get(&new.name).is_err());
     let name = volumes.create(new).await?.name;
     let root = match volumes.mount(&name).await {
-        Ok(root) => grant_write(&root, options.scratch, options.gid).await.map(|()| root).map_err(RunError::Invalid),
+        Ok(root) => grant_write(&root, is_open, options.gid).await.map(|()| root).map_err(RunError::Invalid),
         Err(error) => Err(error.into()),
     };
     let source = match root {
@@ -172,8 +175,7 @@ async fn volume(
     }
 }
 
-/// Makes the root of a volume writable: for everybody in a volume that lives as long as a task, and for a group that
-/// the mount names.
+/// Makes the root of a volume writable: for everybody, and for a group that the mount names.
 async fn grant_write(root: &Path, everybody: bool, group: Option<u32>) -> Result<(), String> {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     if !everybody && group.is_none() {

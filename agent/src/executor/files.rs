@@ -7,7 +7,7 @@ use skep_proto::model::session::{FileContent, FileId};
 use tokio::sync::watch;
 
 /// The contents that the managers sent; `None` for a secret or config that they no longer have.
-type Sent = Arc<BTreeMap<FileId, Option<FileContent>>>;
+pub type Sent = Arc<BTreeMap<FileId, Option<FileContent>>>;
 
 /// Cheap to clone; all clones share the contents. `Debug` does not print them.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +25,20 @@ impl Files {
         });
     }
 
+    /// The present contents, and their changes.
+    pub fn subscribe(&self) -> watch::Receiver<Sent> {
+        self.0.subscribe()
+    }
+
+    /// Waits until all of these have arrived, or are known to be missing.
+    pub async fn arrived(&self, ids: &[FileId]) -> Sent {
+        let mut sent = self.0.subscribe();
+        let Ok(sent) = sent.wait_for(|sent| ids.iter().all(|id| sent.contains_key(id))).await else {
+            unreachable!("self holds the sender");
+        };
+        sent.clone()
+    }
+
     /// Waits until all of these have arrived: after a restart tasks are known before the first session.
     ///
     /// # Errors
@@ -33,10 +47,7 @@ impl Files {
     /// # Cancel safety
     /// Safe.
     pub async fn get(&self, ids: &[FileId]) -> Result<Contents, FileId> {
-        let mut sent = self.0.subscribe();
-        let Ok(sent) = sent.wait_for(|sent| ids.iter().all(|id| sent.contains_key(id))).await else {
-            unreachable!("self holds the sender");
-        };
+        let sent = self.arrived(ids).await;
         ids.iter().map(|id| sent.get(id).cloned().flatten().map(|content| (*id, content)).ok_or(*id)).collect()
     }
 }

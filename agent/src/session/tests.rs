@@ -371,6 +371,7 @@ async fn the_network_gets_the_latest_view_after_bursts_failures_and_restarts() {
             data_path: Vec::new(),
             wireguard: None,
             ipv4_only: false,
+            serves_api: false,
         };
         let index = world.managers.inner().index;
         let set =

@@ -167,7 +167,7 @@ impl AssignmentSet {
         self.files = Arc::default();
         self.volumes = Some(Arc::default());
         self.gateway = Some(GatewayOrders::default());
-        let view = [Table::Peers, Table::Networks, Table::Services, Table::Endpoints];
+        let view = [Table::Peers, Table::Networks, Table::Services, Table::Endpoints, Table::Namespaces];
         writes.extend(view.map(Write::Clear));
         writes.push(Write::Clear(Table::Tasks));
         for (id, entry) in &mut self.tasks {
@@ -227,6 +227,14 @@ impl AssignmentSet {
             AssignmentChange::RemoveEndpoint(id) => {
                 writes.push(Write::delete(Table::Endpoints, id.0));
                 Arc::make_mut(&mut self.view).endpoints.remove(&id);
+            }
+            AssignmentChange::PutNamespace(namespace) => {
+                writes.push(Write::namespace(&namespace));
+                Arc::make_mut(&mut self.view).namespaces.insert(namespace.name.clone(), namespace);
+            }
+            AssignmentChange::RemoveNamespace(name) => {
+                Arc::make_mut(&mut self.view).namespaces.remove(&name);
+                writes.push(Write::Delete { table: Table::Namespaces, key: name.into() });
             }
             AssignmentChange::PutFile(AssignedFile { id, content }) => {
                 Arc::make_mut(&mut self.files).insert(id, content);

@@ -1,10 +1,12 @@
 //! Reads the file at the start.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableError};
 use skep_proto::convert::{WireForm, decode};
 use skep_proto::model::TaskId;
+use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::{AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
 use skep_proto::model::view::{EndpointView, NetworkView, OverlayNetwork, Peer, ServiceView};
 use tracing::error;
@@ -44,7 +46,9 @@ pub(super) fn load(database: &Database) -> Result<Loaded, redb::Error> {
         .collect();
     let statuses =
         reader.flagged::<StatusReport>(Table::Statuses)?.into_iter().map(|(_, report)| (report.task, report)).collect();
+    let namespaces = reader.values::<Namespace>(Table::Namespaces)?;
     let view = NetworkView {
+        namespaces: namespaces.into_iter().map(|namespace| (namespace.name.clone(), Arc::new(namespace))).collect(),
         infra: text(database, INFRA)?.and_then(|range| range.parse().ok()),
         peers: reader.values::<Peer>(Table::Peers)?.into_iter().map(|peer| (peer.node, peer)).collect(),
         networks: reader.values::<OverlayNetwork>(Table::Networks)?.into_iter().map(|n| (n.id, n)).collect(),

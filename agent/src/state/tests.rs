@@ -32,6 +32,7 @@ fn peer(id: u128) -> AssignmentChange {
         data_path: vec![address(1).ip()],
         wireguard: None,
         ipv4_only: false,
+        serves_api: false,
     })
 }
 

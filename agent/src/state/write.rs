@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ipnet::IpNet;
 use redb::{Database, ReadableTable};
 use skep_proto::convert::{WireForm, encode};
+use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::{AssignedSpec, AssignedTask, ManagerPeer, SpecKey, StatusReport};
 use skep_proto::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use skep_proto::model::{TaskId, TaskState};
@@ -29,6 +30,8 @@ pub enum Table {
     Services,
     /// Tasks that receive traffic.
     Endpoints,
+    /// Of Kubernetes, by name.
+    Namespaces,
 }
 
 impl Table {
@@ -43,6 +46,7 @@ impl Table {
             Self::Networks => "networks",
             Self::Services => "services",
             Self::Endpoints => "endpoints",
+            Self::Namespaces => "namespaces",
         })
     }
 }
@@ -115,6 +119,10 @@ impl Write {
 
     pub fn endpoint(endpoint: &EndpointView) -> Self {
         Self::Put { table: Table::Endpoints, key: id(endpoint.task.0), value: encode(endpoint) }
+    }
+
+    pub fn namespace(namespace: &Namespace) -> Self {
+        Self::Put { table: Table::Namespaces, key: namespace.name.clone().into(), value: encode(namespace) }
     }
 
     pub fn delete(table: Table, key: u128) -> Self {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::model::Clock;
+use skep_proto::model::HealthStatus;
 use skep_proto::model::session::{StatusReport, TaskVitals};
 use skep_proto::model::{NodeId, TaskState, TaskStatus};
 use tokio::sync::watch;
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::step::{self, Goal, Outcome, Situation, Step};
+use crate::executor::Running;
 use crate::executor::{Containers, Executor, ExecutorError, Seen, TaskUnit};
 use crate::reports::Reports;
 use crate::state::StateError;
@@ -168,7 +170,11 @@ impl Worker {
         match self.deps.executor.start(&self.unit).await {
             Ok(running) => {
                 self.retry = Retry::default();
+                let is_starting = running.progress.is_some() && running.health == Some(HealthStatus::Starting);
                 self.observed(Containers::Running(running));
+                if is_starting {
+                    self.publish();
+                }
             }
             Err(error) => self.failed(error).await,
         }
@@ -180,15 +186,16 @@ impl Worker {
             Containers::Absent | Containers::Created | Containers::Ended(_) => Seen::default(),
         };
         let result = tokio::select! {
-            result = self.deps.executor.wait(&self.unit, seen) => result,
+            result = self.deps.executor.wait(&self.unit, seen.clone()) => result,
             () = unwanted(&mut self.goal) => return,
         };
         match result {
             Ok(containers) => {
                 self.retry = Retry::default();
-                let is_changed = matches!(&containers, Containers::Running(running) if running.unready != seen.unready);
+                let is_changed = matches!(&containers, Containers::Running(running) if running.progress != seen.progress
+                    || (running.unready != seen.unready && self.situation.reached == TaskState::Running));
                 self.observed(containers);
-                if is_changed && self.situation.reached == TaskState::Running {
+                if is_changed {
                     self.publish();
                 }
             }
@@ -314,9 +321,15 @@ impl Worker {
             Containers::Absent | Containers::Created | Containers::Ended(_) => (0, None, false),
         };
         let exists = self.situation.containers != Containers::Absent;
+        let mut status = self.status.clone();
+        if let Containers::Running(Running { progress: Some(progress), .. }) = &self.situation.containers
+            && !status.state.is_terminal()
+        {
+            status.message = progress.to_string();
+        }
         StatusReport {
             task: self.unit.task.id,
-            status: self.status.clone(),
+            status,
             vitals: TaskVitals { pid, container: exists.then(|| self.unit.container_id(0)), health: String::new() },
             mesh,
             unready,

@@ -68,6 +68,8 @@ pub trait RemoteEngines: RemoteImages {
         streams: [bool; 3],
     ) -> Result<Attached, RemoteError>;
 
+    async fn is_running(&self, node: NodeId, container: ContainerId) -> Result<bool, RemoteError>;
+
     async fn resize(&self, node: NodeId, terminal: &Terminal, size: TerminalSize) -> Result<(), RemoteError>;
 
     /// Connects to a TCP port of a container on its loopback address.

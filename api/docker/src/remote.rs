@@ -191,6 +191,11 @@ impl RemoteEngines for HttpEngines {
         Ok(attached(self.upgrade(node, path, None).await?, tty))
     }
 
+    async fn is_running(&self, node: NodeId, container: ContainerId) -> Result<bool, RemoteError> {
+        let request = Request::get(format!("/containers/{container}/json"));
+        Ok(read::<Value>(self.call(node, request, None).await?).await?["State"]["Running"] == true)
+    }
+
     async fn resize(&self, node: NodeId, terminal: &Terminal, size: TerminalSize) -> Result<(), RemoteError> {
         let owner = match terminal {
             Terminal::Container(id) => format!("/containers/{id}"),

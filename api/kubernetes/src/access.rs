@@ -1,7 +1,9 @@
 //! `POST /skep/kubeconfig`, beside the Docker API on the daemon's local socket: turns the Kubernetes API on, and makes a
 //! token for it.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -13,13 +15,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skep_backend::ControlPlane;
 use skep_backend::control::ControlError;
+use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_operations::access::create_token;
+use skep_proto::model::kube::namespace::{API_NAMES, api_address};
 use skep_proto::model::role::Role;
 use skep_proto::model::{NodeState, Version};
 use tokio::net::TcpStream;
 
 use crate::serve::record;
+use crate::view::World;
 use crate::view::meta::dns_label;
 use crate::write::random_suffix;
 
@@ -61,6 +66,12 @@ pub struct Access {
 struct Local {
     backend: Backend,
     listen: SocketAddr,
+}
+
+/// The names and the address by which pods reach the API.
+pub fn names_for_pods(state: Arc<dyn ClusterState>) -> BTreeSet<String> {
+    let address = World(state).pod_subnet().and_then(api_address).map(|address| address.to_string());
+    API_NAMES.into_iter().chain(["kubernetes"]).map(str::to_owned).chain(address).collect()
 }
 
 /// The route for the daemon's local socket.
@@ -162,7 +173,7 @@ impl Local {
             .filter(|node| node.manager.is_some() && node.state != NodeState::Down)
             .collect();
         managers.sort_by_key(|node| (Some(node.id) != own, node.description.hostname.clone()));
-        let server = |node: &std::sync::Arc<skep_proto::model::Node>| {
+        let server = |node: &Arc<skep_proto::model::Node>| {
             let ip = if Some(node.id) == own && !self.listen.ip().is_unspecified() {
                 self.listen.ip()
             } else {

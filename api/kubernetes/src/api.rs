@@ -9,11 +9,13 @@ use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_operations::access::{Credential, Token, find_token, is_token};
+use skep_proto::model::kube::token::{Claims, ISSUER};
 use skep_proto::model::role::Role;
 use skep_proto::platform::host_architecture;
 
 use crate::list::{List, Parts};
 use crate::options::{ReadOptions, Wanted, WatchOptions};
+use crate::rbac::Account;
 use crate::refusal::{self, Refusal};
 use crate::request::{Call, Form, Target, Verb};
 use crate::schema::openapi;
@@ -68,11 +70,11 @@ impl Api {
         let header = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let token = header.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().trim().to_owned();
         // Authenticate before reading the rest of the request.
-        let (user, credential) = match self.user(&token).await {
+        let (user, account, credential) = match self.user(&token).await {
             Ok(found) => found,
             Err(refusal) => return refusal.response(),
         };
-        let mut call = Call::new(user, request);
+        let mut call = Call { account, ..Call::new(user, request) };
         tracing::debug!(user = call.user.name, method = %call.method, path = call.path, "a request to the Kubernetes API");
         let mut response = self.answer(&mut call, &credential).await.unwrap_or_else(|refusal| refusal.response());
         if response.status().is_success() {
@@ -86,21 +88,33 @@ impl Api {
     }
 
     /// The token, and what ends its streams: its removal, its expiry, or that the API is turned off.
-    async fn user(&self, token: &str) -> Result<(Token, Credential), Refusal> {
+    async fn user(&self, token: &str) -> Result<(Token, Option<Account>, Credential), Refusal> {
         let unauthorized = || Refusal::new(401, "Unauthorized", "Unauthorized");
-        if !is_token(token) {
+        if token.is_empty() {
             return Err(unauthorized());
         }
         let (control, now) = (self.backend.control()?, (self.backend.clock)());
         let find = |state: &dyn ClusterState| {
+            if !is_token(token) {
+                let (account, claims, task) = Account::of_token(state, token, now)?;
+                let user = Token { name: account.user(), role: Role::Admin, created: now, expires: None };
+                let credential = Credential::new(&self.backend, state, &[access::RECORD], None);
+                let credential = credential.and(&self.backend, move |state| Account::of_task(state, task).is_some());
+                return claims.aud.iter().any(|one| one == ISSUER).then_some((user, Some(account), credential));
+            }
             let user = find_token(state, token, now)?;
             let credential = Credential::new(&self.backend, state, &[&user.path(), access::RECORD], user.expires);
-            Some((user, credential))
+            Some((user, None, credential))
         };
         if let Some(found) = find(&*control.state()) {
             return Ok(found);
         }
-        // Another manager may have just created the token.
+        let is_signed =
+            || control.state().cluster().is_some_and(|cluster| Claims::verify(token, &cluster, now).is_some());
+        if !is_token(token) && !is_signed() {
+            return Err(unauthorized());
+        }
+        // Another manager may have just created the token, or the task.
         find(&*control.current_state().await?).ok_or_else(unauthorized)
     }
 
@@ -118,6 +132,7 @@ impl Api {
             ["api", version] => known(discovery::list("", version))?,
             ["apis", group] => known(discovery::group(group))?,
             ["apis", group, version] => known(discovery::list(group, version))?,
+            ["openapi", "v2"] => return Ok(empty_openapi_v2()),
             ["openapi", "v3"] => openapi::index(),
             ["openapi", "v3", rest @ ..] => {
                 // The index puts it into addresses, for caches.
@@ -129,20 +144,30 @@ impl Api {
                 }
             }
             ["apis", "authentication.k8s.io" | "authorization.k8s.io", _, plural] => {
-                let (plural, user) = ((*plural).to_owned(), call.user.clone());
-                let review = review::answer(&plural, &user, call.object().await?)?;
+                let (world, review) = (World(self.backend.control()?.current_state().await?), call.object().await?);
+                let review = review::answer(&world, plural, call, review, (self.backend.clock)())?;
                 return Ok(json_response(StatusCode::CREATED, &review));
             }
             ["apis", "metrics.k8s.io", _, rest @ ..] => {
                 let control = self.backend.control()?;
                 let (path, selector) = (rest.join("/"), call.query.selector(None)?);
+                if let Some(account) = &call.account {
+                    account.authorize(&World(control.current_state().await?), &review::of_metrics(rest))?;
+                }
                 metrics::answer(&self.backend, &*control, &path, &selector).await?
             }
             _ => {
                 let earlier_spec = autoscale_v1::upgrade(call).await?;
                 let target = Target::read(&call.path).ok_or_else(Refusal::no_path)?;
                 let verb = target.verb(&call.method)?;
-                review::authorize(&call.user, verb, &target)?;
+                if let Some(account) = call.account.clone() {
+                    let (world, resource) = (World(self.backend.control()?.current_state().await?), target.resource());
+                    let watches = verb == Verb::Get && call.query.is_true("watch");
+                    let only = call.query.text("fieldSelector");
+                    account.authorize(&world, &review::of_objects(verb, &target, &resource, (watches, &only)))?;
+                } else {
+                    review::authorize(&call.user, verb, &target)?;
+                }
                 let response = self.of_objects(call, verb, &target, credential).await?;
                 let Some(spec) = earlier_spec else { return Ok(response) };
                 return Ok(autoscale_v1::downgrade(response, spec).await);
@@ -251,6 +276,15 @@ impl Api {
         let state = self.history.at(index.parse().map_err(|_| invalid())?);
         Ok((state.ok_or_else(Refusal::expired)?, Some((namespace.to_owned(), name.to_owned()))))
     }
+}
+
+/// kubectl asks for this document, as protobuf, before it sends a `List`. Without definitions it leaves the validation to
+/// the server.
+fn empty_openapi_v2() -> Response<Body> {
+    let mut response = Response::new(Body::from(&b"\x0a\x032.0"[..]));
+    let kind = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
 }
 
 /// The aggregated form has a media type of its own.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::kinds::{ANSWERED, Class, KINDS, api_version};
+use crate::kinds::{ANSWERED, KINDS, api_version};
 
 const ALL: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 /// Kinds that `kubectl get all` shows.
@@ -119,8 +119,7 @@ pub fn rules(is_admin: bool) -> Value {
     if is_admin {
         return json!([{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]);
     }
-    let shown =
-        KINDS.iter().filter(|kind| crate::view::hidden::is_visible(kind) && !matches!(kind.class, Class::Refused(_)));
+    let shown = KINDS.iter().filter(|kind| crate::view::hidden::is_visible(kind));
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for kind in shown {
         let resources = groups.entry(kind.group).or_default();

@@ -7,6 +7,8 @@ use serde_json::Value;
 use skep_backend::stacks::Draft;
 use skep_backend::state::{ClusterState, TaskCounts};
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::kube::namespace::POD_NETWORK;
+use skep_proto::model::network::{IpamConfig, NetworkSpec};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{Endpoint, VirtualIp};
 use skep_proto::model::task::PodRestart;
@@ -35,6 +37,15 @@ pub struct Fake {
 impl Fake {
     pub fn world(&self) -> World {
         World(Arc::new(self.clone()))
+    }
+
+    /// Without it the cluster is like one with nodes of an earlier release.
+    pub fn add_pod_network(&mut self) {
+        let (subnet, range) = ("10.42.0.0/15".parse().ok(), "10.42.0.0/16".parse().ok());
+        let mut spec =
+            NetworkSpec { ipam: vec![IpamConfig { subnet, range, ..Default::default() }], ..Default::default() };
+        spec.annotations.name = POD_NETWORK.into();
+        self.apply(Step::CreateNetwork(spec));
     }
 
     fn meta(&mut self) -> Meta {

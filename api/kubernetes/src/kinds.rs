@@ -11,8 +11,6 @@ pub enum Class {
     Computed,
     /// Stored without an effect. The text says why.
     Kept(&'static str),
-    /// Refused. The text says what to do instead.
-    Refused(&'static str),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -48,7 +46,14 @@ impl Kind {
         self.is_workload()
             || matches!(
                 self.kind,
-                "Service" | "ConfigMap" | "Secret" | "PersistentVolumeClaim" | "Ingress" | "HorizontalPodAutoscaler"
+                "Service"
+                    | "ConfigMap"
+                    | "Secret"
+                    | "PersistentVolumeClaim"
+                    | "Ingress"
+                    | "HorizontalPodAutoscaler"
+                    | "NetworkPolicy"
+                    | "ServiceAccount"
             )
     }
 
@@ -59,7 +64,6 @@ impl Kind {
 
 const NAMESPACED: bool = true;
 const GLOBAL: bool = false;
-const NO_ASKING: &str = "tasks have no account, and whoever has an admin's or viewer's kubeconfig has that role";
 
 #[allow(clippy::too_many_arguments, reason = "a row of the table")]
 const fn row(
@@ -87,7 +91,7 @@ pub static KINDS: &[Kind] = &[
         NAMESPACED,
         Class::Workload,
         &["po"],
-        &["status", "log", "exec", "attach", "portforward", "eviction"],
+        &["status", "log", "exec", "attach", "portforward", "eviction", "ephemeralcontainers"],
     ),
     row("", "v1", "services", "Service", NAMESPACED, Class::Stored, &["svc"], &["status"]),
     row("", "v1", "configmaps", "ConfigMap", NAMESPACED, Class::Stored, &["cm"], &[]),
@@ -105,7 +109,7 @@ pub static KINDS: &[Kind] = &[
     ),
     row("", "v1", "events", "Event", NAMESPACED, Class::Computed, &["ev"], &[]),
     row("", "v1", "endpoints", "Endpoints", NAMESPACED, Class::Computed, &["ep"], &[]),
-    row("", "v1", "serviceaccounts", "ServiceAccount", NAMESPACED, Class::Kept(NO_ASKING), &["sa"], &[]),
+    row("", "v1", "serviceaccounts", "ServiceAccount", NAMESPACED, Class::Stored, &["sa"], &[]),
     row(
         "",
         "v1",
@@ -126,16 +130,7 @@ pub static KINDS: &[Kind] = &[
         &["limits"],
         &[],
     ),
-    row(
-        "",
-        "v1",
-        "persistentvolumes",
-        "PersistentVolume",
-        GLOBAL,
-        Class::Refused("volumes are made by the node that needs them: use hostPath for an existing path"),
-        &["pv"],
-        &["status"],
-    ),
+    row("", "v1", "persistentvolumes", "PersistentVolume", GLOBAL, Class::Stored, &["pv"], &["status"]),
     row("apps", "v1", "deployments", "Deployment", NAMESPACED, Class::Workload, &["deploy"], &["status", "scale"]),
     row("apps", "v1", "replicasets", "ReplicaSet", NAMESPACED, Class::Workload, &["rs"], &["status", "scale"]),
     row("apps", "v1", "statefulsets", "StatefulSet", NAMESPACED, Class::Workload, &["sts"], &["status", "scale"]),
@@ -166,25 +161,14 @@ pub static KINDS: &[Kind] = &[
         &[],
         &[],
     ),
-    row(
-        "networking.k8s.io",
-        "v1",
-        "networkpolicies",
-        "NetworkPolicy",
-        NAMESPACED,
-        Class::Refused(
-            "put services that may reach each other into a namespace of their own: other services cannot reach its network",
-        ),
-        &["netpol"],
-        &[],
-    ),
+    row("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy", NAMESPACED, Class::Stored, &["netpol"], &[]),
     row(
         "policy",
         "v1",
         "poddisruptionbudgets",
         "PodDisruptionBudget",
         NAMESPACED,
-        Class::Kept("the strategy of the workload decides how many pods stop at a time"),
+        Class::Stored,
         &["pdb"],
         &["status"],
     ),
@@ -194,13 +178,13 @@ pub static KINDS: &[Kind] = &[
         "clusterrolebindings",
         "ClusterRoleBinding",
         GLOBAL,
-        Class::Kept(NO_ASKING),
+        Class::Stored,
         &[],
         &[],
     ),
-    row("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole", GLOBAL, Class::Kept(NO_ASKING), &[], &[]),
-    row("rbac.authorization.k8s.io", "v1", "rolebindings", "RoleBinding", NAMESPACED, Class::Kept(NO_ASKING), &[], &[]),
-    row("rbac.authorization.k8s.io", "v1", "roles", "Role", NAMESPACED, Class::Kept(NO_ASKING), &[], &[]),
+    row("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole", GLOBAL, Class::Stored, &[], &[]),
+    row("rbac.authorization.k8s.io", "v1", "rolebindings", "RoleBinding", NAMESPACED, Class::Stored, &[], &[]),
+    row("rbac.authorization.k8s.io", "v1", "roles", "Role", NAMESPACED, Class::Stored, &[], &[]),
     row(
         "scheduling.k8s.io",
         "v1",
@@ -243,6 +227,8 @@ const fn metrics(plural: &'static str, kind: &'static str, namespaced: bool) -> 
 
 pub const ANSWERED: &[Answered] = &[
     review("authentication.k8s.io", "selfsubjectreviews", "SelfSubjectReview"),
+    review("authentication.k8s.io", "tokenreviews", "TokenReview"),
+    review("authorization.k8s.io", "subjectaccessreviews", "SubjectAccessReview"),
     review("authorization.k8s.io", "selfsubjectaccessreviews", "SelfSubjectAccessReview"),
     review("authorization.k8s.io", "selfsubjectrulesreviews", "SelfSubjectRulesReview"),
     metrics("nodes", "NodeMetrics", GLOBAL),

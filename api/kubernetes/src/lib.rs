@@ -20,6 +20,7 @@ mod metrics;
 mod options;
 mod patch;
 mod planner;
+mod rbac;
 mod refusal;
 mod request;
 mod review;

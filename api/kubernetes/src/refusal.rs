@@ -17,13 +17,11 @@ pub struct Refusal {
     pub reason: &'static str,
     pub message: String,
     pub details: Value,
-    /// Whether the message is a warning as well, for clients that replace it by one of their own.
-    pub warns: bool,
 }
 
 impl Refusal {
     pub fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { code, reason, message: message.into(), details: json!({}), warns: false }
+        Self { code, reason, message: message.into(), details: json!({}) }
     }
 
     pub fn bad(message: impl Into<String>) -> Self {
@@ -107,9 +105,6 @@ impl Refusal {
         let mut response = Response::new(Body::from(self.status().to_string()));
         *response.status_mut() = StatusCode::from_u16(self.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        if self.warns {
-            warn(&mut response, &self.message);
-        }
         response
     }
 }

@@ -6,8 +6,9 @@ use serde_json::Value;
 use skep_operations::access::Token;
 use skep_proto::model::role::Role;
 
-use crate::kinds::{self, Class, Kind};
+use crate::kinds::{self, Kind};
 use crate::options::{self, Query};
+use crate::rbac::Account;
 use crate::refusal::Refusal;
 use crate::schema::protobuf;
 use crate::table::Include;
@@ -68,9 +69,7 @@ impl Target {
             rest => (None, rest),
         };
         let (plural, rest) = rest.split_first()?;
-        // kubectl tries several versions of what is refused, and shows the last answer.
-        let is_refused = |kind: &Kind| matches!(kind.class, Class::Refused(_));
-        let kind = kinds::find(group, plural).filter(|kind| kind.version == version || is_refused(kind))?;
+        let kind = kinds::find(group, plural).filter(|kind| kind.version == version)?;
         let (name, sub) = match rest {
             [] => (None, String::new()),
             [name, sub @ ..] => (Some((*name).to_owned()), sub.join("/")),
@@ -87,19 +86,19 @@ impl Target {
     /// For each pair of method and sub-resource that is not listed.
     pub fn verb(&self, method: &Method) -> Result<Verb, Refusal> {
         let sub = match self.sub.as_str() {
-            "token" => return Err(Refusal::forbidden("service accounts have no tokens: use skep kubeconfig")),
-            "ephemeralcontainers" => {
-                let text = "no container can be added to a pod that runs: use kubectl exec, or another pod";
-                return Err(Refusal::forbidden(text));
+            "token" => {
+                return Err(Refusal::forbidden("only pods have tokens of service accounts: use skep kubeconfig"));
             }
             sub if sub.is_empty() || self.kind.sub.contains(&sub) => sub,
             _ => return Err(Refusal::no_path()),
         };
         Ok(match (method.as_str(), sub, self.name.is_some()) {
-            ("GET", "" | "status" | "scale" | "log" | "exec" | "attach" | "portforward", _) => Verb::Get,
+            ("GET", "" | "status" | "scale" | "ephemeralcontainers" | "log" | "exec" | "attach" | "portforward", _) => {
+                Verb::Get
+            }
             ("POST", "", false) | ("POST", "eviction" | "exec" | "attach" | "portforward", true) => Verb::Create,
-            ("PUT", "" | "status" | "scale" | "finalize", true) => Verb::Update,
-            ("PATCH", "" | "status" | "scale", true) => Verb::Patch,
+            ("PUT", "" | "status" | "scale" | "finalize" | "ephemeralcontainers", true) => Verb::Update,
+            ("PATCH", "" | "status" | "scale" | "ephemeralcontainers", true) => Verb::Patch,
             ("DELETE", "", _) => Verb::Delete,
             _ => return Err(Refusal::no_method(format!("{method} is not possible here"))),
         })
@@ -108,6 +107,11 @@ impl Target {
     /// The namespace of one object; empty for kinds without one.
     pub fn namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// As Roles name it: `pods/log`.
+    pub fn resource(&self) -> String {
+        if self.sub.is_empty() { self.kind.plural.to_owned() } else { format!("{}/{}", self.kind.plural, self.sub) }
     }
 
     pub fn name(&self) -> &str {
@@ -123,6 +127,8 @@ fn decode(part: &str) -> String {
 /// An authenticated request.
 pub struct Call {
     pub user: Token,
+    /// For a request of a pod. Its `user` then has the role admin, and Roles decide what it may do.
+    pub account: Option<Account>,
     pub method: Method,
     pub path: String,
     pub query: Query,
@@ -132,7 +138,7 @@ pub struct Call {
 impl Call {
     pub fn new(user: Token, request: Request<Body>) -> Self {
         let (path, query) = (request.uri().path().to_owned(), Query::read(request.uri().query().unwrap_or_default()));
-        Self { user, method: request.method().clone(), path, query, request }
+        Self { user, account: None, method: request.method().clone(), path, query, request }
     }
 
     pub fn header(&self, name: header::HeaderName) -> &str {

@@ -2,13 +2,20 @@
 
 use serde_json::{Value, json};
 use skep_operations::access::Token;
+use skep_proto::model::Timestamp;
+use skep_proto::model::kube::token::ISSUER;
 use skep_proto::model::role::Role;
 
 use crate::discovery;
+use crate::kinds::ANSWERED;
 use crate::kinds::KINDS;
+use crate::rbac::{Access, Account};
 use crate::refusal::Refusal;
+use crate::request::Call;
 use crate::request::{Target, Verb};
+use crate::view::World;
 use crate::view::hidden;
+use crate::view::meta::is_subdomain;
 
 /// # Errors
 /// 403 when the user's role does not allow the request.
@@ -41,27 +48,103 @@ fn is_allowed(role: Role, verb: &str, plural: &str, sub: &str) -> bool {
     role >= needed
 }
 
-/// `SelfSubjectReview`, `SelfSubjectAccessReview` and `SelfSubjectRulesReview`.
-pub fn answer(plural: &str, user: &Token, mut review: Value) -> Result<Value, Refusal> {
-    review["status"] = match plural {
-        "selfsubjectreviews" => {
+/// What a request about objects asks of an account. `fields` is its field selector.
+pub fn of_objects<'a>(
+    verb: Verb,
+    target: &'a Target,
+    resource: &'a str,
+    (watches, fields): (bool, &'a str),
+) -> Access<'a> {
+    let verb = match (verb, &target.name, target.sub.as_str()) {
+        // A WebSocket is opened with GET.
+        (_, _, "exec" | "attach" | "portforward") => "create",
+        (Verb::Get, ..) if watches => "watch",
+        (Verb::Get, None, _) => "list",
+        (Verb::Delete, None, _) => "deletecollection",
+        (verb, ..) => verb.as_str(),
+    };
+    let only =
+        fields.strip_prefix("metadata.name=").filter(|name| matches!(verb, "list" | "watch") && is_subdomain(name));
+    let name = target.name.as_deref().or(only).unwrap_or_default();
+    // A namespace is in itself.
+    let namespace = if target.kind.kind == "Namespace" { target.name() } else { target.namespace() };
+    Access { verb, group: target.kind.group, resource, name, namespace }
+}
+
+/// The same for a path below `/apis/metrics.k8s.io/VERSION`.
+pub fn of_metrics<'a>(path: &[&'a str]) -> Access<'a> {
+    let (namespace, rest) =
+        if let ["namespaces", namespace, rest @ ..] = path { (*namespace, rest) } else { ("", path) };
+    let [resource, name] = [0, 1].map(|at| rest.get(at).copied().unwrap_or_default());
+    let namespace = if resource == "pods" { namespace } else { "" };
+    Access { verb: if name.is_empty() { "list" } else { "get" }, group: "metrics.k8s.io", resource, name, namespace }
+}
+
+/// The reviews of a client about itself, and those of servers in pods about their clients.
+pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: Timestamp) -> Result<Value, Refusal> {
+    let (Call { user, account, .. }, spec) = (call, &review["spec"]);
+    if let Some(asked) = ANSWERED.iter().find(|kind| kind.plural == plural && !plural.starts_with("self")) {
+        match account {
+            Some(account) => account.authorize(
+                world,
+                &Access { verb: "create", group: asked.group, resource: plural, ..Access::default() },
+            )?,
+            None if user.role < Role::Admin => return Err(Refusal::forbidden(format!("{plural} need the role admin"))),
+            None => {}
+        }
+    }
+    let info = |account: &Account| json!({"username": account.user(), "groups": account.groups()});
+    review["status"] = match (plural, account) {
+        ("selfsubjectreviews", Some(account)) => json!({"userInfo": info(account)}),
+        ("selfsubjectreviews", None) => {
             json!({"userInfo": {"username": user.name, "groups": [format!("skep:{}", user.role), "system:authenticated".to_owned()]}})
         }
-        "selfsubjectaccessreviews" => {
-            let asked = &review["spec"]["resourceAttributes"];
+        ("selfsubjectaccessreviews", Some(account)) => json!({"allowed": may(world, account, spec)}),
+        ("selfsubjectaccessreviews", None) => {
+            let asked = &spec["resourceAttributes"];
             let text = |key: &str| asked[key].as_str().unwrap_or_default();
             // Paths such as /version are for everyone.
             let allowed = asked.is_null() || is_allowed(user.role, text("verb"), text("resource"), text("subresource"));
             json!({"allowed": allowed})
         }
-        "selfsubjectrulesreviews" => {
-            let is_admin = user.role == Role::Admin;
-            json!({"resourceRules": discovery::rules(is_admin), "incomplete": false,
+        ("selfsubjectrulesreviews", _) => {
+            let of_account =
+                |account: &Account| json!(account.rules(world, spec["namespace"].as_str().unwrap_or_default()));
+            let rules = account.as_ref().map_or_else(|| discovery::rules(user.role == Role::Admin), of_account);
+            json!({"resourceRules": rules, "incomplete": false,
                 "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["*"]}]})
+        }
+        ("subjectaccessreviews", _) => {
+            let other = spec["user"].as_str().and_then(Account::parse);
+            json!({"allowed": other.is_some_and(|other| may(world, &other, spec))})
+        }
+        ("tokenreviews", _) => {
+            let asked = spec["audiences"].as_array().filter(|all| !all.is_empty());
+            let is_wanted = |own: &String| asked.map_or(own == ISSUER, |all| all.iter().any(|one| one == own));
+            match Account::of_token(&*world.0, spec["token"].as_str().unwrap_or_default(), now) {
+                Some((other, claims, _)) if claims.aud.iter().any(is_wanted) => {
+                    json!({"authenticated": true, "user": info(&other), "audiences": claims.aud})
+                }
+                _ => json!({"authenticated": false, "error": "invalid bearer token"}),
+            }
         }
         _ => return Err(Refusal::no_path()),
     };
     Ok(review)
+}
+
+/// Answers the `spec` of an access review.
+fn may(world: &World, account: &Account, spec: &Value) -> bool {
+    let of_path = &spec["nonResourceAttributes"];
+    let asked = if of_path.is_object() { of_path } else { &spec["resourceAttributes"] };
+    let [verb, path, group, resource, sub, name, namespace] =
+        ["verb", "path", "group", "resource", "subresource", "name", "namespace"]
+            .map(|key| asked[key].as_str().unwrap_or_default());
+    let resource = format!("{resource}/{sub}");
+    match of_path.is_object() {
+        true => account.may_use_path(world, verb, path),
+        false => account.may(world, &Access { verb, group, resource: resource.trim_end_matches('/'), name, namespace }),
+    }
 }
 
 #[cfg(test)]

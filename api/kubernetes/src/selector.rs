@@ -212,6 +212,24 @@ pub fn selects(selector: &Value, labels: &Value) -> bool {
         && expressions.into_iter().flatten().all(expression)
 }
 
+/// Whether a `LabelSelector` of meta/v1 selects an object with these labels. Null selects nothing, and an empty one all.
+pub fn matches_label_selector(selector: &Value, labels: &Value) -> bool {
+    let holds = |term: &Value| {
+        let label = labels.get(term["key"].as_str().unwrap_or_default());
+        let is_listed = label.is_some_and(|label| term["values"].as_array().is_some_and(|all| all.contains(label)));
+        match term["operator"].as_str() {
+            Some("In") => is_listed,
+            Some("NotIn") => !is_listed,
+            Some("Exists") => label.is_some(),
+            Some("DoesNotExist") => label.is_none(),
+            _ => false,
+        }
+    };
+    selector.is_object()
+        && selector["matchLabels"].as_object().into_iter().flatten().all(|(key, value)| labels[key] == *value)
+        && selector["matchExpressions"].as_array().into_iter().flatten().all(holds)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

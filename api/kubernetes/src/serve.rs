@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
 use skep_backend::ControlPlane;
 use skep_backend::state::Followed;
+use skep_proto::model::kube::namespace::API_PORT;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta};
 use tokio::net::{TcpListener, TcpStream};
@@ -42,6 +43,10 @@ pub type TlsSettings = Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
 pub struct Settings {
     pub listen: SocketAddr,
     pub tls: TlsSettings,
+    /// The node's address on the routing mesh, where pods reach the API; `None` until it has one.
+    pub mesh: Arc<dyn Fn() -> Option<Ipv4Addr> + Send + Sync>,
+    /// TLS with a certificate for the names and the address that pods use.
+    pub pod_tls: TlsSettings,
 }
 
 impl Api {
@@ -85,8 +90,22 @@ impl Api {
             tracing::info!(address = %settings.listen, "the Kubernetes API is served");
             tokio::select! {
                 () = self.accept(listener, settings) => {}
+                () = self.listen_for_pods(settings) => {}
                 _ = until_record(control, false) => tracing::info!("the Kubernetes API is turned off"),
             }
+        }
+    }
+
+    /// Listens on the routing mesh, unless the other listener gets those connections.
+    async fn listen_for_pods(&self, settings: &Settings) {
+        let is_covered = settings.listen.ip().is_unspecified() && settings.listen.port() == API_PORT;
+        loop {
+            if let Some(address) = (settings.mesh)().filter(|_| !is_covered)
+                && let Ok(listener) = TcpListener::bind((address, API_PORT)).await
+            {
+                return self.accept(listener, settings).await;
+            }
+            tokio::time::sleep(if is_covered { Duration::MAX } else { RETRY }).await;
         }
     }
 
@@ -98,7 +117,10 @@ impl Api {
                 accepted = listener.accept() => accepted,
                 Some(_) = connections.join_next() => continue,
             };
-            let (Ok((stream, _)), Some(config)) = (accepted, (settings.tls)()) else {
+            let local = accepted.as_ref().ok().and_then(|(stream, _)| stream.local_addr().ok());
+            let is_pod = local.zip((settings.mesh)()).is_some_and(|(local, mesh)| local.ip().to_canonical() == mesh);
+            let tls = if is_pod { &settings.pod_tls } else { &settings.tls };
+            let (Ok((stream, _)), Some(config)) = (accepted, tls()) else {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };

@@ -257,7 +257,11 @@ fn service(object: &Value, age: Value) -> Vec<Value> {
     };
     let ports: Vec<String> = spec["ports"].as_array().into_iter().flatten().map(port).collect();
     let ingress = object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
-    let outside: Vec<&str> = ingress.filter_map(|one| one["ip"].as_str()).collect();
+    let mut outside: Vec<&str> = ingress.filter_map(|one| one["ip"].as_str()).collect();
+    outside.extend(spec["externalName"].as_str());
+    if outside.is_empty() && spec["type"] == "LoadBalancer" {
+        outside.push("<pending>");
+    }
     let or_none = |text: String| if text.is_empty() { "<none>".to_owned() } else { text };
     vec![
         spec["type"].clone(),

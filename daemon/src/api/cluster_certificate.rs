@@ -23,8 +23,7 @@ const RECHECK: Duration = Duration::from_secs(10);
 /// or half of its life has passed.
 pub struct ClusterCertificate {
     swarm: Arc<dyn Swarm>,
-    /// Names and addresses that the operator added to those of the host.
-    added: Vec<String>,
+    names: Box<dyn Fn() -> BTreeSet<String> + Send + Sync>,
     issued: Mutex<Option<Issued>>,
 }
 
@@ -49,8 +48,13 @@ impl Issued {
 }
 
 impl ClusterCertificate {
+    /// For the names and addresses of the host, and those that the operator has `added`.
     pub fn new(swarm: Arc<dyn Swarm>, added: Vec<String>) -> Self {
-        Self { swarm, added, issued: Mutex::default() }
+        Self::with_names(swarm.clone(), move || names(&*swarm, &added))
+    }
+
+    pub fn with_names(swarm: Arc<dyn Swarm>, names: impl Fn() -> BTreeSet<String> + Send + Sync + 'static) -> Self {
+        Self { swarm, names: Box::new(names), issued: Mutex::default() }
     }
 
     /// The settings for the next connection.
@@ -65,28 +69,28 @@ impl ClusterCertificate {
         if let Some(issued) = issued.as_mut()
             && issued.roots == roots
             && now < issued.renew_at
-            && issued.has_names(now, || self.names())
+            && issued.has_names(now, &self.names)
         {
             return Ok(issued.config.clone());
         }
-        let new = issue(&cluster, roots, self.names(), now).map_err(io::Error::other)?;
+        let new = issue(&cluster, roots, (self.names)(), now).map_err(io::Error::other)?;
         Ok(issued.insert(new).config.clone())
     }
+}
 
-    fn names(&self) -> BTreeSet<String> {
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let resolver = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        let advertised = self.swarm.status().address;
-        let ips = addresses::for_other_machines().into_iter().chain(advertised).map(|ip| ip.to_string());
-        host_names(&host, &resolver).into_iter().chain(ips).chain(self.added.iter().cloned()).collect()
-    }
+fn names(swarm: &dyn Swarm, added: &[String]) -> BTreeSet<String> {
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let resolver = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let advertised = swarm.status().address;
+    let ips = addresses::for_other_machines().into_iter().chain(advertised).map(|ip| ip.to_string());
+    host_names(&host, &resolver).into_iter().chain(ips).chain(added.iter().cloned()).collect()
 }
 
 fn issue(cluster: &Cluster, roots: String, names: BTreeSet<String>, now: Timestamp) -> anyhow::Result<Issued> {
     let list: Vec<String> = names.iter().cloned().collect();
     let certificate = web::issue(cluster, &list, now, rand::rng().random())?;
     let config = Arc::new(skep_identity::web_server_config(certificate.chain, certificate.key)?);
-    tracing::info!(names = list.join(" "), "issued a certificate for the dashboard");
+    tracing::info!(names = list.join(" "), "issued a certificate for a server of this manager");
     Ok(Issued { config, names, roots, renew_at: certificate.renew_at, checked_at: now })
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::session::StatusReport;
 use skep_proto::model::{NodeId, TaskId, TaskState};
 use skep_proto::text::clip;
@@ -43,7 +44,12 @@ pub fn accept(view: &dyn ClusterView, node: NodeId, report: &StatusReport) -> Re
     }
     let mesh = report.mesh.or(task.mesh);
     let error = &report.status.error;
-    let is_new = || mesh != task.mesh || (!error.is_empty() && clip(error) != view.task_error(task.id));
+    // The progress of a pod is compared when it is proposed, since another one may be queued.
+    let is_new = || {
+        mesh != task.mesh
+            || (!error.is_empty() && clip(error) != view.task_error(task.id))
+            || Progress::parse(&report.status.message).is_some()
+    };
     if state < task.state || task.state.is_terminal() || (state == task.state && !is_new()) {
         return Err(Ignored::Outdated);
     }

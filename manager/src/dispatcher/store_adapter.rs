@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
+use skep_proto::model::kube::progress::Progress;
+use skep_proto::model::kube::{data, namespace};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::transfer::VolumeOrders;
@@ -98,6 +100,14 @@ impl ClusterView for State {
         self.documents().get(id).cloned()
     }
 
+    fn document_at(&self, path: &str) -> Option<Arc<Document>> {
+        self.documents().named(path).cloned()
+    }
+
+    fn namespaces(&self) -> Vec<Arc<Document>> {
+        self.documents().named_with_prefix(&format!("{}/", namespace::RESOURCE)).cloned().collect()
+    }
+
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts> {
         let node: Option<NodeRef> = Self::nodes(self).reference(node);
         let rows = node.into_iter().flat_map(|node| self.rows_on_node(node));
@@ -142,6 +152,7 @@ impl ClusterView for State {
                 let spec = &self.configs().get(id)?.spec;
                 (SecretData(spec.data.clone()), &spec.templating)
             }
+            FileId::Data(_) | FileId::Identity(_) => return None,
         };
         Some(FileContent { data, template: templating.is_some() })
     }
@@ -264,7 +275,11 @@ fn into_changes(state: &State, batch: &[StatusUpdate]) -> Vec<Vec<Change>> {
         }
         bytes += text;
         let group = groups.last_mut().expect("one was pushed for the first update");
-        if update.status.state > row.state || (update.status.state == row.state && !update.status.error.is_empty()) {
+        let message = &update.status.message;
+        let has_progress =
+            || Progress::parse(message).is_some() && state.extra(task.handle()).is_none_or(|e| e.message != *message);
+        let has_news = update.status.state == row.state && (!update.status.error.is_empty() || has_progress());
+        if update.status.state > row.state || has_news {
             group.push(status_change(task, &update.status));
         }
         if update.mesh != row.mesh.map(Into::into) {
@@ -327,6 +342,11 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
         cluster: ids(Kind::Cluster).next().is_some(),
         volumes: ids(Kind::ClusterVolume)
             .any(|id| state.volumes().get(VolumeId(id)).is_none_or(|v| orders::is_sent(v))),
+        pod_documents: ids(Kind::Document).any(|id| {
+            let is_for_pods =
+                |found: &Arc<Document>| data::is_data(&found.path) || found.resource() == namespace::RESOURCE;
+            state.documents().get(DocumentId(id)).is_none_or(is_for_pods)
+        }),
         certificates: Vec::from_iter(ids(Kind::Document).map(DocumentId).filter(|id| {
             state.has_routes()
                 && state.documents().get(*id).is_none_or(|found| found.path.starts_with(certificate::PREFIX))

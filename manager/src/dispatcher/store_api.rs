@@ -80,6 +80,13 @@ pub trait ClusterView: Send + Sync {
     fn document(&self, _id: DocumentId) -> Option<Arc<Document>> {
         None
     }
+    fn document_at(&self, _path: &str) -> Option<Arc<Document>> {
+        None
+    }
+    /// The documents of [`skep_proto::model::kube::namespace`].
+    fn namespaces(&self) -> Vec<Arc<Document>> {
+        Vec::new()
+    }
     /// All tasks of a node, ended ones included.
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts>;
     /// All tasks of a service, ended ones included.
@@ -116,6 +123,8 @@ pub struct Touched {
     pub cluster: bool,
     /// The record of a volume that nodes may be sent.
     pub volumes: bool,
+    /// A document that nodes may be sent for their pods.
+    pub pod_documents: bool,
     /// Records of certificates, and documents that were removed.
     pub certificates: Vec<DocumentId>,
 }

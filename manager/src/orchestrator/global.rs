@@ -4,7 +4,7 @@ use super::slot::{Occupied, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
 use super::{Creation, Input, MustMove, Start, must_move, takes_tasks};
 use crate::reconcile::{Env, Plan};
-use crate::scheduler::filter::satisfies_placement;
+use crate::scheduler::filter::suits;
 use crate::store::{Group, Reference};
 
 /// Plans a global service.
@@ -15,7 +15,7 @@ pub(super) fn plan(input: &Input<'_>, env: &mut Env<'_>) -> Plan {
     for (node, record) in input.state.nodes().iter() {
         let slot = slots.remove(&node.handle()).unwrap_or_default();
         input.start_ready(&slot, env, &mut plan);
-        let is_wanted = takes_tasks(record) && satisfies_placement(record, &input.service.spec.task.placement);
+        let is_wanted = takes_tasks(record) && suits(record, &input.service.spec.task);
         let mut replace = |start, restarts, env: &mut Env<'_>| {
             let creation = input.create(Creation::on_node(node, start, restarts), env);
             plan.groups.push(slot.replace(creation));

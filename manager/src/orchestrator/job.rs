@@ -14,6 +14,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use skep_proto::model::kube::order::Order;
 use skep_proto::model::schedule::{Concurrency, Schedule};
 use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 
@@ -21,6 +22,7 @@ use super::slot::{Slot, Verdict};
 use super::{Creation, Input, MustMove, Start, desire, must_move, remove, takes_tasks};
 use crate::reconcile::{Env, Plan};
 use crate::scheduler::filter::satisfies_placement;
+use crate::store::TaskRow;
 use crate::store::{Group, Reference, State};
 
 /// Plans a job.
@@ -100,6 +102,9 @@ pub fn is_in_progress(state: &State, service: &Service, now: Timestamp) -> bool 
     let Some((service, reference)) = found else { return false };
     let input = Input { state, reference, service, waits: false };
     let mut slots = current_slots(&input, &mut Plan::default());
+    if has_failed(&input, &slots, now) {
+        return false;
+    }
     let mut is_finished = |key: u32| {
         let slot = slots.remove(&key).unwrap_or_default();
         slot.is_lost(state) || judge(&input, &slot, now) == Verdict::Finished
@@ -133,6 +138,14 @@ fn replicated(input: &Input<'_>, max_concurrent: u64, completions: u64, env: &mu
     let mut plan = Plan::default();
     let mut slots = current_slots(input, &mut plan);
     let wanted = u32::try_from(completions).unwrap_or(u32::MAX);
+    if has_failed(input, &slots, env.now) {
+        let live = slots.values().flat_map(Slot::tasks).filter(|(_, row)| row.is_live());
+        plan.groups.extend(live.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown)).map(Group::of));
+        return plan;
+    }
+    if let Some(at) = deadline(input, &slots).filter(|at| *at > env.now) {
+        plan.recheck(at);
+    }
     // The number of completions was reduced.
     for slot in slots.split_off(&wanted.saturating_add(1)).into_values() {
         plan.groups.extend(slot.tasks().filter_map(|(handle, row)| remove(handle, row)).map(Group::of));
@@ -162,6 +175,25 @@ fn replicated(input: &Input<'_>, max_concurrent: u64, completions: u64, env: &mu
         plan.groups.push(slot.replace(input.create(creation, env)));
     }
     plan
+}
+
+/// Whether the run has passed its deadline or its limit of failures, which ends it in all slots.
+fn has_failed(input: &Input<'_>, slots: &BTreeMap<u32, Slot<'_>>, now: Timestamp) -> bool {
+    // The newest task of a slot has the restarts of all that came before it.
+    let of_slot = |(handle, row): (u32, &TaskRow)| {
+        let earlier = input.state.extra(handle).map_or(0, |extra| extra.restarts.len() as u64);
+        earlier + u64::from(matches!(row.state, TaskState::Failed | TaskState::Rejected))
+    };
+    let limit = Order::of(&input.service.spec.annotations.labels).failures;
+    limit.is_some_and(|limit| slots.values().filter_map(Slot::newest).map(of_slot).sum::<u64>() > limit)
+        || deadline(input, slots).is_some_and(|at| at <= now)
+}
+
+fn deadline(input: &Input<'_>, slots: &BTreeMap<u32, Slot<'_>>) -> Option<Timestamp> {
+    let time = Order::of(&input.service.spec.annotations.labels).deadline?;
+    let first = || slots.values().flat_map(Slot::tasks).map(|(_, row)| Timestamp(row.created_ms)).min();
+    let is_scheduled = input.service.runs.is_some();
+    Some(if is_scheduled { first()? } else { input.service.meta.created_at }.after(time))
 }
 
 /// Plans a job that completes once on each node.

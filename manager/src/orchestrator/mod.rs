@@ -8,6 +8,7 @@ pub mod dependency;
 mod global;
 pub mod irreplaceable;
 pub mod job;
+mod members;
 pub mod rebalance;
 mod replicated;
 pub mod restart;
@@ -20,6 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::labels::REBALANCE_LABEL;
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::service::{UpdateOrder, UpdateState};
 use skep_proto::model::{Availability, Node, NodeState, Service, ServiceMode, TaskState, Timestamp};
 use slot::Slot;
@@ -155,7 +157,10 @@ pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
     if matches!(node.state, NodeState::Down | NodeState::Disconnected) {
         return Some(MustMove::Lost);
     }
-    let fits = || state.spec_of(row).is_none_or(|spec| satisfies_placement(node, &spec.task.placement));
+    let is_evicted = |task| PodDetails::of_task(task).is_some_and(|pod| pod.is_evicted_from(node));
+    let fits = || {
+        state.spec_of(row).is_none_or(|spec| satisfies_placement(node, &spec.task.placement) && !is_evicted(&spec.task))
+    };
     let returns = || row.state < TaskState::Running && moves::may_return(state, row, node);
     let is_drained = node.spec.availability == Availability::Drain && !returns();
     (is_drained || !fits() || moves::must_stop(state, row, node)).then_some(MustMove::Unwanted)

@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use skep_proto::model::TaskState;
+use skep_proto::model::kube::order::Order;
 use skep_proto::model::service::UpdateOrder;
 
 use super::irreplaceable::{Hold, Holds};
 use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
-use super::{Creation, Input, MustMove, Start, desire, must_move, rebalance, remove};
+use super::{Creation, Input, MustMove, Start, desire, members, must_move, rebalance, remove};
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference};
 
@@ -33,15 +34,24 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     }
 
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
-    let surplus = judged.len().saturating_sub(wanted);
-    for number in removal_order(&judged, surplus) {
+    let (members, highest) =
+        (Order::of(&input.service.spec.annotations.labels).members, u32::try_from(replicas).unwrap_or(u32::MAX));
+    let (surplus, waiting) = match members {
+        Some(members) => members::surplus(input, members, &judged, highest),
+        None => (removal_order(&judged, judged.len().saturating_sub(wanted)), Vec::new()),
+    };
+    judged.retain(|number, _| !waiting.contains(number));
+    for number in surplus {
         if let Some((_, slot)) = judged.remove(&number) {
             let changes: Vec<Change> = slot.tasks().filter_map(|(handle, row)| remove(handle, row)).collect();
             plan.groups.push(changes.into());
         }
     }
-    let missing = wanted.saturating_sub(judged.len());
-    for number in (1..).filter(|number| !judged.contains_key(number)).take(missing) {
+    let missing = match members {
+        Some(members) => members::missing(input, members, &judged, highest),
+        None => (1..).filter(|number| !judged.contains_key(number)).take(wanted.saturating_sub(judged.len())).collect(),
+    };
+    for number in missing {
         let creation = Creation::in_slot(number, Start::Now, Vec::new());
         plan.groups.push(Group::of(input.create(creation, env)));
     }

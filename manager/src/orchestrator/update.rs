@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use skep_proto::model::kube::order::Order;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary};
 
@@ -64,7 +65,11 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     if share.is_none() {
         stop_older(input, slots, plan);
     }
-    let outdated: Vec<&OccupiedSlot<'_>> = slots.iter().filter(|s| s.is_outdated(service)).collect();
+    let order = Order::of(&service.spec.annotations.labels);
+    let mut outdated: Vec<_> = slots.iter().filter(|s| s.is_outdated(service) && order.updates(s.number)).collect();
+    if order.members.is_some() {
+        outdated.reverse();
+    }
     match status.map(|s| s.state) {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => return,
         Some(UpdateState::Updating | UpdateState::RollbackStarted) => {}

@@ -6,6 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::placement::Toleration;
+use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::Protocol;
 use skep_proto::model::task::Platform;
@@ -90,6 +93,7 @@ struct Class {
     constraints: Vec<String>,
     platforms: Vec<(String, String)>,
     allowances: Vec<Allowance>,
+    pod: Option<(Vec<Selector>, Vec<Toleration>)>,
 }
 
 impl Class {
@@ -100,6 +104,7 @@ impl Class {
             constraints: spec.placement.constraints.clone(),
             platforms: spec.placement.platforms.iter().map(platform).collect(),
             allowances: allowances(spec),
+            pod: PodDetails::of_task(spec).map(|pod| (pod.affinity.clone(), pod.tolerations.clone())),
         }
     }
 }
@@ -110,6 +115,7 @@ struct Matches {
     /// Invalid constraints are refused when a service is created. One that an older release accepted matches no node.
     constraints: Option<Vec<Constraint>>,
     spec: TaskSpec,
+    pod: Option<PodDetails>,
     has_plugins: Bits,
     satisfies: Bits,
     runs: Bits,
@@ -122,6 +128,11 @@ impl Matches {
         Self {
             constraints: class.constraints.iter().map(|text| constraint::parse(text).ok()).collect(),
             spec: TaskSpec { placement: spec.placement.clone(), ..TaskSpec::default() },
+            pod: class.pod.clone().map(|(affinity, tolerations)| PodDetails {
+                affinity,
+                tolerations,
+                ..PodDetails::default()
+            }),
             has_plugins: Bits::default(),
             satisfies: Bits::default(),
             runs: Bits::default(),
@@ -133,7 +144,10 @@ impl Matches {
         let has = |node: &Node| class.plugins.iter().all(|needed| node.description.plugins.contains(needed));
         let satisfies = |node: &Node| self.constraints.as_ref().is_some_and(|all| all.iter().all(|c| c.matches(node)));
         self.has_plugins.set(handle, node.is_some_and(has));
-        self.satisfies.set(handle, node.is_some_and(satisfies));
+        self.satisfies.set(
+            handle,
+            node.is_some_and(|node| satisfies(node) && self.pod.as_ref().is_none_or(|pod| pod.fits(node))),
+        );
         self.runs.set(handle, node.is_some_and(|node| runs_platform(node, &self.spec.placement)));
         for (what, allows) in class.allowances.iter().zip(&mut self.allows) {
             allows.set(handle, node.is_some_and(|node| node.spec.allows(*what)));

@@ -4,6 +4,7 @@
 //! counted at the first filter that refuses it, so the counts in an explanation add up to the number of nodes.
 
 use skep_proto::model::container::MountKind;
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::task::Placement;
 use skep_proto::model::{Node, TaskSpec};
@@ -85,6 +86,11 @@ pub fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
     placement.constraints.iter().all(holds) && runs_platform(node, placement)
 }
 
+/// Whether a node may get a new task of `spec`, as far as that depends on the node alone.
+pub fn suits(node: &Node, spec: &TaskSpec) -> bool {
+    satisfies_placement(node, &spec.placement) && PodDetails::of_task(spec).is_none_or(|pod| pod.fits(node))
+}
+
 pub(super) fn runs_platform(node: &Node, placement: &Placement) -> bool {
     let own = &node.description.platform;
     let same = |wanted: &str, own: &str| wanted.is_empty() || is_same_architecture(wanted, own);
@@ -99,7 +105,9 @@ pub(super) fn allowances(spec: &TaskSpec) -> Vec<Allowance> {
         (privileged || asked.privileged, device || !asked.devices.is_empty())
     });
     let needs = |what: &Allowance| match what {
-        Allowance::Privileged => privileged,
+        Allowance::Privileged => {
+            privileged || PodDetails::of_task(spec).is_some_and(|pod| pod.host_pid || pod.host_ipc)
+        }
         Allowance::Device => device,
     };
     Allowance::ALL.into_iter().filter(needs).collect()

@@ -166,7 +166,9 @@ struct Shell {
 impl Shell {
     /// Plans and executes while that makes progress. Returns when to plan again without a change.
     async fn settle(&self, planner: &Arc<dyn StackPlanner>, stack: &str) -> Option<Timestamp> {
+        let mut may_be_outdated = true;
         for _ in 0..MAX_PLANS {
+            let planned = self.store.view().index();
             let plan =
                 match self.ask(planner, stack, |planner, state, stack, now| planner.plan(state, stack, now)).await {
                     Some(plan) if plan.actions.is_empty() => return plan.recheck_at,
@@ -181,6 +183,10 @@ impl Shell {
                 };
             // A refusal is reported only when nothing else succeeds: another step may remove its cause.
             if let Err(failures) = self.execute(plan).await {
+                // Another stack may have taken a port meanwhile, which the next plan does without.
+                if std::mem::take(&mut may_be_outdated) && self.store.view().index() != planned {
+                    continue;
+                }
                 self.report(planner, stack, failures).await;
                 return Some((self.clock)().after(RETRY));
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_proto::convert;
+use skep_proto::model::kube::{self, progress::Progress};
 use skep_proto::model::{Availability, NodeState, TaskId, TaskState, Timestamp};
 
 use super::derived::Parts;
@@ -349,6 +350,7 @@ impl State {
         let from_nowhere = row.state < TaskState::Assigned && state != TaskState::Orphaned;
         if state == row.state && !from_nowhere && !state.is_terminal() {
             self.update_error(context, task, row, observed.error);
+            self.update_progress(context, task, row, observed.message);
         }
         if state <= row.state || from_nowhere {
             return;
@@ -384,6 +386,17 @@ impl State {
             return;
         }
         extra.error = error.to_owned();
+        row.version = context.index;
+        self.write(context, task.handle(), Some(row), Extra::Set(extra));
+    }
+
+    /// Records the progress of a pod whose task stays in its state.
+    fn update_progress(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, message: &str) {
+        let mut extra = self.extra_of(task.handle());
+        if self.cluster_version() < kube::VERSION || message == extra.message || Progress::parse(message).is_none() {
+            return;
+        }
+        extra.message = message.to_owned();
         row.version = context.index;
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
     }

@@ -45,6 +45,8 @@ pub enum FieldError {
     /// The parts of a set were interrupted by another message.
     #[error("the parts of an assignment set are not consecutive")]
     Interrupted,
+    #[error("is not {expected}")]
+    Invalid { expected: &'static str },
     #[error("contains the same key twice")]
     Duplicate,
 }

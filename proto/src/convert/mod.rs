@@ -37,6 +37,7 @@ pub use error::{DecodeError, FieldError};
 pub use session::{Assembler, PART_BYTES, into_messages};
 
 use crate::model::gateway::{GatewayReport, GatewayRequest};
+use crate::model::kube::namespace::Namespace;
 use crate::model::session::{AgentMessage, AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
 use crate::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use crate::model::{
@@ -115,6 +116,7 @@ wire_form! {
     OverlayNetwork as session_wire, "overlay network", MIB;
     ServiceView as session_wire, "service view", MIB;
     EndpointView as session_wire, "endpoint view", MIB;
+    Namespace as session_wire, "namespace", 2 * MIB;
     GatewayRequest as session_wire, "request to the gateway", 512 * MIB;
     GatewayReport as session_wire, "report of the gateway", 64 * MIB;
 }

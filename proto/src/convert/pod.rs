@@ -3,11 +3,36 @@
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, choice, message, record, required};
+use crate::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
+use crate::model::kube::placement::Toleration;
+use crate::model::kube::selector::{Operator, Requirement, Selector};
 use crate::model::pod::{Action, Header, HttpGet, PodContainer, PortRedirect, Probe, Pull, Role};
 use crate::wire::objects as wire;
 use crate::wire::objects::action::{Action as Kind, Exec, TcpSocket};
 
-record!(PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull });
+record!(PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull, details });
+record!(PodDetails {
+    namespace,
+    account,
+    domain,
+    variables,
+    folders,
+    non_root,
+    host_pid,
+    host_ipc,
+    shares_processes,
+    affinity,
+    tolerations,
+});
+record!(Variable { name, value, from });
+record!(DataRef { is_secret, name, optional });
+record!(Folder { target, sub_path, gid, files });
+record!(Projection { kind, path, mode, value, from, seconds });
+choice!(ProjectionKind { Text, Data, Token, Roots });
+record!(Selector { requirements });
+record!(Requirement { key, operator, values });
+choice!(Operator { In, NotIn, Exists, Absent, Greater, Less });
+record!(Toleration { key, value, effect });
 choice!(Role { Main, Init, Sidecar });
 choice!(Pull { Always, IfNotPresent, Never });
 record!(Probe { action, initial_delay, period, timeout, successes, failures });

@@ -7,8 +7,11 @@ use prost::Message as _;
 
 use super::DecodeError;
 use super::error::{At, FieldError};
-use super::field::{Field, MAX_ITEMS, message, record, required};
+use super::field::{Field, MAX_ITEMS, at_most, message, record, required};
+use crate::model::document::DOCUMENT_BYTES;
 use crate::model::gateway::{GatewayReport, GatewayRequest};
+use crate::model::kube::namespace::Namespace;
+use crate::model::secret::SecretData;
 use crate::model::session::{
     AgentMessage, AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, Hello,
     ManagerMessage, ManagerPeer, OpenStream, SpecKey, StatusReport, TaskVitals, Welcome,
@@ -35,7 +38,6 @@ record!(GatewayReport { sequence, busy, routes });
 record!(SpecKey { service, version });
 record!(AssignedSpec { key, service_name, service_labels, task, ports });
 record!(AssignedFile { id, content });
-record!(FileContent { data, template });
 record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes });
 
 impl From<&AgentMessage> for wire::AgentMessage {
@@ -98,6 +100,8 @@ impl From<&AssignmentChange> for wire::AssignmentChange {
             AssignmentChange::RemoveFile(id) => Change::RemoveFile(id.into()),
             AssignmentChange::SetVolumes(all) => Change::SetVolumes((&**all).into()),
             AssignmentChange::Gateway(change) => Change::Gateway(change.into()),
+            AssignmentChange::PutNamespace(namespace) => Change::PutNamespace((&**namespace).into()),
+            AssignmentChange::RemoveNamespace(name) => Change::RemoveNamespace(name.clone()),
         };
         Self { change: Some(change) }
     }
@@ -122,17 +126,41 @@ impl TryFrom<wire::AssignmentChange> for AssignmentChange {
             Change::RemoveFile(id) => Self::RemoveFile(id.try_into().at("remove_file")?),
             Change::SetVolumes(all) => Self::SetVolumes(Field::from_wire(all).at("set_volumes")?),
             Change::Gateway(change) => Self::Gateway(change.try_into().at("gateway")?),
+            Change::PutNamespace(namespace) => {
+                Self::PutNamespace(Namespace::try_from(namespace).at("put_namespace")?.into())
+            }
+            Change::RemoveNamespace(name) => Self::RemoveNamespace(Field::from_wire(name).at("remove_namespace")?),
         })
     }
 }
 
 message!(AssignmentChange);
 
+impl From<&FileContent> for wire::FileContent {
+    fn from(value: &FileContent) -> Self {
+        Self { data: value.data.to_wire(), template: value.template }
+    }
+}
+
+/// A ConfigMap may be larger than a config.
+impl TryFrom<wire::FileContent> for FileContent {
+    type Error = DecodeError;
+    fn try_from(message: wire::FileContent) -> Result<Self, DecodeError> {
+        let data = required(message.data).at("data")?.value;
+        at_most(data.len(), DOCUMENT_BYTES, "bytes").at("data")?;
+        Ok(Self { data: SecretData(data), template: message.template })
+    }
+}
+
+message!(FileContent);
+
 impl From<&FileId> for wire::FileId {
     fn from(value: &FileId) -> Self {
         let id = match value {
             FileId::Secret(id) => wire::file_id::Id::Secret(id.to_wire()),
             FileId::Config(id) => wire::file_id::Id::Config(id.to_wire()),
+            FileId::Data(id) => wire::file_id::Id::Data(id.to_wire()),
+            FileId::Identity(id) => wire::file_id::Id::Identity(id.to_wire()),
         };
         Self { id: Some(id) }
     }
@@ -144,6 +172,8 @@ impl TryFrom<wire::FileId> for FileId {
         Ok(match required(message.id)? {
             wire::file_id::Id::Secret(id) => Self::Secret(Field::from_wire(id).at("secret")?),
             wire::file_id::Id::Config(id) => Self::Config(Field::from_wire(id).at("config")?),
+            wire::file_id::Id::Data(id) => Self::Data(Field::from_wire(id).at("data")?),
+            wire::file_id::Id::Identity(id) => Self::Identity(Field::from_wire(id).at("identity")?),
         })
     }
 }

@@ -15,6 +15,9 @@ use crate::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
 use crate::model::container::*;
 use crate::model::gateway::GatewaySettings;
 use crate::model::isolation::DeviceMapping;
+use crate::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
+use crate::model::kube::placement::Toleration;
+use crate::model::kube::selector::{Operator, Requirement, Selector};
 use crate::model::network::{IpamConfig, Subnet};
 use crate::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
 use crate::model::pod::*;
@@ -216,7 +219,18 @@ structs! {
         open_stdin, read_only, mounts, healthcheck, hosts, dns, secrets, configs, sysctls, cap_add, cap_drop, ulimits,
         privileges, registry_auth, pod, oom_score_adj, swap, swappiness
     }
-    PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull }
+    PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull, details }
+    PodDetails {
+        namespace, account, domain, variables, folders, non_root, host_pid, host_ipc, shares_processes, affinity,
+        tolerations
+    }
+    Variable { name, value, from }
+    DataRef { is_secret, name, optional }
+    Folder { target, sub_path, gid, files }
+    Projection { kind, path, mode, value, from, seconds }
+    Selector { requirements }
+    Requirement { key, operator, values }
+    Toleration { key, value, effect }
     Probe { action, initial_delay, period, timeout, successes, failures }
     HttpGet { host, port, path, tls, headers }
     Header { name, value }
@@ -306,7 +320,7 @@ structs! {
     AssignedFile { id, content }
     FileContent { data, template }
     OpenStream { manager, nonce }
-    Peer { node, index, data_path, wireguard, ipv4_only }
+    Peer { node, index, data_path, wireguard, ipv4_only, serves_api }
     OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port }
     ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects }
     EndpointView { task, service, node, name, addresses, mesh, serving, is_canary }
@@ -321,6 +335,8 @@ enums! {
     Protocol { Tcp, Udp, Sctp }
     PublishMode { Ingress, Host }
     Role { Main, Init, Sidecar }
+    ProjectionKind { Text, Data, Token, Roots }
+    Operator { In, NotIn, Exists, Absent, Greater, Less }
     Pull { Always, IfNotPresent, Never }
     RestartCondition { None, OnFailure, Any }
     MountKind { Bind, Volume, Tmpfs }

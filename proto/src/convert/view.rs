@@ -6,14 +6,30 @@ use super::DecodeError;
 use super::error::{At, FieldError};
 use super::field::{Field, MAX_ITEMS, at_most, record};
 use crate::model::NetworkId;
+use crate::model::kube::namespace::Namespace;
 use crate::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Peer, ServiceView};
 use crate::wire::session as wire;
 
-record!(Peer { node, index, data_path, wireguard, ipv4_only });
+record!(Peer { node, index, data_path, wireguard, ipv4_only, serves_api });
 record!(OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port });
 record!(ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects });
 record!(EndpointView { task, service, node, name, addresses, mesh, serving, is_canary });
 record!(EndpointAddress { network, address, aliases, names });
+
+impl From<&Namespace> for wire::Namespace {
+    fn from(value: &Namespace) -> Self {
+        Self { json: serde_json::to_vec(value).expect("a namespace is JSON").into() }
+    }
+}
+
+impl TryFrom<wire::Namespace> for Namespace {
+    type Error = DecodeError;
+    fn try_from(message: wire::Namespace) -> Result<Self, DecodeError> {
+        serde_json::from_slice(&message.json)
+            .map_err(|_| FieldError::Invalid { expected: "a namespace" }.into())
+            .at("json")
+    }
+}
 
 /// Additional DNS names of a service, by network.
 impl Field<Vec<wire::NetworkAliases>> for BTreeMap<NetworkId, Vec<String>> {

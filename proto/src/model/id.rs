@@ -184,6 +184,12 @@ impl FromStr for ContainerId {
     }
 }
 
+/// An id as a UUID, which some clients parse.
+pub fn uuid(id: u128) -> String {
+    let hex = format!("{id:032x}");
+    format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -21,6 +21,7 @@ pub mod health;
 pub mod id;
 pub mod image_transfer;
 pub mod isolation;
+pub mod kube;
 pub mod load;
 pub mod network;
 pub mod node;

@@ -30,6 +30,9 @@ pub struct PodContainer {
     pub limits: Option<Limits>,
     /// `None` for Docker's policy.
     pub pull: Option<Pull>,
+    /// Only for pods of the Kubernetes API, since cluster version 9.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub details: Option<Box<super::kube::details::PodDetails>>,
 }
 
 /// When a container of a task runs.

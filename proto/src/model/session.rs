@@ -183,6 +183,9 @@ pub enum AssignmentChange {
     SetVolumes(Box<VolumeOrders>),
     /// Only sent since cluster version 8.
     Gateway(GatewayChange),
+    /// Only sent since cluster version 9, like the next one.
+    PutNamespace(Arc<super::kube::namespace::Namespace>),
+    RemoveNamespace(String),
 }
 
 /// The id of a secret or config.
@@ -190,6 +193,10 @@ pub enum AssignmentChange {
 pub enum FileId {
     Secret(SecretId),
     Config(ConfigId),
+    /// A ConfigMap or Secret of Kubernetes ([`super::kube::data`]). It is sent again when it changes, like the next one.
+    Data([u8; 16]),
+    /// What a task needs for the tokens of its service account.
+    Identity(TaskId),
 }
 
 /// A secret or config for a node.

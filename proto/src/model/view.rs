@@ -7,10 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use ipnet::IpNet;
 
+use super::kube::namespace::Namespace;
 use super::network::{INGRESS_VNI, Subnet};
 use super::node::WireGuard;
 use super::pod::PortRedirect;
@@ -31,6 +33,8 @@ pub struct NetworkView {
     pub services: OrdMap<ServiceId, ServiceView>,
     /// Tasks with an address on those networks, and tasks of services with ingress ports.
     pub endpoints: OrdMap<TaskId, EndpointView>,
+    /// The namespaces of Kubernetes by name, if this node has pods.
+    pub namespaces: OrdMap<String, Arc<Namespace>>,
 }
 
 impl NetworkView {
@@ -52,6 +56,8 @@ pub struct Peer {
     pub wireguard: Option<WireGuard>,
     /// Whether its tasks have no IPv6 addresses, regardless of those assigned to them.
     pub ipv4_only: bool,
+    /// Whether it is a manager that is up and serves the Kubernetes API to pods.
+    pub serves_api: bool,
 }
 
 /// The settings of a network that nodes need.
@@ -105,6 +111,13 @@ pub struct EndpointView {
     pub serving: bool,
     /// It is not serving, but gets the canary's share of the gateway's requests.
     pub is_canary: bool,
+}
+
+impl EndpointView {
+    /// `None` unless it is a task of a replicated service.
+    pub fn slot(&self) -> Option<u32> {
+        self.name.rsplit('.').nth(1)?.parse().ok()
+    }
 }
 
 /// An address of a task on a network.

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 use super::eval::{self, Budget};
 use super::{NoFunctions, TemplateError, Value, parse};
+use crate::model::TaskId;
+use crate::model::id::uuid;
+use crate::model::kube::details::{Folder, PodDetails, ProjectionKind};
 use crate::model::{Annotations, ContainerSpec, Labels};
 
 /// Limit on an expanded field in bytes.
@@ -36,6 +39,9 @@ pub struct TaskContext {
     /// Address of the task on its first network; empty if it has none.
     pub address: String,
     pub node_address: String,
+    /// Of the node, like the bytes of `memory`.
+    pub nano_cpus: u64,
+    pub memory: u64,
 }
 
 impl TaskContext {
@@ -70,6 +76,11 @@ impl TaskContext {
                     // An addition of skep.
                     ("Address", Value::text(&self.node_address)),
                     ("Platform", platform),
+                    // Additions of skep: the limits of a pod's container that has none.
+                    ("CPUs", Value::text(self.nano_cpus.div_ceil(1_000_000_000).to_string())),
+                    ("MilliCPUs", Value::text(self.nano_cpus.div_ceil(1_000_000).to_string())),
+                    ("MemoryBytes", Value::text(self.memory.to_string())),
+                    ("MemoryMiB", Value::text(self.memory.div_ceil(1 << 20).to_string())),
                 ]),
             ),
             (
@@ -80,6 +91,8 @@ impl TaskContext {
                     // An addition of skep: the end of a pod's name, which is a DNS label and stays when the pod's
                     // containers are restarted.
                     ("ShortID", Value::text(self.pod_id.chars().take(SHORT_ID).collect::<String>())),
+                    // An addition of skep: the pod's `metadata.uid`.
+                    ("UID", Value::text(self.pod_id.parse().map_or_else(|_| String::new(), |TaskId(id)| uuid(id)))),
                     ("Slot", Value::text(&self.slot)),
                     // An addition of skep: slots start at 1, but the ordinals of a Kubernetes StatefulSet at 0.
                     ("Ordinal", Value::text(self.ordinal())),
@@ -130,9 +143,19 @@ fn expand_container(
         // Commands in Kubernetes manifests may refer to variables, whose values may contain placeholders.
         texts.extend(expanded.command.iter_mut().chain(&mut expanded.args).map(|word| ("command", word)));
     }
+    let details = expanded.pod.as_mut().and_then(|pod| pod.details.as_deref_mut());
+    let is_of_pod = details.is_some();
+    if let Some(PodDetails { variables, folders, .. }) = details {
+        texts.extend(variables.iter_mut().filter(|one| one.from.is_none()).map(|one| ("env", &mut one.value)));
+        for Folder { sub_path, files, .. } in folders {
+            let files = files.iter_mut().filter(|file| file.kind == ProjectionKind::Text).map(|file| &mut file.value);
+            texts.extend(files.chain([sub_path]).map(|text| ("mounts", text)));
+        }
+    }
     for mount in &mut expanded.mounts {
         texts.push(("mounts", &mut mount.source));
         if let Some(volume) = &mut mount.volume {
+            texts.extend(is_of_pod.then_some(("mounts", &mut volume.subpath)));
             texts.extend(volume.labels.values_mut().map(|value| ("mounts", value)));
             if let Some(driver) = &mut volume.driver {
                 texts.extend(driver.options.values_mut().map(|value| ("mounts", value)));
@@ -187,6 +210,8 @@ pub fn check(service: &Annotations, containers: &[ContainerSpec]) -> Result<(), 
         slot: "1".into(),
         address: word(),
         node_address: word(),
+        nano_cpus: 1,
+        memory: 1,
     };
     expand_all(containers, &context).map(drop)
 }

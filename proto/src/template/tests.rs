@@ -6,6 +6,8 @@ use crate::model::ContainerSpec;
 
 fn context() -> TaskContext {
     TaskContext {
+        nano_cpus: 0,
+        memory: 0,
         service_id: "sid".into(),
         service_name: "web".into(),
         service_labels: [("tier".to_owned(), "front".to_owned()), ("a.b".to_owned(), "c".to_owned())].into(),

@@ -47,6 +47,7 @@ mod jobs;
 mod kept;
 mod kube;
 mod kube_clients;
+mod kube_tasks;
 mod kubectl;
 mod lab_network;
 mod later_docker;

@@ -11,7 +11,7 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use rand::Rng;
 
-use super::message::{EdnsAsked, HEADER, MAX_UDP, TTL, Transport, limit};
+use super::message::{EdnsAsked, HEADER, MAX_UDP, Transport, limit, ttl};
 use super::resolve::{Found, choose, find};
 use super::zone::{ZoneKey, Zones};
 
@@ -106,7 +106,7 @@ impl<'a> Question<'a> {
                 self.reply(ResponseCode::NoError, buffer, transport, reply);
             }
             Found::NoSuchName => self.reply(ResponseCode::NXDomain, &[], transport, reply),
-            Found::Elsewhere => return false,
+            Found::Other | Found::Elsewhere => return false,
         }
         true
     }
@@ -117,6 +117,7 @@ impl<'a> Question<'a> {
         let around = self.packet.len() + if self.edns.is_some() { OPT } else { 0 };
         let fit = limit(self.edns, transport).saturating_sub(around) / each;
         let count = u16::try_from(addresses.len().min(fit)).unwrap_or(u16::MAX);
+        let ttl = ttl(str::from_utf8(&self.name[..self.length]).unwrap_or_default());
         let is_cut = usize::from(count) < addresses.len();
         let recursion_desired = self.packet[2] & 0x01;
         let edns = u8::from(self.edns.is_some());
@@ -132,7 +133,7 @@ impl<'a> Question<'a> {
             reply.extend_from_slice(&NAME_OF_QUESTION);
             reply.extend_from_slice(&u16::from(self.kind).to_be_bytes());
             reply.extend_from_slice(&IN);
-            reply.extend_from_slice(&TTL.to_be_bytes());
+            reply.extend_from_slice(&ttl.to_be_bytes());
             reply.extend_from_slice(&data.to_be_bytes());
             match address {
                 IpAddr::V4(address) => reply.extend_from_slice(&address.octets()),

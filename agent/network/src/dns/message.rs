@@ -3,12 +3,14 @@
 use std::net::IpAddr;
 
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, AAAA, PTR};
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
 /// TTL of our answers in seconds, as in Docker.
 pub const TTL: u32 = 600;
+/// For the names of Kubernetes, as in its usual CoreDNS: the addresses of members change.
+const CLUSTER_TTL: u32 = 30;
 /// Length of a header in bytes (RFC 1035 section 4.1.1).
 pub(super) const HEADER: usize = 12;
 /// Maximum length in bytes of a UDP message without EDNS (RFC 1035 section 4.2.1).
@@ -51,6 +53,8 @@ pub struct Request {
     pub name: String,
     /// Number of labels in the name.
     pub labels: usize,
+    /// The outside name about which servers are asked instead.
+    pub alias_of: Option<String>,
     metadata: Metadata,
     edns: Option<EdnsAsked>,
 }
@@ -89,7 +93,7 @@ pub fn parse(packet: &[u8]) -> Parsed {
     let version = edns.map_or(0, Edns::version);
     let edns = edns.map(|edns| EdnsAsked { payload: edns.max_payload(), dnssec_ok: edns.flags().dnssec_ok });
     let (name, labels) = lower_name(&query.name);
-    let request = Request { query, name, labels, metadata: message.metadata, edns };
+    let request = Request { query, name, labels, alias_of: None, metadata: message.metadata, edns };
     if version != 0 {
         return Parsed::Reply(request.reply(ResponseCode::BADVERS, Vec::new(), Transport::Udp));
     }
@@ -126,6 +130,28 @@ fn lower_name(name: &Name) -> (String, usize) {
     (text, labels)
 }
 
+fn absolute(name: &str) -> Option<Name> {
+    let mut name = Name::from_ascii(name).ok()?;
+    name.set_fqdn(true);
+    Some(name)
+}
+
+fn address_records<'a>(name: &'a Name, addresses: &'a [IpAddr]) -> impl Iterator<Item = Record> + 'a {
+    let ttl = ttl(&lower_name(name).0);
+    addresses.iter().map(move |address| {
+        let data = match address {
+            IpAddr::V4(address) => RData::A(A::from(*address)),
+            IpAddr::V6(address) => RData::AAAA(AAAA::from(*address)),
+        };
+        Record::from_rdata(name.clone(), ttl, data)
+    })
+}
+
+/// The TTL of the addresses of a name in lower case.
+pub(super) fn ttl(name: &str) -> u32 {
+    if name.ends_with(super::zone::CLUSTER_DOMAIN) { CLUSTER_TTL } else { TTL }
+}
+
 impl Request {
     /// Maximum length of a reply in bytes.
     pub fn limit(&self, transport: Transport) -> usize {
@@ -135,25 +161,59 @@ impl Request {
     /// A reply with the addresses in the given order. If they do not all fit, the rest is omitted and the reply is
     /// marked as truncated.
     pub fn addresses(&self, addresses: &[IpAddr], transport: Transport) -> Vec<u8> {
-        let data = |address: &IpAddr| match address {
-            IpAddr::V4(address) => RData::A(A::from(*address)),
-            IpAddr::V6(address) => RData::AAAA(AAAA::from(*address)),
-        };
-        let record = |address: &IpAddr| Record::from_rdata(self.query.name.clone(), TTL, data(address));
-        self.reply(ResponseCode::NoError, addresses.iter().map(record).collect(), transport)
+        self.reply(ResponseCode::NoError, address_records(&self.query.name, addresses).collect(), transport)
+    }
+
+    /// A reply with ports and hosts, all of the same priority and weight.
+    pub fn servers(&self, servers: &[(u16, String)], transport: Transport) -> Vec<u8> {
+        let records = servers.iter().filter_map(|(port, host)| {
+            let data = RData::SRV(SRV::new(0, 1, *port, absolute(host)?));
+            Some(Record::from_rdata(self.query.name.clone(), CLUSTER_TTL, data))
+        });
+        self.reply(ResponseCode::NoError, records.collect(), transport)
+    }
+
+    /// A reply that the name is an alias of `target`, which has these addresses.
+    pub fn alias(&self, target: &str, addresses: &[IpAddr], transport: Transport) -> Vec<u8> {
+        let Some(target) = absolute(target) else { return self.status(ResponseCode::ServFail) };
+        let records = std::iter::once(self.alias_record(&target)).chain(address_records(&target, addresses));
+        self.reply(ResponseCode::NoError, records.collect(), transport)
+    }
+
+    /// The same query about another name, with its packet.
+    pub fn about(&self, target: &str) -> Option<(Self, Vec<u8>)> {
+        let mut message = self.message(ResponseCode::NoError);
+        (message.metadata.message_type, message.metadata.recursion_available) = (MessageType::Query, false);
+        message.queries[0].name = absolute(target)?;
+        let packet = message.to_vec().ok()?;
+        let Parsed::Request(request) = parse(&packet) else { return None };
+        Some((*request, packet))
+    }
+
+    /// A reply that the name is an alias of the one that `other` asks about, with a server's `reply` to that.
+    pub fn follow(&self, other: &Self, reply: &[u8], transport: Transport) -> Vec<u8> {
+        match Message::from_vec(reply) {
+            Ok(reply) if reply.metadata.truncation => self.truncated(),
+            Ok(reply) => {
+                let records = std::iter::once(self.alias_record(&other.query.name)).chain(reply.answers);
+                self.reply(reply.metadata.response_code, records.collect(), transport)
+            }
+            Err(_) => self.status(ResponseCode::ServFail),
+        }
+    }
+
+    fn alias_record(&self, target: &Name) -> Record {
+        Record::from_rdata(self.query.name.clone(), CLUSTER_TTL, RData::CNAME(CNAME(target.clone())))
     }
 
     /// A reply with the name for an address.
     pub fn pointer(&self, name: &str, transport: Transport) -> Vec<u8> {
-        match Name::from_ascii(name).map(|mut name| {
-            name.set_fqdn(true);
-            name
-        }) {
-            Ok(name) => {
+        match absolute(name) {
+            Some(name) => {
                 let record = Record::from_rdata(self.query.name.clone(), TTL, RData::PTR(PTR(name)));
                 self.reply(ResponseCode::NoError, vec![record], transport)
             }
-            Err(_) => self.status(ResponseCode::NXDomain),
+            None => self.status(ResponseCode::NXDomain),
         }
     }
 

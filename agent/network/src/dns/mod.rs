@@ -11,6 +11,7 @@ pub mod fast_path;
 pub mod forward;
 pub mod message;
 pub mod patch;
+pub mod record;
 pub mod resolve;
 pub mod server;
 pub mod upstream;

@@ -6,18 +6,22 @@ use hickory_proto::rr::{DNSClass, RecordType};
 use ipnet::IpNet;
 use rand::Rng;
 use rand::seq::SliceRandom;
+use skep_proto::model::kube::namespace::POD_NETWORK;
 
+use super::record::Record;
+use super::zone::CLUSTER_DOMAIN;
 use crate::dns::message::Request;
 use crate::dns::zone::{NameAddresses, Zone, ZoneKey, Zones, cannot_be_public};
-
-/// Domain of Services in Kubernetes.
-const CLUSTER_DOMAIN: &str = ".svc.cluster.local";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     Addresses(Vec<IpAddr>),
     /// The name for the requested address.
     Pointer(String),
+    /// Ports and hosts.
+    Servers(Vec<(u16, String)>),
+    /// The name stands for another one, with the addresses of that one if it is in a zone.
+    Alias(String, Option<Vec<IpAddr>>),
     /// The name exists, but has no record of the requested type.
     Nothing,
     NoSuchName,
@@ -30,6 +34,8 @@ pub enum Decision {
 pub enum Found<'a> {
     /// The name exists in a zone, possibly without an address.
     Known(NameAddresses<'a>),
+    /// The name has only records other than addresses.
+    Other,
     /// The name does not exist, and cannot exist outside the cluster either.
     NoSuchName,
     /// An external server must answer.
@@ -51,7 +57,27 @@ pub fn decide(request: &Request, order: &[ZoneKey], zones: &Zones, rng: &mut imp
         let pointer = address.and_then(|address| known.find_map(|zone| zone.reverse(address)));
         return pointer.map_or(Decision::Forward, Decision::Pointer);
     }
+    let records = || order.iter().filter_map(|key| zones.get(key)).flat_map(|zone| zone.records(&request.name));
+    let mut servers = Vec::new();
+    for record in records() {
+        match record {
+            Record::Alias(target) => {
+                let mut addresses = Vec::new();
+                match find(&target, order, zones) {
+                    Found::Known(known) => choose(known, kind, rng, &mut addresses),
+                    Found::Other | Found::NoSuchName => {}
+                    Found::Elsewhere => return Decision::Alias(target, None),
+                }
+                return Decision::Alias(target, Some(addresses));
+            }
+            Record::Server { port, host } => servers.extend((kind == RecordType::SRV).then_some((port, host))),
+        }
+    }
+    if !servers.is_empty() {
+        return Decision::Servers(servers);
+    }
     match find(&request.name, order, zones) {
+        Found::Other => Decision::Nothing,
         Found::Known(known) => {
             let mut addresses = Vec::new();
             choose(known, kind, rng, &mut addresses);
@@ -71,8 +97,9 @@ pub fn find<'a>(name: &str, order: &[ZoneKey], zones: &'a Zones) -> Found<'a> {
     let found = first.filter(|known| !known.is_empty()).or_else(|| found.find(|known| !known.is_empty())).or(first);
     match found {
         Some(known) => Found::Known(known),
-        None if is_of_the_cluster(name, own) => Found::NoSuchName,
-        None if name.ends_with(CLUSTER_DOMAIN) => Found::NoSuchName,
+        None if own.clone().any(|zone| zone.records(name).next().is_some()) => Found::Other,
+        None if is_of_the_cluster(name, own.clone()) => Found::NoSuchName,
+        None if name.ends_with(CLUSTER_DOMAIN) && is_of_kubernetes(name, own) => Found::NoSuchName,
         None => Found::Elsewhere,
     }
 }
@@ -84,6 +111,11 @@ pub fn choose(known: NameAddresses<'_>, kind: RecordType, rng: &mut impl Rng, ch
     chosen.clear();
     chosen.extend(v4.copied().map(IpAddr::V4).chain(v6.copied().map(IpAddr::V6)));
     chosen.shuffle(rng);
+}
+
+/// The whole domain is the cluster's only for pods, since others may have it on their own name servers.
+fn is_of_kubernetes<'a>(name: &str, mut zones: impl Iterator<Item = &'a Zone>) -> bool {
+    name.ends_with(".svc.cluster.local") || zones.any(|zone| zone.network() == POD_NETWORK)
 }
 
 /// Whether a name that is in no zone can only belong to the cluster.

@@ -219,7 +219,7 @@ impl Shared {
         {
             return Next::Send;
         }
-        let request = match parse(packet) {
+        let mut request = match parse(packet) {
             Parsed::Ignore => return Next::Nothing,
             Parsed::Reply(refusal) => {
                 reply.extend(refusal);
@@ -232,6 +232,12 @@ impl Shared {
             Decision::Pointer(name) => request.pointer(&name, transport),
             Decision::Nothing => request.status(ResponseCode::NoError),
             Decision::NoSuchName => request.status(ResponseCode::NXDomain),
+            Decision::Servers(servers) => request.servers(&servers, transport),
+            Decision::Alias(target, Some(addresses)) => request.alias(&target, &addresses, transport),
+            Decision::Alias(target, None) => {
+                request.alias_of = Some(target);
+                return Next::Forward(request);
+            }
             Decision::Forward => return Next::Forward(request),
         });
         Next::Send
@@ -240,7 +246,9 @@ impl Shared {
     async fn forward(&self, request: &Request, packet: &[u8], transport: Transport) -> Vec<u8> {
         let settings = self.settings.borrow().clone();
         let own = (&settings.servers[..], settings.netns.as_deref());
-        self.forwarder.ask(request, packet, own, transport).await
+        let Some(target) = &request.alias_of else { return self.forwarder.ask(request, packet, own, transport).await };
+        let Some((other, packet)) = request.about(target) else { return request.status(ResponseCode::ServFail) };
+        request.follow(&other, &self.forwarder.ask(&other, &packet, own, transport).await, transport)
     }
 
     async fn send(&self, reply: &[u8], client: SocketAddrV4) {

@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skep_proto::model::NetworkId;
 
+use super::record::Record;
 use crate::dns::patch::NamePatch;
 use crate::spec::SandboxId;
+
+/// The domain of Services and pods in Kubernetes.
+pub const CLUSTER_DOMAIN: &str = ".cluster.local";
 
 /// Identifies a zone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -154,6 +159,13 @@ impl Zone {
         self.names.get(name).map(|known| NameAddresses { v4: &known.v4, v6: &known.v6 })
     }
 
+    /// The records of a name, given in lower case, other than addresses.
+    pub fn records<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Record> + 'a {
+        // They follow the name itself, since a space sorts before every byte of a name.
+        let later = self.names.range::<_, str>((Bound::Excluded(name), Bound::Unbounded));
+        later.map_while(move |(other, _)| other.strip_prefix(name)?.strip_prefix(' ')).filter_map(Record::parse)
+    }
+
     /// The name of an address, without the network's name.
     pub fn pointer(&self, address: IpAddr) -> Option<&str> {
         self.pointers.get(&address).map(|name| &**name)
@@ -161,7 +173,11 @@ impl Zone {
 
     /// The name of an address, with the network's name as a suffix.
     pub fn reverse(&self, address: IpAddr) -> Option<String> {
-        self.pointer(address).map(|name| format!("{name}.{}", self.network))
+        let complete = |name: &str| match name.ends_with(CLUSTER_DOMAIN) {
+            true => name.to_owned(),
+            false => format!("{name}.{}", self.network),
+        };
+        self.pointer(address).map(complete)
     }
 }
 

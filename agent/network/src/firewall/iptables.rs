@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use skep_proto::model::kube::namespace::API_PORT;
+
 use crate::config::{ENCRYPTED_PORT, LinkNames, PEERS_PORT};
 
 /// Our chains. Each one is called from one of the host's chains.
@@ -149,7 +151,8 @@ impl Filter {
             let from = names.wireguard();
             let ports = [("udp", ENCRYPTED_PORT), ("tcp", PEERS_PORT)];
             let rules = ports.map(|(kind, port)| format!("-i {from} -p {kind} -m {kind} --dport {port} -j ACCEPT"));
-            skep_rules.chains.insert(INPUT.into(), rules.into());
+            let api = [format!("-i {} -p tcp -m tcp --dport {API_PORT} -j ACCEPT", names.all())];
+            skep_rules.chains.insert(INPUT.into(), rules.into_iter().chain(api).collect());
             skep_rules.jumps.insert(INPUT.into(), vec![position]);
         }
         skep_rules

@@ -79,18 +79,22 @@ impl Inner {
         view: &Arc<NetworkView>,
         (backends, change): (Backends, &Change<'_>),
     ) -> Result<(), NetworkError> {
-        let (mut vips, mut ingress) = {
+        let (mut vips, mut ingress, known_pods) = {
             let state = self.state();
-            (state.vips.clone(), state.last_known.ingress.clone())
+            (state.vips.clone(), state.last_known.ingress.clone(), state.pods.clone())
         };
-        let changed = Arc::new(plan::vip::update(&mut vips, (before, view), &backends, change));
+        let mut changed = plan::vip::update(&mut vips, (before, view), &backends, change);
+        let mut pods = known_pods.clone();
+        let namespaces = pods.update((before, view), &backends, change);
+        changed.extend(pods.update_vips(&known_pods, &namespaces, &mut vips));
+        let changed = Arc::new(changed);
         let published = plan::ingress::update(&mut ingress, (before, view), &backends, change);
         let opened = published.iter().filter(|(_, (before, after))| before.is_none() && after.is_some());
         let opened = udp_ports(opened.map(|(port, _)| port));
         let networks = change.networks(before, view);
         self.set_view(|state| {
             state.withdraw(change);
-            (state.view, state.backends, state.vips) = (view.clone(), backends, vips);
+            (state.view, state.backends, state.vips, state.pods) = (view.clone(), backends, vips, pods);
             state.last_known.ingress = ingress;
         });
         // Concurrently: a name server that does not answer must not delay the rules.
@@ -105,6 +109,10 @@ impl Inner {
         };
         let (inner, views, on) = (self.clone(), (before.clone(), view.clone()), networks.clone());
         result = result.and(blocking(move || inner.update_switches(&views.0, &views.1, &on)).await);
+        // A policy may name pods of any namespace.
+        let has_pods = |id: &&NetworkId| plan::pods::is_for_pods(view, **id) || plan::pods::is_for_pods(before, **id);
+        let of_pods = view.networks.keys().filter(|id| !namespaces.is_empty() && has_pods(id));
+        let networks = networks.iter().chain(of_pods).copied().collect();
         result = result.and(self.update_sandboxes(&networks, &changed).await);
         let _ = withdrawn.await;
         self.state().withdrawn_view = None;
@@ -227,12 +235,14 @@ impl Inner {
             (state.view.clone(), state.vips.clone(), udp_ports(state.last_known.ingress.keys()), keep)
         };
         let backends = Backends::of(&view);
-        let vips = plan::vip::vips(&view, &backends, &known);
+        let (mut vips, pods) = (plan::vip::vips(&view, &backends, &known), plan::pods::Pods::of(&view, &backends));
+        let infra = self.state().infra;
+        pods.add_vips(&mut vips, &known, &view, infra);
         let opened = udp_ports(last_known.ingress.keys()).difference(&udp_before).copied().collect();
         let change = Change::between(&before, &view);
         self.set_view(|state| {
             state.withdraw(&change);
-            (state.view, state.backends, state.vips) = (view.clone(), backends, vips);
+            (state.view, state.backends, state.vips, state.pods) = (view.clone(), backends, vips, pods);
             state.last_known = last_known;
         });
         let withdrawn = self.withdraw_names();

@@ -107,6 +107,22 @@ impl Rule {
         self.port(protocol, 2, port)
     }
 
+    /// The rule with each of the aligned blocks that make up a range of destination ports.
+    pub fn destination_ports(&self, protocol: u8, ports: std::ops::RangeInclusive<u16>) -> Vec<Self> {
+        let (mut first, end, mut rules) = (u32::from(*ports.start()), u32::from(*ports.end()) + 1, Vec::new());
+        while first < end {
+            let size = 1u32 << first.trailing_zeros().min((end - first).ilog2());
+            let low = |number: u32| number.to_be_bytes()[2..].to_vec();
+            rules.push(self.clone().protocol(protocol).with([
+                Expr::Payload { base: Base::Transport, offset: 2, len: 2, dreg: 0 },
+                Expr::Bitwise { reg: 0, mask: low(!(size - 1)), xor: vec![0; 2] },
+                Expr::Cmp { sreg: 0, equal: true, data: low(first) },
+            ]));
+            first += size;
+        }
+        rules
+    }
+
     fn port(self, protocol: u8, offset: u32, port: u16) -> Self {
         self.protocol(protocol).with([
             Expr::Payload { base: Base::Transport, offset, len: 2, dreg: 0 },

@@ -13,6 +13,8 @@ pub struct Change<'a> {
     pub nodes_or_networks: bool,
     /// Services that were added, changed or removed, or whose tasks were.
     pub services: BTreeSet<ServiceId>,
+    /// Namespaces of Kubernetes that were added, changed or removed.
+    pub namespaces: BTreeSet<String>,
     /// Changed tasks, before and after.
     pub endpoints: Vec<(Option<&'a EndpointView>, Option<&'a EndpointView>)>,
 }
@@ -28,6 +30,10 @@ impl<'a> Change<'a> {
             let (DiffItem::Add(id, _) | DiffItem::Remove(id, _) | DiffItem::Update { new: (id, _), .. }) = item;
             change.services.insert(*id);
         }
+        for item in before.namespaces.diff(&after.namespaces) {
+            let (DiffItem::Add(name, _) | DiffItem::Remove(name, _) | DiffItem::Update { new: (name, _), .. }) = item;
+            change.namespaces.insert(name.clone());
+        }
         for item in before.endpoints.diff(&after.endpoints) {
             change.endpoints.push(match item {
                 DiffItem::Add(_, new) => (None, Some(new)),
@@ -41,7 +47,7 @@ impl<'a> Change<'a> {
     }
 
     pub fn is_empty(&self) -> bool {
-        !self.nodes_or_networks && self.services.is_empty() && self.endpoints.is_empty()
+        !self.nodes_or_networks && self.services.is_empty() && self.namespaces.is_empty() && self.endpoints.is_empty()
     }
 
     /// `before` without the removed tasks, and with draining tasks marked as such: the effect of all removals without

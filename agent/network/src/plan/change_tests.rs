@@ -109,8 +109,14 @@ fn base_view() -> NetworkView {
     let mut view = NetworkView::default();
     for number in 1..=3 {
         let data_path = vec![IpAddr::V4(Ipv4Addr::new(192, 0, 2, number))];
-        let peer =
-            Peer { node: NodeId(number.into()), index: number.into(), data_path, wireguard: None, ipv4_only: false };
+        let peer = Peer {
+            node: NodeId(number.into()),
+            index: number.into(),
+            data_path,
+            wireguard: None,
+            ipv4_only: false,
+            serves_api: false,
+        };
         view.peers.insert(peer.node, peer);
     }
     view

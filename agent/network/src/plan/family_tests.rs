@@ -90,6 +90,7 @@ prop_compose! {
         };
         let published = |(port, (target, tasks)): (_, (_, Vec<Ipv4Addr>))| (port, Arc::new(Published { target, twins: tasks.clone(), tasks }));
         NodeFacts {
+api: None,
             names: LinkNames::new("sk"),
             vxlan_ports: BTreeSet::from([4789]),
             tunnels: Some("100.127.192.0/18".parse().unwrap()),

@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_proto::model::NodeId;
+use skep_proto::model::kube::namespace::API_PORT;
 use skep_proto::model::service::Protocol;
 use skep_proto::model::view::NetworkView;
 
@@ -53,6 +54,8 @@ pub struct NodeFacts {
     pub vxlan_ports: BTreeSet<u16>,
     /// Range of the nodes' WireGuard addresses.
     pub tunnels: Option<Ipv4Net>,
+    /// Range of the nodes' addresses on the mesh, where managers serve the Kubernetes API to tasks.
+    pub api: Option<Ipv4Net>,
     /// Whether the mesh link exists.
     pub mesh: bool,
     /// Whether the node supports IPv6 for its sandboxes.
@@ -335,6 +338,8 @@ fn forward_rules(ip: Ip, facts: &NodeFacts, mesh: &str) -> Vec<Rule> {
         rules.push(Rule::of(ip).iif(&bridge.link).drop());
         rules.push(Rule::of(ip).oif(&bridge.link).drop());
     }
+    let api = facts.api.filter(|_| ip == Ip::V4);
+    rules.extend(api.map(|nodes| Rule::of(ip).destination_port(TCP, API_PORT).oif(mesh).destination(nodes).accept()));
     rules.extend([
         // Sandboxes on different networks reach each other only through published ports.
         Rule::of(ip).oif_group(TASK_GROUP).was_dnat().accept(),

@@ -88,7 +88,7 @@ impl Reachability {
     }
 
     fn filter_changes(&self, full: &NetworkView) -> NetworkView {
-        let mut filtered = NetworkView::clone(&self.filtered);
+        let mut filtered = NetworkView { namespaces: full.namespaces.clone(), ..NetworkView::clone(&self.filtered) };
         for item in self.full.services.diff(&full.services) {
             match item {
                 DiffItem::Remove(id, _) => drop(filtered.services.remove(id)),
@@ -204,6 +204,7 @@ mod tests {
             data_path: data_path.iter().map(|address| address.parse().unwrap()).collect(),
             wireguard: None,
             ipv4_only,
+            serves_api: false,
         }
     }
 
@@ -247,6 +248,7 @@ mod tests {
 
     fn view(peers: Vec<Peer>, tasks: Vec<EndpointView>) -> NetworkView {
         NetworkView {
+            namespaces: imbl::OrdMap::new(),
             infra: None,
             peers: peers.into_iter().map(|peer| (peer.node, peer)).collect(),
             networks: [ENCRYPTED, PLAIN].map(|id| (id, network(id))).into_iter().collect(),

@@ -67,7 +67,10 @@ fn world() -> NetworkView {
     let mut view = NetworkView::default();
     for (node, index) in [(HERE, 1), (THERE, 2)] {
         let address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, u8::try_from(index).unwrap()));
-        view.peers.insert(node, Peer { node, index, data_path: vec![address], wireguard: None, ipv4_only: false });
+        view.peers.insert(
+            node,
+            Peer { node, index, data_path: vec![address], wireguard: None, ipv4_only: false, serves_api: false },
+        );
     }
     let network = OverlayNetwork {
         id: NET,

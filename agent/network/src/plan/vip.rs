@@ -16,6 +16,7 @@ use super::balance;
 use super::change::{Backends, Change};
 use super::node::protocol_number;
 use super::overlay::TABLE;
+use super::pods::policy::Isolation;
 use crate::nft::expr::Verdict;
 use crate::nft::patch::TablePatch;
 use crate::nft::rule::{Rule, TCP, UDP};
@@ -23,6 +24,7 @@ use crate::nft::table::{Chain, Family, Field, Hook, Ip, Kind, MapTo, Set, Table,
 use crate::spec::DnsPorts;
 
 const DSTNAT: i32 = -100;
+const SRCNAT: i32 = 100;
 
 /// The tasks behind a virtual address.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -122,6 +124,27 @@ pub fn sandbox_tables(vips: &Vips, networks: &BTreeSet<NetworkId>, dns: DnsPorts
         tables.push(sandbox_table(Ip::V6, of(Ip::V6), None));
     }
     tables
+}
+
+/// Adds what a pod needs to the tables of its sandbox. `nodes` are the addresses from which nodes connect to it, and
+/// `api` those of the Kubernetes API, if it is on the shared network.
+pub fn add_for_pod(
+    tables: &mut Vec<Table>,
+    isolation: &Isolation,
+    (nodes, api): (&[IpNet], Option<IpNet>),
+    ipv6: bool,
+) {
+    if let Some(api) = api {
+        // The source was chosen for the virtual address, on another link.
+        let rule = Rule::new().was_dnat().destination(api).masquerade();
+        tables[0].base("api", Kind::Nat, Hook::Postrouting, SRCNAT, vec![rule]);
+    }
+    if ipv6 && !isolation.is_open() && tables.len() == 1 {
+        tables.push(sandbox_table(Ip::V6, std::iter::empty(), None));
+    }
+    for (table, ip) in tables.iter_mut().zip([Ip::V4, Ip::V6]) {
+        isolation.add_to(table, ip, nodes);
+    }
 }
 
 /// The changes of a sandbox's tables for changed virtual addresses on its networks. Chains that become unused are not

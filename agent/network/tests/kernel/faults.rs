@@ -69,7 +69,14 @@ async fn only_nodes_of_the_cluster_can_send_into_a_network() {
     let address = CLIENT.parse::<IpAddr>().unwrap();
     w.view.peers.insert(
         unknown_node,
-        Peer { node: unknown_node, index: 66, data_path: vec![address], wireguard: None, ipv4_only: false },
+        Peer {
+            node: unknown_node,
+            index: 66,
+            data_path: vec![address],
+            wireguard: None,
+            ipv4_only: false,
+            serves_api: false,
+        },
     );
     w.apply().await;
     assert!(inject(), "the same frame from a node of the cluster must arrive");

@@ -151,6 +151,7 @@ async fn a_service_with_a_thousand_tasks_is_loaded_in_one_transaction() {
             data_path: vec![address],
             wireguard: None,
             ipv4_only: false,
+            serves_api: false,
         },
     );
     for number in 0..1000u16 {

@@ -107,7 +107,10 @@ impl World {
             let network = start(&netns, &config, NodeIdentity { node: Some(id), data_path }, &netd);
             let wireguard = Some(network.wireguard().unwrap());
             let data_path = vec![IpAddr::V4(address), IpAddr::V6(node6(number))];
-            world.view.peers.insert(id, Peer { node: id, index: number, data_path, wireguard, ipv4_only: false });
+            world.view.peers.insert(
+                id,
+                Peer { node: id, index: number, data_path, wireguard, ipv4_only: false, serves_api: false },
+            );
             world.nodes.push(Node { netns, config, network, netd, address, id });
         }
         world

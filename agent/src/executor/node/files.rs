@@ -121,7 +121,7 @@ fn target(id: &FileId, file: &FileTarget) -> String {
     match (file.name.starts_with('/'), id) {
         (true, _) => file.name.clone(),
         (false, FileId::Secret(_)) => format!("{SECRETS}/{}", file.name),
-        (false, FileId::Config(_)) => format!("/{}", file.name),
+        (false, FileId::Config(_) | FileId::Data(_) | FileId::Identity(_)) => format!("/{}", file.name),
     }
 }
 

@@ -15,6 +15,7 @@ use futures_util::future::{BoxFuture, join_all, select_all};
 use skep_engine::containers::{ContainerError, WaitCondition};
 use skep_proto::chain;
 use skep_proto::model::engine::{Container, ContainerConfig};
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::pod::{PodContainer, Role};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerId, ContainerSpec, Health, TaskId, TaskState};
@@ -39,10 +40,15 @@ impl NodeExecutor {
     /// The containers of the task, with the results of their probes.
     pub(super) fn members(&self, unit: &TaskUnit) -> Vec<Member> {
         let specs = unit.spec.task.containers.iter().enumerate();
+        let in_place = match self.live_pods().contains(&unit.task.id) {
+            true => pod::InPlace::of(&unit.spec.task),
+            false => pod::InPlace::BesideOthers,
+        };
         let member = |(index, spec): (usize, &ContainerSpec)| {
             let id = unit.container_id(index);
             Member {
                 role: pod::role(spec),
+                in_place,
                 name: spec.name.clone(),
                 container: self.runner.containers.inspect(id).ok(),
                 probed: self.watchers.probed(id, spec.pod.as_ref()),
@@ -65,7 +71,9 @@ impl NodeExecutor {
         let members = self.members(unit);
         let running =
             if members.iter().any(is_running) { self.sandbox_state(unit.task.id).await } else { Running::default() };
-        pod::task_state(&members, restart_condition(unit), running)
+        let has_details = PodDetails::of_task(&unit.spec.task).is_some();
+        let progress = has_details.then(|| pod::progress(&members, restart_condition(unit)));
+        pod::task_state(&members, restart_condition(unit), Running { progress, ..running })
     }
 
     /// Observes the task. Running containers are probed from now on. If the task has ended, its remaining containers
@@ -126,6 +134,7 @@ impl NodeExecutor {
         }
         if pod::next_to_start(&self.members(unit)).is_empty()
             && unit.spec.task.containers.len() == 1
+            && PodDetails::of_task(&unit.spec.task).is_none()
             && let Some(prepared) = self.prepared().get_mut(&unit.task.id)
         {
             // Secrets are in the container, and the only container of a task does not start twice.
@@ -141,6 +150,8 @@ impl NodeExecutor {
         index: usize,
         again: bool,
     ) -> Result<(), ExecutorError> {
+        self.refuse_root(unit, index)?;
+        self.fill_folders(unit, index, &prepared.containers[index].0).await?;
         let lock = self.runner.lock(Owner::Task(unit.task.id)).await;
         let permit = Arc::clone(&self.starts).acquire_owned().await.map_err(|_| RunError::Stopping)?;
         let start = Start {
@@ -162,10 +173,25 @@ impl NodeExecutor {
         Ok(())
     }
 
+    /// Enforces `runAsNonRoot`. The user is known once the container is created from its image. The texts are the kubelet's.
+    fn refuse_root(&self, unit: &TaskUnit, index: usize) -> Result<(), ExecutorError> {
+        if !PodDetails::of(&unit.spec.task.containers[index]).is_some_and(|pod| pod.non_root) {
+            return Ok(());
+        }
+        let user = self.runner.containers.inspect(unit.container_id(index)).map_err(RunError::from)?.process.user;
+        let why = match user.split(':').next().unwrap_or_default() {
+            name if name.parse::<u32>().is_ok_and(|id| id != 0) => return Ok(()),
+            name if name.is_empty() || name.parse() == Ok(0u32) => "will run as root".to_owned(),
+            name => format!("has non-numeric user ({name}), cannot verify user is non-root"),
+        };
+        Err(ExecutorError::Permanent(format!("container has runAsNonRoot and image {why}")))
+    }
+
     /// The container whose System V and POSIX objects this one shares: the first running one that is no init container.
     /// An init container has its own, which end with it.
     fn ipc_of(&self, unit: &TaskUnit, index: usize) -> Option<ContainerId> {
-        if pod::role(&unit.spec.task.containers[index]) == Role::Init {
+        let spec = &unit.spec.task.containers[index];
+        if pod::role(spec) == Role::Init || PodDetails::of(spec).is_some_and(|pod| pod.host_ipc) {
             return None;
         }
         let members = self.members(unit);
@@ -179,6 +205,9 @@ impl NodeExecutor {
         let spec = &unit.spec.task.containers[index];
         let (Some(pod), id) = (&spec.pod, unit.container_id(index)) else { return };
         let Ok(container) = self.runner.containers.inspect(id) else { return };
+        if pod.details.is_some() && (fresh || is_live(container.state.status)) {
+            self.live_pods().insert(unit.task.id);
+        }
         if !is_live(container.state.status) {
             return;
         }
@@ -228,6 +257,7 @@ impl NodeExecutor {
                         }
                         continue;
                     }
+                    changes.extend(self.refresh_folders(unit).await);
                     match self.restart_ended(unit).await? {
                         NextRestart::None => {}
                         NextRestart::Changed => continue,
@@ -303,6 +333,7 @@ impl NodeExecutor {
             }
         }
         // Nothing is restarted after this, so that each end counts.
+        self.live_pods().remove(&unit.task.id);
         let exit = match pod::task_state(&self.members(unit), restart_condition(unit), Running::default()) {
             Containers::Ended(exit) => exit,
             // They were removed by a client, or never started: they do not run, as requested.

@@ -7,11 +7,12 @@ mod images;
 mod lifecycle;
 mod plan;
 mod pod;
+mod pod_files;
 mod resources;
 mod restart;
 mod scratch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,6 +21,7 @@ use futures_util::future::try_join_all;
 use skep_engine::containers::ContainerFile;
 use skep_engine::images::{ImagePeers, ImageRef};
 use skep_proto::model::engine::Container;
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId};
 use tokio::sync::Semaphore;
@@ -66,6 +68,8 @@ pub struct NodeExecutor {
     choosing: tokio::sync::Mutex<()>,
     watchers: Watchers,
     restart_pauses: restart::Pauses,
+    /// Pods with details that this process has seen running. After a reboot their containers are not restarted in place.
+    live_pods: Mutex<BTreeSet<TaskId>>,
 }
 
 /// The result of preparing a task. It exists only in this process: another one prepares again and finds the same.
@@ -96,12 +100,17 @@ impl NodeExecutor {
             choosing: tokio::sync::Mutex::default(),
             watchers: Watchers::default(),
             restart_pauses: restart::Pauses::default(),
+            live_pods: Mutex::default(),
         }
     }
 
     fn prepared(&self) -> MutexGuard<'_, BTreeMap<TaskId, Prepared>> {
         // Changed by single inserts and removals.
         self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn live_pods(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
+        self.live_pods.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn prepared_of(&self, unit: &TaskUnit) -> Result<Prepared, ExecutorError> {
@@ -154,7 +163,12 @@ impl Executor for NodeExecutor {
         }
         let contents = self.files.get(&files::ids(unit)).await.map_err(|id| files::missing(unit, id))?;
         let context = plan::context(unit, self.node, &self.description);
-        let containers = files::containers(unit, &context)?
+        let sent = self.files.arrived(&pod::contents::ids(unit.task.id, &unit.spec.task)).await;
+        let expanded = self.expanded(unit, &sent)?;
+        for pod in expanded.iter().filter_map(PodDetails::of) {
+            pod.folders.iter().try_for_each(|folder| pod_files::sources(unit, &sent).tree(pod, folder).map(drop))?;
+        }
+        let containers = expanded
             .into_iter()
             .map(|spec| files::of_container(&spec, &context, &contents).map(|files| (spec, files)))
             .collect::<Result<_, _>>()?;
@@ -209,6 +223,7 @@ impl Executor for NodeExecutor {
 
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
         self.prepared().remove(&task);
+        self.live_pods().remove(&task);
         self.watchers.forget_task(task);
         let owner = Owner::Task(task);
         let _lock = self.runner.lock(owner).await;
@@ -218,6 +233,7 @@ impl Executor for NodeExecutor {
 
     async fn remove(&self, task: TaskId) -> Result<(), ExecutorError> {
         self.prepared().remove(&task);
+        self.live_pods().remove(&task);
         self.watchers.forget_task(task);
         let owner = Owner::Task(task);
         // A start in progress ends first.

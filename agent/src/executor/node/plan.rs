@@ -6,12 +6,15 @@ use skep_proto::model::cgroup::CgroupSettings;
 use skep_proto::model::container::{Driver, Mount, MountKind, Privileges, VolumeOptions};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, PortBinding, TaskOwner};
 use skep_proto::model::isolation::Isolation;
+use skep_proto::model::kube::details::{Folder, PodDetails};
+use skep_proto::model::kube::guest::Guest;
 use skep_proto::model::pod::Role;
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::task::{NetworkAttachment, Resources};
 use skep_proto::model::{ContainerSpec, NetworkId, NodeDescription, NodeId};
 use skep_proto::template::task::TaskContext;
 
+use super::pod::folders;
 use super::pod::role;
 use crate::executor::{ExecutorError, TaskUnit};
 use skep_runner::network::{BridgeJoin, OverlayJoin, Sandbox, SandboxRequest};
@@ -48,6 +51,9 @@ pub fn connection(
     node: NodeId,
     is_internal: impl Fn(NetworkId) -> bool,
 ) -> Result<Connection<SandboxRequest>, ConnectionError> {
+    if let Some(guest) = guest(unit) {
+        return Ok(Connection::Container(guest.network_of()));
+    }
     let wanted = &unit.spec.task.networks;
     let alone = |name: &str| if wanted.len() == 1 { Ok(()) } else { Err(ConnectionError::Alone(name.to_owned())) };
     let mut bridge = false;
@@ -81,6 +87,10 @@ pub fn connection(
         dns: unit.spec.task.containers.first().and_then(|spec| spec.dns.clone()).unwrap_or_default(),
         ..SandboxRequest::new(Owner::Task(unit.task.id))
     }))
+}
+
+fn guest(unit: &TaskUnit) -> Option<Guest> {
+    PodDetails::of_task(&unit.spec.task).and_then(|_| Guest::of(&unit.spec.service_labels))
 }
 
 /// The attachments of the task, each with the task's name and its aliases there.
@@ -135,6 +145,8 @@ pub fn context(unit: &TaskUnit, node: NodeId, description: &NodeDescription) -> 
         slot: if unit.task.slot == 0 { node.to_string() } else { unit.task.slot.to_string() },
         address: address(unit).map_or_else(String::new, |address| address.to_string()),
         node_address: description.data_path.first().map_or_else(String::new, ToString::to_string),
+        nano_cpus: description.nano_cpus.unsigned_abs(),
+        memory: description.memory.unsigned_abs(),
     }
 }
 
@@ -155,6 +167,7 @@ pub fn container_config(
 ) -> ContainerConfig {
     spec.labels.extend(unit.swarm_labels(node));
     if spec.pod.is_some() {
+        spec.mounts.extend(folder_mounts(&spec, index));
         share_with_others(unit, &mut spec);
     }
     // The credential was for pulling the image. It must not be stored in the container's record.
@@ -183,7 +196,10 @@ pub fn container_config(
         auto_remove: false,
         restart: ContainerRestart::No,
         privileged: spec.privileges.as_ref().is_some_and(|asked| asked.privileged),
-        isolation: Isolation { no_shm: spec.mounts.iter().any(|mount| mount.target == SHM), ..isolation(&spec) },
+        isolation: Isolation {
+            no_shm: spec.mounts.iter().any(|mount| mount.target == SHM),
+            ..isolation(unit, &spec, index)
+        },
         stdin_once: false,
         attach: (false, false, false),
         log: unit.spec.task.log_driver.clone(),
@@ -222,18 +238,34 @@ fn share_with_others(unit: &TaskUnit, spec: &mut ContainerSpec) {
         spec.hostname = unit.container_id(0).short();
     }
     let sharing = unit.spec.task.containers.iter().filter(|other| role(other) != Role::Init).count();
-    if sharing > 1 && role(spec) != Role::Init && !spec.mounts.iter().any(|mount| mount.target == SHM) {
-        spec.mounts.push(shared_memory());
+    let has_own = role(spec) != Role::Init && !PodDetails::of(spec).is_some_and(|pod| pod.host_ipc);
+    if sharing > 1 && has_own && !spec.mounts.iter().any(|mount| mount.target == SHM) {
+        spec.mounts.push(in_memory("dev-shm", SHM, "size=64m,mode=1777,nosuid,nodev,noexec"));
     }
     for mount in &mut spec.mounts {
         let Some(volume) = mount.volume.as_mut().filter(|volume| volume.scratch) else { continue };
         volume.labels.insert(SCRATCH_LABEL.to_owned(), unit.task.id.to_string());
-        mount.source = format!("{}-{}", unit.task.id, mount.source);
+        mount.source = scratch_name(unit, &mount.source);
     }
 }
 
-fn shared_memory() -> Mount {
-    let options = [("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=64m,mode=1777,nosuid,nodev,noexec")];
+/// The name on the node of a volume that lives as long as the task.
+pub fn scratch_name(unit: &TaskUnit, name: &str) -> String {
+    format!("{}-{name}", unit.task.id)
+}
+
+fn folder_mounts(spec: &ContainerSpec, index: usize) -> Vec<Mount> {
+    let mount = |(number, folder): (usize, &Folder)| {
+        let mut mount = Mount { read_only: true, ..in_memory(folders::VOLUME, &folder.target, "nosuid,nodev") };
+        let subpath = format!("{}/{}", folders::path(index, number), folder.sub_path);
+        subpath.trim_end_matches('/').clone_into(&mut mount.volume.get_or_insert_default().subpath);
+        mount
+    };
+    PodDetails::of(spec).into_iter().flat_map(|pod| pod.folders.iter().enumerate()).map(mount).collect()
+}
+
+fn in_memory(name: &str, target: &str, options: &str) -> Mount {
+    let options = [("type", "tmpfs"), ("device", "tmpfs"), ("o", options)];
     let driver = Driver {
         name: "local".to_owned(),
         options: options.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
@@ -241,8 +273,8 @@ fn shared_memory() -> Mount {
     let volume = VolumeOptions { no_copy: true, scratch: true, driver: Some(driver), ..VolumeOptions::default() };
     Mount {
         kind: MountKind::Volume,
-        source: "dev-shm".to_owned(),
-        target: SHM.to_owned(),
+        source: name.to_owned(),
+        target: target.to_owned(),
         read_only: false,
         consistency: String::new(),
         bind: None,
@@ -251,11 +283,23 @@ fn shared_memory() -> Mount {
     }
 }
 
-fn isolation(spec: &ContainerSpec) -> Isolation {
+fn isolation(unit: &TaskUnit, spec: &ContainerSpec, index: usize) -> Isolation {
     let Privileges { no_new_privileges, seccomp_unconfined, apparmor_unconfined, privileged: _, devices, selinux: _ } =
         spec.privileges.clone().unwrap_or_default();
     let security_options = apparmor_unconfined.then(|| "apparmor=unconfined".to_owned()).into_iter().collect();
-    Isolation { no_new_privileges, seccomp_unconfined, devices, security_options, ..Isolation::default() }
+    let own = Isolation { no_new_privileges, seccomp_unconfined, devices, security_options, ..Isolation::default() };
+    let Some(pod) = PodDetails::of(spec) else { return own };
+    // The container that starts first, of those that stay, has the processes of all.
+    let first_of = |wanted| unit.spec.task.containers.iter().position(|other| role(other) == wanted);
+    let first = first_of(Role::Sidecar).or(first_of(Role::Main));
+    let pid_of = first.filter(|first| pod.shares_processes && *first != index && role(spec) != Role::Init);
+    Isolation {
+        host_pid: pod.host_pid,
+        host_ipc: pod.host_ipc,
+        pid_of: pid_of.map(|first| unit.container_id(first)).or_else(|| guest(unit)?.processes_of()),
+        domainname: pod.domain.clone(),
+        ..own
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use skep_manifest::kube::NAME_ANNOTATION;
+use skep_manifest::kube::known::Known;
 use skep_manifest::kube::objects::{self, Read};
 use skep_proto::model::{Document, Service};
 
@@ -52,7 +53,9 @@ impl<'a> Inputs<'a> {
                 }
             }
         }
-        others.extend(world.0.documents(&format!("{PROBLEMS}/{namespace}/")));
+        for resource in [PROBLEMS, skep_proto::model::kube::namespace::RESOURCE] {
+            others.extend(world.0.documents(&format!("{resource}/{namespace}/")));
+        }
         let services = world.0.services().into_iter().map(|service| {
             let origin = Origin::of(&service);
             (service, origin)
@@ -78,15 +81,14 @@ impl<'a> Inputs<'a> {
         let all = stored.filter(|(_, object)| !is_replaced(object)).chain(other.map(|other| (replaced, other)));
         let mut objects: Vec<Value> = all.map(|(document, object)| self.named(document, object)).collect();
         let position = objects.len().saturating_sub(1);
-        let classes = self.world.documents(known("StorageClass"), None);
-        objects.extend(classes.iter().map(|class| prepared(&meta::content(class))));
-        let generations = self.world.generations(self.namespace);
-        (objects::read_with(self.namespace, &objects.iter().collect::<Vec<_>>(), generations), position)
+        let shared = ["StorageClass", "PersistentVolume"].map(|kind| self.world.documents(known(kind), None));
+        objects.extend(shared.iter().flatten().map(|document| prepared(&meta::content(document))));
+        (objects::read_with(self.namespace, &objects.iter().collect::<Vec<_>>(), self.known_with(other)), position)
     }
 
     fn named(&self, document: Option<&Document>, object: &Value) -> Value {
         let mut prepared = prepared(object);
-        if let Some(name) = self.name_with_kind(document, object)
+        if let Some(name) = self.name_with_kind(document, object).or_else(|| self.shortened_name(object))
             && prepared["metadata"]["annotations"].get(NAME_ANNOTATION).is_none()
         {
             prepared["metadata"]["annotations"][NAME_ANNOTATION] = name.into();
@@ -101,9 +103,9 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// Reads a Storagewhich belongs to no namespace.
-pub fn read_class(class: &Value) -> Read {
-    objects::read("", &[&prepared(class)])
+/// Reads a StorageClass or PersistentVolume, which belongs to no namespace.
+pub fn read_shared(world: &World, object: &Value) -> Read {
+    objects::read_with("", &[&prepared(object)], Known { subnet: world.pod_subnet(), ..Known::default() })
 }
 
 /// Strips the fields that do not affect the service. Annotations would become service labels, so every apply would
@@ -123,9 +125,10 @@ fn prepared(object: &Value) -> Value {
             container.remove("stdinOnce");
         }
     }
-    // The plan keeps the tasks of a paused Deployment.
+    // The plan keeps the tasks of a paused Deployment, and removes a Job.
     if let Some(spec) = object["spec"].as_object_mut() {
         spec.remove("paused");
+        spec.remove("ttlSecondsAfterFinished");
     }
     object
 }

@@ -7,9 +7,12 @@
 
 mod applied;
 mod claims;
+mod expiry;
 mod files;
 mod inputs;
+mod known;
 mod names;
+mod network;
 mod plan;
 mod revisions;
 #[cfg(test)]
@@ -26,13 +29,14 @@ use skep_backend::state::ClusterState;
 use skep_manifest::plan::version_of;
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::kube::namespace;
 use skep_proto::model::{Annotations, Document, DocumentId, Timestamp};
 
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
 
 pub use applied::Applied;
-pub use inputs::{Inputs, PROBLEMS, read_class};
+pub use inputs::{Inputs, PROBLEMS, read_shared};
 pub use plan::plan;
 pub use revisions::missing as missing_revision;
 pub use skep_backend::stacks::Step;
@@ -54,10 +58,13 @@ impl StackPlanner for Manifests {
         Duration::from_millis(150)
     }
 
-    fn plan(&self, state: &Arc<dyn ClusterState>, namespace: &str, _: Timestamp) -> StackPlan {
-        let plan::Plan { steps, waiting } = plan(&Inputs::of(&World(Arc::clone(state)), namespace));
+    fn plan(&self, state: &Arc<dyn ClusterState>, namespace: &str, now: Timestamp) -> StackPlan {
+        let world = World(Arc::clone(state));
+        let inputs = Inputs::of(&world, namespace);
+        let (plan::Plan { mut steps, waiting }, (expired, recheck_at)) = (plan(&inputs), expiry::due(&inputs, now));
+        steps.extend(expired);
         let action = |step| Action { concerns: workloads_of(&step, &waiting), ..Action::from(step) };
-        StackPlan { actions: steps.into_iter().map(action).collect(), ..StackPlan::default() }
+        StackPlan { actions: steps.into_iter().map(action).collect(), recheck_at, ..StackPlan::default() }
     }
 
     /// Stores refusals for their workloads, so that `kubectl describe` shows them on every manager.
@@ -115,7 +122,9 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
         }
     };
     // Documents of skep's own, such as stored applies, are no objects of Kubernetes.
-    let is_read = |document: &Arc<Document>| document.resource() == PROBLEMS || !document.resource().ends_with(".skep");
+    let is_read = |document: &Arc<Document>| {
+        [PROBLEMS, namespace::RESOURCE].contains(&document.resource()) || !document.resource().ends_with(".skep")
+    };
     for document in world.0.documents("").into_iter().filter(is_read) {
         let is_namespace = document.resource() == "namespaces";
         let namespace = if is_namespace { document.name() } else { document.namespace() };
@@ -134,9 +143,11 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let networks: Vec<u128> = world.0.networks().iter().map(|network| network.id.0).collect();
     let classes = world.documents(crate::kinds::known("StorageClass"), None);
     let classes: Vec<(u128, u64)> = classes.iter().map(|class| (class.id.0, class.meta.version.0)).collect();
-    let records_claims = world.records_claims();
+    let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
+    let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
+    let shared = (world.records_claims(), world.pod_subnet(), volumes, known::published(world), known::gateway(world));
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
-        (&networks, &classes, records_claims).hash(&mut hasher);
+        (&networks, &classes, &shared).hash(&mut hasher);
         (namespace, hasher.finish())
     };
     hashers.into_iter().filter(|(namespace, _)| planned.contains(namespace)).map(finish).collect()

@@ -6,6 +6,7 @@ use skep_proto::model::{Document, ServiceMode};
 
 use super::inputs::Inputs;
 use crate::kinds::{self, Kind};
+use crate::view::origin::service_name;
 use crate::view::origin::{Origin, service_names};
 
 impl Inputs<'_> {
@@ -33,6 +34,13 @@ impl Inputs<'_> {
                 || self.world.service_of(other).is_some()
         });
         (!is_free || !is_first).then(in_stack)
+    }
+
+    /// The name in the stack of a workload whose own is too long.
+    pub fn shortened_name(&self, object: &Value) -> Option<String> {
+        let name = object["metadata"]["name"].as_str()?;
+        let [own, _] = service_names(workload(object)?.kind, self.namespace, name);
+        (own != service_name(self.namespace, name)).then(|| own[self.namespace.len() + 1..].to_owned())
     }
 }
 

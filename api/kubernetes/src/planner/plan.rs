@@ -7,8 +7,10 @@ use skep_backend::stacks::{Draft, Step};
 use skep_manifest::stack::STACK_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::kube::guest::LABEL as GUEST_LABEL;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::UpdateState;
+use skep_proto::model::task::NetworkAttachmentSpec;
 use skep_proto::model::{Document, DocumentId, Labels, NetworkId, Service, ServiceMode, ServiceSpec};
 
 use super::applied::Applied;
@@ -17,7 +19,7 @@ use super::inputs::{Inputs, PROBLEMS};
 use crate::kinds::{self, known};
 use crate::view::image::is_pinned_from;
 use crate::view::origin::pod_prefix;
-use crate::view::revision;
+use crate::view::{guest, revision};
 
 /// The pod name that `skep apply` uses, which is not a DNS label.
 const TASK_NAME: &str = "{{.Task.Name}}";
@@ -39,7 +41,8 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     plan.claims(inputs);
     plan.revisions(inputs);
     plan.orphans(inputs);
-    let (read, _) = inputs.read(None);
+    let (mut read, _) = inputs.read(None);
+    let has_policies = plan.network(inputs, std::mem::take(&mut read.namespace));
     let mut problems: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
     read.problems.iter().for_each(|problem| problems.entry(problem.object).or_default().push(&problem.message));
     for (position, messages) in &problems {
@@ -67,11 +70,12 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
         }
     }
     for (document, object, mut spec) in sound {
-        name_pods(&mut spec, document.name(), object);
+        join_host(&mut spec, document, object);
+        name_pods(&mut spec, document, object);
         let has_networks = spec.task.networks.iter().all(|used| is_local(&used.target) || exists(&used.target));
         let networks = spec.task.networks.iter().map(|used| &used.target);
         let needs: Vec<String> = file_names(&spec).chain(networks).cloned().collect();
-        if !(files.resolve(&mut spec) && has_networks) {
+        if !(files.resolve(&mut spec) && has_networks && has_policies) {
             // Until the next round.
             plan.waiting.extend(needs.into_iter().map(|name| (name, document.id)));
         } else if !plan.service(inputs, document, object, spec) {
@@ -100,13 +104,31 @@ fn is_ending(inputs: &Inputs<'_>) -> bool {
     record.is_some_and(|record| record["metadata"].get("deletionTimestamp").is_some())
 }
 
+/// An ephemeral container has the network and the host name of its pod.
+fn join_host(spec: &mut ServiceSpec, document: &Document, object: &Value) {
+    let (Some(guest), Some(host)) = (guest::of(object), guest::host_name(document.name())) else { return };
+    spec.annotations.labels.insert(GUEST_LABEL.to_owned(), guest.to_string());
+    spec.task.networks = vec![NetworkAttachmentSpec { target: "none".into(), ..NetworkAttachmentSpec::default() }];
+    spec.task.containers.iter_mut().for_each(|container| host.clone_into(&mut container.hostname));
+}
+
 /// Gives pods a name that is a DNS label, and exposes the same name inside them.
-fn name_pods(spec: &mut ServiceSpec, name: &str, object: &Value) {
+fn name_pods(spec: &mut ServiceSpec, document: &Document, object: &Value) {
+    let name = document.name();
     let pod = format!("{}-{{{{.Task.ShortID}}}}", pod_prefix(name));
     let is_named = ["StatefulSet", "Pod"].iter().any(|kind| object["kind"] == *kind);
     let uses_node = spec.task.networks.iter().any(|network| network.target == "host");
     for container in &mut spec.task.containers {
         container.env.iter_mut().for_each(|line| *line = line.replace(TASK_NAME, &pod));
+        if let Some(pod) =
+            container.pod.as_mut().and_then(|pod| pod.details.as_mut()).filter(|_| object["kind"] == "Pod")
+        {
+            // A bare pod has the id of its document.
+            let files = pod.folders.iter_mut().flat_map(|folder| &mut folder.files).map(|file| &mut file.value);
+            let texts =
+                pod.variables.iter_mut().map(|variable| &mut variable.value).chain(files).chain(&mut container.env);
+            texts.for_each(|text| *text = text.replace("{{.Task.UID}}", &crate::view::meta::uid(document.id.0)));
+        }
         if container.hostname.is_empty() && !uses_node {
             container.hostname = if is_named { name.to_owned() } else { pod.clone() };
         }
@@ -154,6 +176,10 @@ impl Plan {
         } else if has_revisions && has_same_template(&spec, &present) {
             // `kubectl scale` must not replace pods just because a tag now points to another image.
             keep_digests(&mut spec, &present);
+        }
+        // A bare pod is not run again for its labels, or for the values that it was started with.
+        if object["kind"] == "Pod" && applied.generation == generation {
+            spec.task.containers.clone_from(&present.spec.task.containers);
         }
         if object["spec"]["paused"] == true {
             spec.task = present.spec.task.clone();

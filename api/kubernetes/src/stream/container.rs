@@ -46,6 +46,10 @@ impl Container {
         // Whether there is a terminal was decided when the container started.
         let ProcessOptions { is_tty: _, streams } = options;
         let attached = self.remote.attach(self.node, self.id, self.is_tty, streams).await?;
+        // The engine would wait for its next start. After an error kubectl prints the log.
+        if !self.remote.is_running(self.node, self.id).await? {
+            return Err(Refusal::bad("the container is not running"));
+        }
         Ok(Process { terminal: Terminal::Container(self.id), container: self, streams, attached })
     }
 

@@ -21,12 +21,13 @@ use http::Response;
 use skep_operations::Backend;
 use skep_operations::access::Credential;
 use skep_proto::model::TaskState;
+use skep_proto::model::kube::guest::Guest;
 
 use crate::kinds::known;
 use crate::options::{LogOptions, ProcessOptions, Query};
 use crate::refusal::Refusal;
 use crate::request::{Call, Target};
-use crate::view::World;
+use crate::view::{World, guest};
 use container::Container;
 
 /// Answers a request for a stream of a pod.
@@ -58,12 +59,14 @@ pub async fn answer(
 async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<Container, Refusal> {
     let world = World(backend.control()?.current_state().await?);
     let (namespace, name) = (target.namespace(), target.name());
-    let Some(pod) = world.pod_task(namespace, name) else {
+    let wanted = query.text("container");
+    let guest = world.pod_task(namespace, &guest::pod_name(name, &wanted));
+    let guest = guest.filter(|pod| Guest::of(&pod.task.service_labels).is_some());
+    let Some(pod) = guest.or_else(|| world.pod_task(namespace, name)) else {
         let exists = world.get(target.kind, namespace, name).is_some();
         let waits = || Refusal::bad(format!("pod {name} has not been started yet"));
         return Err(if exists { waits() } else { Refusal::not_found(known("Pod"), name) });
     };
-    let wanted = query.text("container");
     let found = pod
         .container(&wanted)
         .ok_or_else(|| Refusal::bad(format!("container {wanted} is not valid for pod {name}")))?;

@@ -1,6 +1,7 @@
 //! PersistentVolumeClaims: those that are stored, and those of the members of StatefulSets.
 
 use serde_json::{Value, json};
+use skep_manifest::kube::claim_generation;
 use skep_proto::model::{Document, ServiceMode};
 
 use super::World;
@@ -49,11 +50,28 @@ impl World {
         all.map(claim).collect()
     }
 
+    /// Of a PersistentVolume. One that a claim has had stays reserved for that claim's name.
+    pub fn phase_of_volume(&self, volume: &Value) -> &'static str {
+        let [namespace, name] =
+            ["namespace", "name"].map(|key| volume["spec"]["claimRef"][key].as_str().unwrap_or_default());
+        let claim = self.document(known("PersistentVolumeClaim"), namespace, name).map(|claim| meta::content(&claim));
+        match claim {
+            Some(claim) if claim["spec"]["volumeName"] == volume["metadata"]["name"] => "Bound",
+            _ if name.is_empty() => "Available",
+            _ => "Released",
+        }
+    }
+
     /// The volume is made by the node that uses it first, so there is always one.
     fn bound(&self, mut claim: Value) -> Value {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (namespace, name) = (text(&claim["metadata"]["namespace"]), text(&claim["metadata"]["name"]));
-        claim["spec"]["volumeName"] = json!(self.volume_of_claim(&namespace, &name));
+        if claim["spec"]["volumeName"]
+            .as_str()
+            .is_none_or(|volume| claim_generation(&namespace, &namespace, &name, volume).is_some())
+        {
+            claim["spec"]["volumeName"] = json!(self.volume_of_claim(&namespace, &name));
+        }
         claim["status"] = json!({"phase": "Bound", "accessModes": claim["spec"]["accessModes"],
         "capacity": {"storage": claim["spec"]["resources"]["requests"]["storage"]}});
         claim

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::World;
+use super::budget::is_healthy;
 use crate::selector::selects;
 
 /// A Service, with the ready and the other pods that it selects.
@@ -21,13 +22,10 @@ impl World {
             let is_selected = |pod: &&Value| {
                 pod["metadata"]["namespace"] == *namespace
                     && pod["status"].get("podIP").is_some()
+                    && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
                     && selects(&service["spec"]["selector"], &pod["metadata"]["labels"])
             };
-            let is_ready = |pod: &Value| {
-                let containers = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-                containers.into_iter().all(|container| container["ready"] == true)
-                    && pod["metadata"].get("deletionTimestamp").is_none()
-            };
+            let is_ready = |pod: &Value| is_healthy(pod) || service["spec"]["publishNotReadyAddresses"] == true;
             let (ready, waiting) = pods.iter().filter(is_selected).cloned().partition(is_ready);
             Selected { service, ready, waiting }
         };
@@ -64,7 +62,7 @@ impl World {
                 .collect();
             let name = &service["metadata"]["name"];
             let mut metadata = metadata(&service, &json!(format!("{}-skep", name.as_str().unwrap_or_default())));
-            metadata["labels"] = json!({"kubernetes.io/service-name": name});
+            metadata["labels"]["kubernetes.io/service-name"] = name.clone();
             json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints,
                 "ports": ports(&service, ready.iter().chain(&waiting).next())})
         };
@@ -75,7 +73,7 @@ impl World {
 fn metadata(service: &Value, name: &Value) -> Value {
     let meta = &service["metadata"];
     json!({"name": name, "namespace": meta["namespace"], "uid": meta["uid"], "resourceVersion": meta["resourceVersion"],
-        "creationTimestamp": meta["creationTimestamp"]})
+        "creationTimestamp": meta["creationTimestamp"], "labels": meta["labels"]})
 }
 
 fn reference(pod: &Value) -> Value {

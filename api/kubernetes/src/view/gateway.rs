@@ -1,4 +1,4 @@
-//! The statuses of Ingresses and HorizontalPodAutoscalers.
+//! The statuses of stored objects that are no workloads, above all Ingresses and HorizontalPodAutoscalers.
 
 use serde_json::{Value, json};
 use skep_proto::model::autoscale::Autoscale;
@@ -21,6 +21,10 @@ impl World {
                     "message": "the workload is missing, or needs an Ingress for this autoscaler"});
                 json!({"desiredReplicas": 0, "conditions": [idle]})
             })),
+            "PodDisruptionBudget" => {
+                Some(self.budget(document.namespace(), &object["spec"]).status(&object["metadata"]["generation"]))
+            }
+            "PersistentVolume" => Some(json!({"phase": self.phase_of_volume(&object)})),
             _ => None,
         };
         if let Some(status) = status {

@@ -3,11 +3,7 @@
 use serde_json::{Value, json};
 use skep_proto::model::{Document, Timestamp};
 
-/// Ids of the cluster as UUIDs, which some clients parse.
-pub fn uid(id: u128) -> String {
-    let hex = format!("{id:032x}");
-    format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
-}
+pub use skep_proto::model::id::uuid as uid;
 
 /// RFC 3339 with whole seconds, as Go writes times of objects.
 pub fn time(at: Timestamp) -> String {

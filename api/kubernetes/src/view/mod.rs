@@ -12,11 +12,14 @@
 //! | `gateway.rs` | the statuses of Ingresses and autoscalers |
 //! | `node.rs`, `namespace.rs`, `event.rs` | nodes, stacks, and what happened |
 
+mod addresses;
+pub mod budget;
 pub mod claim;
 pub mod endpoints;
 pub mod event;
 mod gateway;
 mod generation;
+pub mod guest;
 pub mod hidden;
 pub mod image;
 pub mod meta;
@@ -83,7 +86,6 @@ impl World {
             ("Lease", _) if namespace == LEASES => self.node_named(name).map(|node| node::lease(&node)),
             ("Job", _) => self.workload(kind, namespace, name).or_else(|| self.run(namespace, name)),
             (_, Class::Workload) => self.workload(kind, namespace, name),
-            (_, Class::Refused(_)) => None,
             _ => self.document(kind, namespace, name).map(|document| self.with_status(kind, &document)),
         };
         found.map(|object| finished(kind, object))
@@ -122,7 +124,6 @@ impl World {
             ("Lease", _) if namespace == Some(LEASES) => self.0.nodes().iter().map(|node| node::lease(node)).collect(),
             ("Job", _) => self.workloads(kind, namespace).into_iter().chain(self.runs(namespace)).collect(),
             (_, Class::Workload) => self.workloads(kind, namespace),
-            (_, Class::Refused(_)) => Vec::new(),
             _ => self.documents(kind, namespace).iter().map(|document| self.with_status(kind, document)).collect(),
         };
         found.sort_by_cached_key(key);

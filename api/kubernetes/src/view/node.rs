@@ -1,8 +1,8 @@
 //! Nodes of the cluster.
 
-use serde_json::{Map, Value, json};
-use skep_proto::model::{Availability, Node, NodeRole, NodeState};
-use skep_proto::platform::go_architecture;
+use serde_json::{Value, json};
+use skep_proto::model::kube::placement;
+use skep_proto::model::{Availability, Node, NodeState};
 
 use super::World;
 use super::meta::{dns_label, time, uid};
@@ -39,23 +39,6 @@ pub fn lease(node: &Node) -> Value {
     })
 }
 
-/// Labels that every node has; others are `node.labels` of docker.
-fn labels(node: &Node) -> Map<String, Value> {
-    let platform = &node.description.platform;
-    let mut labels: Map<String, Value> = [
-        ("kubernetes.io/hostname", name(node)),
-        ("kubernetes.io/os", platform.os.clone()),
-        ("kubernetes.io/arch", go_architecture(&platform.architecture).to_owned()),
-    ]
-    .into_iter()
-    .map(|(key, value)| (key.to_owned(), json!(value)))
-    .collect();
-    if node.spec.role == NodeRole::Manager {
-        labels.insert("node-role.kubernetes.io/control-plane".to_owned(), json!(""));
-    }
-    labels
-}
-
 /// Whether the label is one that every node has.
 pub fn is_own_label(key: &str) -> bool {
     key.starts_with("kubernetes.io/") || key.starts_with("node-role.kubernetes.io/")
@@ -63,8 +46,7 @@ pub fn is_own_label(key: &str) -> bool {
 
 fn show(node: &Node) -> Value {
     let description = &node.description;
-    let mut all = labels(node);
-    all.extend(node.spec.annotations.labels.iter().map(|(key, value)| (key.clone(), json!(value))));
+    let all = json!(placement::labels(node));
     let (is_ready, at) = (node.state == NodeState::Ready, time(node.meta.updated_at));
     let (reason, message) = if is_ready {
         ("KubeletReady", "the daemon has a session with the managers".to_owned())
@@ -84,9 +66,15 @@ fn show(node: &Node) -> Value {
     let addresses = address.map(|address| json!({"type": "InternalIP", "address": address.to_string()}));
     let addresses = addresses.into_iter().chain([json!({"type": "Hostname", "address": name(node)})]);
     let mut spec = json!({});
+    let mut taints = Vec::from_iter(
+        placement::taints(node).map(|taint| json!({"key": taint.key, "value": taint.value, "effect": taint.effect})),
+    );
     if node.spec.availability != Availability::Active {
         spec["unschedulable"] = json!(true);
-        spec["taints"] = json!([{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]);
+        taints.push(json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}));
+    }
+    if !taints.is_empty() {
+        spec["taints"] = json!(taints);
     }
     json!({
         "metadata": {"name": name(node), "uid": uid(node.id.0), "resourceVersion": node.meta.version.0.to_string(),

@@ -3,7 +3,9 @@
 //! A workload `web` in the namespace `shop` is the service `shop_web` of the stack `shop`, and a Job also named `web`
 //! is `shop_web_job`. Services without a stack are in the namespace `default`.
 
+use sha2::{Digest, Sha256};
 use skep_manifest::kube::OBJECT_LABEL;
+pub use skep_manifest::kube::pod_prefix;
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::document::DOCUMENT_LABEL;
@@ -13,8 +15,6 @@ use skep_proto::template::task::SHORT_ID;
 use super::meta::dns_label;
 
 pub const DEFAULT: &str = "default";
-/// Maximum length of the workload's name in a pod name: host names allow 63 characters, and the suffix takes 11.
-const POD_PREFIX: usize = 52;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Origin {
@@ -84,12 +84,6 @@ impl Origin {
     }
 }
 
-/// The start of the names of a workload's pods.
-pub fn pod_prefix(name: &str) -> String {
-    let short: String = name.chars().take(POD_PREFIX).collect();
-    short.trim_end_matches(['-', '.']).replace('.', "-")
-}
-
 /// The name of the service of a workload.
 pub fn service_name(namespace: &str, name: &str) -> String {
     format!("{namespace}_{}", name.replace('.', "-"))
@@ -100,5 +94,15 @@ pub fn service_name(namespace: &str, name: &str) -> String {
 pub fn service_names(kind: &str, namespace: &str, name: &str) -> [String; 2] {
     let own = service_name(namespace, name);
     let with_kind = format!("{own}_{}", kind.to_lowercase());
-    [own, with_kind]
+    [own, with_kind].map(|whole| shortened(namespace, whole))
+}
+
+/// A name that is too long for a service ends with a hash instead, if its namespace leaves room for that.
+fn shortened(namespace: &str, whole: String) -> String {
+    const MAX: usize = 63;
+    const KEPT: usize = MAX - 8;
+    match whole.get(..KEPT).filter(|_| whole.len() > MAX && namespace.len() < KEPT) {
+        Some(kept) => format!("{kept}{}", hex::encode(&Sha256::digest(&whole)[..4])),
+        None => whole,
+    }
 }

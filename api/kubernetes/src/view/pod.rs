@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use serde_json::{Value, json};
+use skep_proto::model::kube::namespace::{POD_INDEX_LABEL, POD_NAME_LABEL};
 use skep_proto::model::{ContainerId, Document, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use skep_proto::template::task::SHORT_ID;
 
@@ -252,6 +253,8 @@ impl World {
         }
         if origin.kind == "StatefulSet" {
             claim::mount(&mut pod["spec"], &name);
+            pod["metadata"]["labels"][POD_NAME_LABEL] = json!(name);
+            pod["metadata"]["labels"][POD_INDEX_LABEL] = json!(task.slot.saturating_sub(1).to_string());
         }
         let grace = pod["spec"]["terminationGracePeriodSeconds"].clone();
         let meta = &mut pod["metadata"];
@@ -272,6 +275,7 @@ impl World {
         };
         pod["status"] = pod_status::of(task, &context);
         pod["status"]["qosClass"] = json!(template::quality(&pod["spec"]));
+        self.add_guests(task, &origin.namespace, &name, &mut pod);
         pod
     }
 

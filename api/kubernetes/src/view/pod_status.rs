@@ -1,6 +1,7 @@
 //! The status of a pod, from the state of its task.
 
 use serde_json::{Value, json};
+use skep_proto::model::kube::progress::{Phase, Progress};
 use skep_proto::model::pod::Role;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerId, ContainerSpec, Task, TaskState, Timestamp};
@@ -29,8 +30,13 @@ pub fn of(task: &Task, context: &Context) -> Value {
     let restarts = task.restart.map_or(0, |restart| restart.count);
     let created = time(created_at(task));
     let is_ended = state.is_terminal();
+    let progress = Progress::parse(&task.status.message).filter(|_| !is_ended);
+    let step = progress.as_ref().map(|progress| progress.phase);
+    let is_ready = state == TaskState::Running && step.is_none_or(|step| step == Phase::Ready);
+    let is_initialized = state == TaskState::Running || step.is_some_and(|step| step != Phase::Initializing);
+    let error = &task.status.error;
     let phase = match state {
-        TaskState::Running => "Running",
+        _ if is_initialized => "Running",
         // As in Kubernetes, also between two runs of its containers.
         _ if (!context.is_job && is_restarted(task)) || (restarts > 0 && !is_ended) => "Running",
         // It never started.
@@ -40,13 +46,17 @@ pub fn of(task: &Task, context: &Context) -> Value {
         _ => "Pending",
     };
     let started = json!({"running": {"startedAt": at}});
+    let waiting = |reason: &str| json!({"waiting": {"reason": reason, "message": error}});
     let container_state = |is_main: bool| match state {
-        TaskState::Running if is_main => started.clone(),
-        TaskState::Rejected => {
-            let reason = if task.status.error.contains("image") { "ErrImagePull" } else { "CreateContainerError" };
-            json!({"waiting": {"reason": reason, "message": task.status.error}})
+        _ if is_main && step == Some(Phase::BackingOff) => waiting("CrashLoopBackOff"),
+        _ if is_main && step == Some(Phase::Initializing) => waiting("PodInitializing"),
+        _ if is_main && is_initialized => started.clone(),
+        _ if !error.is_empty()
+            && (state == TaskState::Rejected || (state == TaskState::Preparing && restarts == 0)) =>
+        {
+            waiting(if error.contains("image") { "ErrImagePull" } else { "CreateContainerError" })
         }
-        TaskState::Running | TaskState::Complete => {
+        _ if is_initialized || state == TaskState::Complete => {
             json!({"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": time(task.meta.created_at),
                 "finishedAt": at}})
         }
@@ -56,7 +66,7 @@ pub fn of(task: &Task, context: &Context) -> Value {
             json!({"waiting": {"reason": "CrashLoopBackOff", "message": format!("back-off restarting failed containers of pod {name}")}})
         }
         _ if state == TaskState::Starting => json!({"running": {"startedAt": at}}),
-        _ => json!({"waiting": {"reason": "ContainerCreating", "message": task.status.message}}),
+        _ => json!({"waiting": {"reason": "ContainerCreating"}}),
     };
     let last_state = context.last_run.as_ref().map_or_else(|| json!({}), failed);
     let is_main = |spec: &ContainerSpec| spec.pod.as_ref().is_none_or(|pod| pod.role == Role::Main);
@@ -65,10 +75,10 @@ pub fn of(task: &Task, context: &Context) -> Value {
         all.map(|(index, spec)| {
             let name = if spec.name.is_empty() { meta::dns_label(&own_name(task)) } else { spec.name.clone() };
             let id = ContainerId::of_task(task.id, index);
-            let is_ready = state == TaskState::Running;
+            let in_place = progress.as_ref().and_then(|progress| progress.restarts.get(index)).unwrap_or(&0);
             let (image, image_id) = name_and_id(&spec.image);
             json!({"name": name, "image": image, "imageID": image_id, "containerID": format!("skep://{id}"),
-                "ready": is_ready, "started": is_ready, "restartCount": restarts, "state": container_state(wanted),
+                "ready": is_ready, "started": is_initialized, "restartCount": restarts.saturating_add(*in_place), "state": container_state(wanted),
                 "lastState": last_state})
         })
         .collect()
@@ -77,9 +87,8 @@ pub fn of(task: &Task, context: &Context) -> Value {
         json!({"type": kind, "status": if holds { "True" } else { "False" }, "lastTransitionTime": at,
             "lastProbeTime": null})
     };
-    let is_ready = state == TaskState::Running;
     let mut conditions = vec![
-        condition("Initialized", is_ready || is_ended || restarts > 0),
+        condition("Initialized", is_initialized || is_ended || restarts > 0),
         condition("Ready", is_ready),
         condition("ContainersReady", is_ready),
         condition("PodScheduled", task.node.is_some()),
@@ -89,10 +98,15 @@ pub fn of(task: &Task, context: &Context) -> Value {
         conditions[3]["message"] =
             json!(if task.status.error.is_empty() { &task.status.message } else { &task.status.error });
     }
-    let addresses: Vec<String> =
-        task.attachments.iter().flat_map(|a| &a.addresses).map(|a| a.addr().to_string()).collect();
-    let mut status = json!({"phase": phase, "conditions": conditions, "containerStatuses": statuses(true),
-        "startTime": created});
+    let mut addresses =
+        Vec::from_iter(task.attachments.iter().take(1).flat_map(|a| &a.addresses).map(|a| a.addr().to_string()));
+    addresses
+        .extend(context.host.clone().filter(|_| task.spec.networks.iter().any(|network| network.target == "host")));
+    let mut status = json!({"phase": phase, "conditions": conditions, "startTime": created});
+    if task.node.is_none() && restarts == 0 {
+        return status;
+    }
+    status["containerStatuses"] = json!(statuses(true));
     let init = statuses(false);
     if !init.is_empty() {
         status["initContainerStatuses"] = json!(init);
@@ -126,7 +140,12 @@ fn is_restarted(task: &Task) -> bool {
 /// How the containers ended.
 fn failed(task: &Task) -> Value {
     let code = task.status.exit_code.unwrap_or(i32::from(task.status.state != TaskState::Complete));
-    json!({"terminated": {"exitCode": code, "reason": if code == 0 { "Completed" } else { "Error" },
+    let reason = match code {
+        _ if task.status.error.contains("OOMKilled") => "OOMKilled",
+        0 => "Completed",
+        _ => "Error",
+    };
+    json!({"terminated": {"exitCode": code, "reason": reason,
         "message": task.status.error, "startedAt": time(task.meta.created_at), "finishedAt": time(task.status.at)}})
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::service::{EndpointMode, Protocol, PublishMode};
 use skep_proto::model::{Document, Service};
 
@@ -49,8 +50,11 @@ impl World {
     fn stored_service(&self, document: &Document) -> Value {
         let mut object = meta::stored(document);
         let selected = self.selected(document.namespace(), &object["spec"]["selector"]);
-        if object["spec"]["clusterIP"] != "None" {
-            let address = selected.first().and_then(|service| address(service));
+        if Self::needs_address(&object) {
+            // The fixed address does not lead to pods of the first model.
+            let of_first_model = selected.iter().find(|service| PodDetails::of_task(&service.spec.task).is_none());
+            let fixed = Self::address_of(&object).map(|address| address.to_string());
+            let address = of_first_model.and_then(|service| address(service)).or(fixed);
             object["spec"]["clusterIP"] = json!(address.clone().unwrap_or_default());
             object["spec"]["clusterIPs"] = address.iter().map(|address| json!(address)).collect();
         }
@@ -59,16 +63,30 @@ impl World {
         let kind = object["spec"]["type"].as_str().unwrap_or_default().to_owned();
         for port in object["spec"]["ports"].as_array_mut().into_iter().flatten() {
             let target = port["targetPort"].as_u64().or_else(|| port["port"].as_u64());
+            let is_named = port["targetPort"].is_string();
             let published = service.endpoint.ports.iter().find(|published| {
                 published.mode == PublishMode::Ingress
-                    && Some(u64::from(published.target)) == target
+                    && if is_named {
+                        published.name == port["name"].as_str().unwrap_or_default()
+                    } else {
+                        Some(u64::from(published.target)) == target
+                    }
                     && (kind != "LoadBalancer" || published.published.map(u64::from) != port["port"].as_u64())
             });
-            if let Some(number) = published.and_then(|port| port.published).filter(|_| kind == "NodePort") {
+            if let Some(number) = published
+                .and_then(|port| port.published)
+                .filter(|_| kind == "NodePort" && port["nodePort"].as_u64().is_none_or(|asked| asked == 0))
+            {
                 port["nodePort"] = json!(number);
             }
         }
-        if kind == "LoadBalancer" {
+        let is_published = |port: &Value| {
+            let mut published = selected.iter().flat_map(|service| &service.endpoint.ports);
+            published
+                .any(|own| own.mode == PublishMode::Ingress && own.published.map(u64::from) == port["port"].as_u64())
+        };
+        // While another has one of its ports it is pending, as in k3s.
+        if kind == "LoadBalancer" && object["spec"]["ports"].as_array().into_iter().flatten().all(is_published) {
             // Every node publishes the ports.
             let ready = self.0.nodes().into_iter().filter(|node| node.state == skep_proto::model::NodeState::Ready);
             let ingress =

@@ -1,6 +1,8 @@
 //! The status of a workload, counted from the tasks of its service.
 
 use serde::Serialize;
+use skep_proto::model::kube::order::Order;
+use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Service, ServiceMode, Task, TaskState, Timestamp};
 
@@ -43,7 +45,7 @@ impl Counts {
                 counts.succeeded += u64::from(is_updated && state == TaskState::Complete);
                 counts.failed += u64::from(is_updated && matches!(state, TaskState::Failed | TaskState::Rejected));
             } else if task.desired < TaskState::Shutdown {
-                let is_ready = state == TaskState::Running;
+                let is_ready = state == TaskState::Running && Progress::is_ready(&task.status.message);
                 counts.live += 1;
                 counts.updated += u64::from(is_updated);
                 counts.ready += u64::from(is_ready);
@@ -260,10 +262,15 @@ pub fn job(service: &Service, counts: Counts) -> Status {
     let changed_at = ended_at.unwrap_or(began_at);
     let attempts = service.spec.task.restart.as_ref().and_then(|restart| restart.max_attempts).unwrap_or(0);
     let is_complete = desired > 0 && succeeded >= desired;
+    let deadline = Order::of(&service.spec.annotations.labels).deadline.filter(|_| service.runs.is_none());
+    let is_late = deadline.is_some_and(|time| ended_at.is_some_and(|at| at >= service.meta.created_at.after(time)));
     let end = match is_complete {
         true => Some(("Complete", "CompletionsReached", "All pods succeeded.")),
         false if live == 0 && failed > attempts => {
             Some(("Failed", "BackoffLimitExceeded", "Job has reached the specified backoff limit"))
+        }
+        false if live == 0 && is_late => {
+            Some(("Failed", "DeadlineExceeded", "Job was active longer than specified deadline"))
         }
         false => None,
     };

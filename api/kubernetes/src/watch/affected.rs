@@ -12,7 +12,7 @@ use crate::view::meta;
 use crate::view::node;
 use crate::view::origin::{Origin, service_names};
 use crate::view::revision::{self, TEMPLATE_LABEL};
-use crate::view::{Key, World, key};
+use crate::view::{Key, World, guest, key};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Affected {
@@ -47,6 +47,10 @@ impl Affected {
             if affected.all {
                 break;
             }
+        }
+        if kind.kind == "Pod" {
+            let host = |(namespace, name): &Key| Some((namespace.clone(), guest::host_name(name)?.to_owned()));
+            affected.keys.extend(Vec::from_iter(affected.keys.iter().filter_map(host)));
         }
         affected
     }
@@ -91,7 +95,7 @@ impl Affected {
                 let keys = revisions.map(|(document, _)| (origin.namespace.clone(), document.name().to_owned()));
                 self.keys.extend(keys);
             }
-            ("Job", "CronJob") | ("Event" | "Endpoints" | "EndpointSlice", _) => {
+            ("Job", "CronJob") | ("Event" | "Endpoints" | "EndpointSlice" | "PodDisruptionBudget", _) => {
                 self.namespaces.insert(origin.namespace.clone());
             }
             _ => {}

@@ -2,12 +2,15 @@
 
 use serde_json::Value;
 use skep_manifest::kube::PROVISIONER;
+use skep_manifest::kube::known::Known;
 use skep_manifest::kube::objects::{Finding, Read};
 use skep_proto::model::protection::is_reserved;
+use skep_proto::model::service::Protocol;
 
 use crate::kinds::{Class, Kind};
 use crate::options::Validation;
-use crate::planner::{Inputs, read_class};
+use crate::planner::{Inputs, read_shared};
+use crate::rbac;
 use crate::refusal::Refusal;
 use crate::schema::check;
 use crate::view::World;
@@ -58,11 +61,16 @@ pub fn admit(
 ) -> Result<Vec<String>, Refusal> {
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let invalid = |field: &str, text: String| Err(Refusal::invalid(kind, name, &[(field.to_owned(), text)]));
-    if let Class::Refused(advice) = kind.class {
-        return invalid("kind", format!("{} is not supported by skep: {advice}", kind.kind))
-            .map_err(|refusal| Refusal { warns: true, ..refusal });
+    let is_new_kind = matches!(kind.kind, "NetworkPolicy" | "PersistentVolume");
+    if is_new_kind && world.pod_subnet().is_none() {
+        let text = "needs release 0.3.0 on all nodes, and a free subnet for pods in the cluster's address pools";
+        return invalid("kind", format!("{} {text}", kind.kind));
     }
-    if !is_subdomain(name) {
+    // Names in RBAC need only be a segment of a path.
+    let is_segment = !["", ".", ".."].contains(&name)
+        && name.len() <= 253
+        && name.chars().all(|c| c.is_ascii_graphic() && !"/%".contains(c));
+    if !(is_subdomain(name) || (kind.group == rbac::GROUP && is_segment)) {
         let text = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.'";
         return invalid("metadata.name", format!("Invalid value: {name:?}: {text}"));
     }
@@ -78,24 +86,34 @@ pub fn admit(
         return invalid("spec.template", text.to_owned());
     }
     if let Some(old) = old {
-        for field in immutable(kind.kind) {
-            if essence(old.pointer(field)) != essence(object.pointer(field)) {
+        let is_frozen = old["immutable"] == true;
+        for field in if is_frozen { &["/data", "/binaryData", "/immutable"] } else { immutable(kind.kind) } {
+            // Earlier releases set `completions` of every Job.
+            let is_dropped = *field == "/spec/completions" && object.pointer(field).is_none();
+            if essence(old.pointer(field)) != essence(object.pointer(field)) && !is_dropped {
                 let field = field.trim_start_matches('/').replace('/', ".");
                 return invalid(&field, "field is immutable: delete the object and create it again".to_owned());
             }
         }
     }
+    if rbac::is_binding(kind.kind)
+        && object["roleRef"]["kind"] != "ClusterRole"
+        && !(kind.namespaced && object["roleRef"]["kind"] == "Role")
+    {
+        return invalid("roleRef.kind", "Unsupported value: a ClusterRole, or in a RoleBinding a Role".to_owned());
+    }
     let is_own_class = kind.kind == "StorageClass" && object["provisioner"] == PROVISIONER;
+    let is_shared = is_own_class || kind.kind == "PersistentVolume";
     if let (Class::Kept(reason), false) = (kind.class, is_own_class) {
         return Ok(vec![format!("the {} is kept without an effect: {reason}", kind.kind)]);
     }
     let is_revision = crate::view::revision::owner(object).is_some() && kind.kind == "ReplicaSet";
-    if !(kind.is_read() || is_own_class) || is_revision {
+    if !(kind.is_read() || is_shared) || is_revision {
         return Ok(Vec::new());
     }
     let inputs = Inputs::of(world, namespace);
-    let read_with = |object: &Value| match is_own_class {
-        true => (read_class(object), 0),
+    let read_with = |object: &Value| match is_shared {
+        true => (read_shared(world, object), 0),
         false => inputs.read(Some(object)),
     };
     let (read, position) = read_with(object);
@@ -114,7 +132,7 @@ pub fn admit(
         // A Service may come before the pods that it selects, and after a StatefulSet.
         let is_early = |text: &str| text.contains("selects no pod") || text.contains("of serviceName is not in");
         let own = own.filter(|warning| !is_early(&warning.message));
-        let own = own.filter(|warning| !DEFAULTS.iter().any(|field| warning.field.ends_with(field)));
+        let own = own.filter(|warning| !USUAL.iter().any(|field| warning.field.ends_with(field)));
         own.map(|warning| format!("{}: {}", warning.field, warning.message)).collect()
     };
     let mut found = warnings((read, position));
@@ -134,6 +152,11 @@ fn foreign_route(inputs: &Inputs<'_>, read: &Read) -> Option<String> {
         Vec::from_iter(read.parts.services.iter().flat_map(|service| addresses(&service.spec.annotations.labels)));
     let is_own = |name: &str| read.parts.services.iter().any(|service| service.spec.annotations.name == name);
     let services = inputs.world.0.services();
+    let Known { ports, gateway: (needed, _), .. } = inputs.known();
+    let mut holders = needed.iter().filter_map(|port| Some((port, ports.get(&(Protocol::Tcp, *port))?)));
+    if let Some((port, holder)) = holders.find(|(_, holder)| !wanted.is_empty() && !is_own(holder)) {
+        return Some(format!("the gateway needs port {port}, which service {holder} publishes"));
+    }
     services.iter().filter(|service| !is_own(&service.spec.annotations.name)).find_map(|service| {
         let taken = addresses(&service.spec.annotations.labels).find(|address| wanted.contains(address))?;
         Some(format!("the route {taken} belongs to service {}", service.spec.annotations.name))
@@ -166,14 +189,27 @@ fn essence(field: Option<&Value>) -> Option<Value> {
     Some(field)
 }
 
-/// Fields set by defaulting, for which a warning would not help the user.
-const DEFAULTS: [&str; 3] = ["spec.revisionHistoryLimit", "spec.progressDeadlineSeconds", "spec.sessionAffinity"];
+/// Fields without an effect that defaulting or most charts set, so that a warning would say nothing. The manual lists
+/// them.
+const USUAL: [&str; 9] = [
+    "spec.revisionHistoryLimit",
+    "spec.progressDeadlineSeconds",
+    "spec.sessionAffinity",
+    "spec.resources",
+    ".fsGroupChangePolicy",
+    ".supplementalGroupsPolicy",
+    ".ephemeral-storage",
+    ".terminationMessagePath",
+    ".terminationMessagePolicy",
+];
 
 /// Fields that cannot change, as JSON pointers.
 fn immutable(kind: &str) -> &'static [&'static str] {
     match kind {
         "Deployment" | "ReplicaSet" | "DaemonSet" => &["/spec/selector"],
         "StatefulSet" => &["/spec/selector", "/spec/serviceName", "/spec/volumeClaimTemplates"],
+        "RoleBinding" | "ClusterRoleBinding" => &["/roleRef/kind", "/roleRef/name"],
+        "PersistentVolume" => &["/spec/hostPath/path", "/spec/local/path", "/spec/nfs/path", "/spec/nfs/server"],
         "Job" => &["/spec/template", "/spec/completions"],
         _ => &[],
     }

@@ -177,12 +177,6 @@ pub fn clean(kind: &Kind, object: &mut Value) {
         metadata.retain(|_, value| !value.is_null());
     }
     match kind.kind {
-        "Service" if object["spec"]["clusterIP"] != "None" => {
-            if let Some(spec) = object["spec"].as_object_mut() {
-                spec.remove("clusterIP");
-                spec.remove("clusterIPs");
-            }
-        }
         "Job" if object["spec"]["selector"]["matchLabels"].get(JOB_LABEL).is_some() => {
             if let Some(spec) = object["spec"].as_object_mut() {
                 spec.remove("selector");

@@ -1,11 +1,73 @@
 //! Rules for writes of claims and of their classes.
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use skep_manifest::kube::parse_quantity;
 use skep_manifest::kube::{PROVISIONER, claim_generation};
+use skep_proto::model::Document;
 
+use super::object::to_document;
 use crate::kinds::known;
 use crate::refusal::Refusal;
+use crate::selector::matches_label_selector;
 use crate::view::{World, meta};
+
+/// The PersistentVolume of a claim.
+pub enum Binding {
+    None,
+    Kept,
+    /// The volume's document, reserved for the claim.
+    New(Document),
+}
+
+/// Binds a new claim to the smallest PersistentVolume that fits, by setting its `volumeName`. A claim without a class
+/// takes only one that it names, or that is reserved for it.
+///
+/// # Errors
+/// 422 if the claim names a volume that is reserved for another.
+pub fn persistent_volume(world: &World, namespace: &str, name: &str, object: &mut Value) -> Result<Binding, Refusal> {
+    let (kind, of_volumes) = (known("PersistentVolumeClaim"), known("PersistentVolume"));
+    if !object["spec"].is_object() {
+        return Ok(Binding::None);
+    }
+    if let Some(stored) = world.document(kind, namespace, name) {
+        let volume = meta::content(&stored)["spec"]["volumeName"].take();
+        if volume.as_str().is_none_or(|volume| claim_generation(namespace, namespace, name, volume).is_some()) {
+            return Ok(Binding::None);
+        }
+        object["spec"]["volumeName"] = volume;
+        return Ok(Binding::Kept);
+    }
+    let spec = &object["spec"];
+    let asked = spec["volumeName"].as_str().unwrap_or_default();
+    let size =
+        |value: &Value| parse_quantity(&value.as_str().map_or_else(|| value.to_string(), str::to_owned)).unwrap_or(0);
+    let is_own = |volume: &Value| {
+        volume["spec"]["claimRef"]["namespace"] == namespace && volume["spec"]["claimRef"]["name"] == name
+    };
+    let is_free = |volume: &Value| volume["spec"]["claimRef"]["name"].is_null();
+    let fits = |volume: &Value| {
+        let offered = &volume["spec"];
+        let has_mode = |mode| offered["accessModes"].as_array().is_some_and(|all| all.contains(mode));
+        spec["storageClassName"].as_str() == Some(offered["storageClassName"].as_str().unwrap_or_default())
+            && size(&offered["capacity"]["storage"]) >= size(&spec["resources"]["requests"]["storage"])
+            && spec["accessModes"].as_array().into_iter().flatten().all(has_mode)
+            && (spec["selector"].is_null() || matches_label_selector(&spec["selector"], &volume["metadata"]["labels"]))
+    };
+    let all = world.documents(of_volumes, None).into_iter().map(|document| (meta::content(&document), document));
+    let candidates = all.filter(|(volume, document)| match asked {
+        "" => is_own(volume) || (is_free(volume) && fits(volume)),
+        asked => document.name() == asked,
+    });
+    let best = candidates.min_by_key(|(volume, _)| (!is_own(volume), size(&volume["spec"]["capacity"]["storage"])));
+    let Some((mut volume, document)) = best else { return Ok(Binding::None) };
+    if !is_own(&volume) && !is_free(&volume) {
+        let text = format!("the volume {asked} is reserved for another claim: remove its claimRef");
+        return Err(Refusal::invalid(kind, name, &[("spec.volumeName".to_owned(), text)]));
+    }
+    volume["spec"]["claimRef"] = json!({"apiVersion": "v1", "kind": kind.kind, "namespace": namespace, "name": name});
+    object["spec"]["volumeName"] = json!(document.name());
+    to_document(of_volumes, ("", document.name()), Some(&document), &volume).map(Binding::New)
+}
 
 /// Keeps `spec.volumeName` only where a new claim asks for an earlier or later volume of its own name. Returns a warning
 /// about any other name.

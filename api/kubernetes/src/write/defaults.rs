@@ -58,7 +58,9 @@ pub fn add(kind: &str, object: &mut Value) {
 }
 
 fn job(spec: &mut Value) {
-    fill(spec, json!({"completions": 1, "parallelism": 1, "backoffLimit": 6}));
+    // With `parallelism` alone, its pods share a queue.
+    let completions = spec["parallelism"].is_null().then_some(1);
+    fill(spec, json!({"completions": completions, "parallelism": 1, "backoffLimit": 6}));
     pod(&mut spec["template"]["spec"], "");
 }
 

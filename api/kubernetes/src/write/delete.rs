@@ -1,6 +1,6 @@
 //! Removes objects. A workload's service ends when the planner finds no document for it; pods are replaced.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::role::Role;
 use skep_proto::model::{Document, TaskState};
@@ -9,11 +9,14 @@ use super::claim;
 use super::object::to_document;
 use super::store::{Answer, Decision, Store, Write};
 use crate::kinds::Class;
+use crate::kinds::known;
 use crate::options::{DeleteOptions, Propagation};
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::selector::Selector;
+use crate::selector::matches_label_selector;
 use crate::view::World;
+use crate::view::budget::{Budget, is_healthy};
 use crate::view::meta::{self, time};
 use crate::view::namespace::is_permanent;
 use crate::view::origin::Origin;
@@ -43,6 +46,9 @@ pub fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result
     }
     if kind.kind == "PersistentVolumeClaim" {
         claim::check_unused(world, namespace, name)?;
+    }
+    if kind.kind == "PersistentVolume" && live["status"]["phase"] == "Bound" {
+        return Err(Refusal::forbidden(format!("persistentvolumes \"{name}\" is bound to a claim: delete that first")));
     }
     if kind.kind == "StorageClass" {
         warnings.extend(claim::left_unprotected(world, &live));
@@ -113,7 +119,46 @@ pub fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<
     let pod = pod.filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")));
     let pod = pod.ok_or_else(|| Refusal::not_found(target.kind, target.name()))?;
     let Decision { writes, answer, reread: _ } = decide(world, target, options)?;
+    let writes = [charge_budgets(world, target.namespace(), &pod)?, writes].concat();
     Ok(Decision { writes, answer: Answer { object: done(target, &pod), is_new: true, ..answer }, reread: None })
+}
+
+/// Refuses an eviction that a PodDisruptionBudget does not allow. The writes record the pod in its budgets, so that of
+/// concurrent evictions one is decided again.
+fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Write>, Refusal> {
+    let (kind, mut writes) = (known("PodDisruptionBudget"), Vec::new());
+    let is_exempt = pod["status"]["phase"] == "Pending" || pod["metadata"].get("deletionTimestamp").is_some();
+    for document in world.documents(kind, Some(namespace)).iter().filter(|_| !is_exempt) {
+        let mut object = meta::content(document);
+        if !matches_label_selector(&object["spec"]["selector"], &pod["metadata"]["labels"]) {
+            continue;
+        }
+        let Budget { healthy, desired, .. } = world.budget(namespace, &object["spec"]);
+        // Evictions that are recorded, but whose pods are not stopping yet.
+        let is_pending = |(name, uid): &(&String, &Value)| {
+            pod["metadata"]["name"] != **name
+                && world
+                    .pod(namespace, name)
+                    .is_some_and(|other| other["metadata"]["uid"] == **uid && is_healthy(&other))
+        };
+        let pending = object["status"]["evicted"].as_object().into_iter().flatten().filter(is_pending);
+        let mut pending: Map<String, Value> = pending.map(|(name, uid)| (name.clone(), uid.clone())).collect();
+        let is_free = !is_healthy(pod) && object["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow";
+        if !is_free && healthy < desired + pending.len() as u64 + u64::from(is_healthy(pod)) {
+            let text = "Cannot evict pod as it would violate the pod's disruption budget.";
+            let mut refusal = Refusal::new(429, "TooManyRequests", text);
+            let why = format!(
+                "The disruption budget {} needs {desired} healthy pods and has {healthy} currently",
+                document.name()
+            );
+            refusal.details = json!({"causes": [{"reason": "DisruptionBudget", "message": why}]});
+            return Err(refusal);
+        }
+        pending.insert(pod["metadata"]["name"].as_str().unwrap_or_default().to_owned(), pod["metadata"]["uid"].clone());
+        object["status"] = json!({"evicted": pending});
+        writes.push(Write::Put(to_document(kind, (namespace, document.name()), Some(document), &object)?));
+    }
+    Ok(writes)
 }
 
 fn for_admins() -> Refusal {

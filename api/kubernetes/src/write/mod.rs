@@ -7,10 +7,12 @@ mod claim;
 mod defaults;
 mod delete;
 mod docker;
+mod guest;
 mod node;
 mod object;
 mod operate;
 mod scale;
+mod service;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -24,8 +26,11 @@ pub use scale::get_scale;
 pub use store::{Answer, Managers};
 
 use crate::options::{DeleteBody, DeleteOptions, WriteOptions};
+use crate::rbac::escalation;
 use crate::refusal::Refusal;
 use crate::request::{Call, Target, Verb};
+use crate::review;
+use crate::view::World;
 use crate::view::hidden::hide;
 use change::{Change, PatchKind};
 use store::{Sink, Source, Store};
@@ -77,7 +82,33 @@ async fn change(
     };
     match target.sub.as_str() {
         "status" => store.settle(target, object::status).await,
+        "ephemeralcontainers" => {
+            store.settle(target, move |world, target| guest::decide(world, target, &change, &options)).await
+        }
         "scale" => scale::set(&store, target, change, options).await,
-        _ => store.settle(target, move |world, target| object::decide(world, target, &change, &options)).await,
+        _ => {
+            let account = call.account.clone();
+            let decide = move |world: &World, target: &Target| {
+                let decision = object::decide(world, target, &change, &options)?;
+                if let Some(account) = &account {
+                    let object = &decision.answer.object;
+                    let live = world.get(
+                        target.kind,
+                        target.namespace(),
+                        object["metadata"]["name"].as_str().unwrap_or_default(),
+                    );
+                    // An apply may create.
+                    if live.is_none() {
+                        account.authorize(
+                            world,
+                            &review::of_objects(Verb::Create, target, target.kind.plural, (false, "")),
+                        )?;
+                    }
+                    escalation::check(world, account, target.kind, (live.as_ref(), object))?;
+                }
+                Ok(decision)
+            };
+            store.settle(target, decide).await
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use skep_proto::model::Availability;
+use skep_proto::model::kube::placement::{NO_EXECUTE, NO_SCHEDULE, Taint};
 use skep_proto::model::role::Role;
 
 use super::change::{Change, changed};
@@ -20,10 +21,19 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
     let node = world.node_named(name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let live = world.get(kind, "", name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let (mut object, mut warnings) = changed(kind, name, Some(&live), change, options)?;
-    let own = |taint: &&Value| taint["key"] != "node.kubernetes.io/unschedulable";
-    if object["spec"]["taints"].as_array().is_some_and(|taints| taints.iter().any(|taint| own(&taint))) {
-        let text = "nodes have no taints: label the node, and select it by nodeSelector".to_owned();
-        return Err(Refusal::invalid(kind, name, &[("spec.taints".to_owned(), text)]));
+    let mut taints = Vec::new();
+    for taint in object["spec"]["taints"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|taint| taint["key"] != "node.kubernetes.io/unschedulable")
+    {
+        let [key, value, effect] = ["key", "value", "effect"].map(|field| taint[field].as_str().unwrap_or_default());
+        if key.is_empty() || ![NO_SCHEDULE, NO_EXECUTE].contains(&effect) {
+            let text = format!("a taint has a key, and the effect {NO_SCHEDULE} or {NO_EXECUTE}");
+            return Err(Refusal::invalid(kind, name, &[("spec.taints".to_owned(), text)]));
+        }
+        taints.push(Taint { key, value, effect }.label());
     }
     let mut spec = node.spec.clone();
     let is_paused = object["spec"]["unschedulable"] == true;
@@ -35,9 +45,9 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
     let labels = object["metadata"]["labels"].as_object();
     let labels = labels.into_iter().flatten().filter(|(key, _)| !is_own_label(key));
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    spec.annotations.labels = labels.map(|(key, value)| (key.clone(), text(value))).collect();
+    spec.annotations.labels = labels.map(|(key, value)| (key.clone(), text(value))).chain(taints).collect();
     if options.role < Role::Admin && spec.annotations != node.spec.annotations {
-        return Err(Refusal::forbidden("operators cordon and drain nodes; labels need the role admin"));
+        return Err(Refusal::forbidden("operators cordon and drain nodes; labels and taints need the role admin"));
     }
     if object["metadata"]["annotations"] != live["metadata"]["annotations"] {
         warnings.push("metadata.annotations: nodes keep no annotations: use labels".to_owned());

@@ -7,11 +7,14 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta};
 
 use super::change::{Change, PatchKind, changed, check_version, clean, name_of, set_generation};
+use super::claim::Binding;
+use super::service;
 use super::store::{Decision, Write};
 use super::{admission, claim, defaults, docker, node, operate};
 use crate::kinds::{Class, Kind, known};
 use crate::options::{Validation, WriteOptions};
 use crate::patch;
+use crate::rbac::{self, ENFORCED};
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::revision::REVISION;
@@ -19,11 +22,6 @@ use crate::view::{World, finished, meta};
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
     let kind = target.kind;
-    if let Class::Refused(_) = kind.class
-        && let Change::Create(object) | Change::Replace(object) | Change::Patch(object, PatchKind::Apply) = change
-    {
-        admission::admit(world, kind, target.namespace(), None, object)?;
-    }
     match (kind.kind, kind.class) {
         ("Node", _) => node::decide(world, target, change, options),
         ("Event", _) => event(target, change),
@@ -56,15 +54,24 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     if let Some(live) = live.as_ref().filter(|_| !is_apply) {
         patch::track(live, &mut object, &options.manager)?;
     }
-    let address = &object["spec"]["clusterIP"];
-    if kind.kind == "Service"
-        && address.as_str().is_some_and(|address| !["", "None"].contains(&address))
-        && live.as_ref().is_none_or(|live| live["spec"]["clusterIP"] != *address)
-    {
-        warnings.push("spec.clusterIP: the cluster chooses virtual addresses: this one is left out".to_owned());
-    }
-    if kind.kind == "PersistentVolumeClaim" {
-        warnings.extend(claim::bind(world, namespace, &name, &mut object)?);
+    let mut earlier = None;
+    match kind.kind {
+        "Service" => warnings.extend(service::allocate(world, live.as_ref(), &mut object)?),
+        "PersistentVolumeClaim" => match claim::persistent_volume(world, namespace, &name, &mut object)? {
+            Binding::None => warnings.extend(claim::bind(world, namespace, &name, &mut object)?),
+            Binding::Kept => {}
+            Binding::New(volume) => earlier = Some(Write::Put(volume)),
+        },
+        binding if rbac::is_binding(binding) && object["metadata"]["annotations"].get(ENFORCED).is_none() => {
+            object["metadata"]["annotations"][ENFORCED] = json!("true");
+            if live.as_ref().is_some_and(|live| !rbac::is_enforced(live)) {
+                warnings.push(
+                    "an earlier release stored this binding without an effect: from now on pods have its rights"
+                        .to_owned(),
+                );
+            }
+        }
+        _ => {}
     }
     clean(kind, &mut object);
     defaults::add(kind.kind, &mut object);
@@ -94,7 +101,8 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
         }
         known => Write::Put(to_document(kind, (namespace, &name), known.as_deref(), &object)?),
     };
-    let mut decision = Decision::new([write], shown(kind, object, live.as_ref()), warnings).rereading(&name);
+    let mut decision = Decision::new(earlier.into_iter().chain([write]), shown(kind, object, live.as_ref()), warnings)
+        .rereading(&name);
     decision.answer.is_new = live.is_none();
     Ok(decision)
 }

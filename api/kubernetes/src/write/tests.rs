@@ -91,6 +91,10 @@ fn example(kind: &Kind, name: &str) -> Value {
         "containers": [{"name": "a", "image": "x:1", "args": ["secret"], "env": [{"name": "A", "value": "secret"}]}]});
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod});
     let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name}});
+    if crate::rbac::is_binding(kind.kind) {
+        object["roleRef"] = json!({"apiGroup": kind.group, "kind": "ClusterRole", "name": "view"});
+        return object;
+    }
     object["spec"] = match kind.kind {
         "Pod" => pod,
         "Job" => json!({"template": template}),
@@ -98,6 +102,11 @@ fn example(kind: &Kind, name: &str) -> Value {
         "ReplicationController" => json!({"template": template}),
         "Service" => json!({"selector": {"app": name}, "ports": [{"port": 80}]}),
         "PersistentVolumeClaim" => json!({"accessModes": ["ReadWriteOnce"]}),
+        "PersistentVolume" => {
+            json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/srv"}})
+        }
+        "NetworkPolicy" => json!({"podSelector": {}}),
+        "PodDisruptionBudget" => json!({"selector": {"matchLabels": {"app": name}}, "maxUnavailable": 1}),
         "Ingress" => {
             let backend = json!({"service": {"name": name, "port": {"number": 80}}});
             let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
@@ -162,7 +171,8 @@ fn changes(object: &Value) -> Vec<(&'static str, &'static str, Value)> {
 #[tokio::test]
 async fn a_dry_run_of_any_verb_and_kind_is_answered_like_the_write_and_writes_nothing() {
     let (mut fake, mut written) = (shop().await, BTreeSet::new());
-    for kind in KINDS.iter().filter(|kind| !matches!(kind.class, Class::Computed | Class::Refused(_))) {
+    fake.add_pod_network();
+    for kind in KINDS.iter().filter(|kind| kind.class != Class::Computed) {
         store(&mut fake, Role::Admin, "POST", &collection(kind), &example(kind, &kind.kind.to_lowercase())).await;
     }
     for kind in KINDS {
@@ -191,7 +201,7 @@ async fn a_dry_run_of_any_verb_and_kind_is_answered_like_the_write_and_writes_no
             }
         }
     }
-    for kind in KINDS.iter().filter(|kind| !matches!(kind.class, Class::Computed | Class::Refused(_))) {
+    for kind in KINDS.iter().filter(|kind| kind.class != Class::Computed) {
         let missing = ["POST", "PUT", "PATCH", "DELETE"].into_iter().find(|verb| !written.contains(&(kind.kind, verb)));
         assert_eq!(missing, None, "no such request to a {} was tried", kind.kind);
     }

@@ -32,6 +32,10 @@ pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Option<Autoscal
         ["scaleTargetRef", "minReplicas", "maxReplicas", "targetCPUUtilizationPercentage", "metrics", "behavior"];
     check_keys(spec, "a HorizontalPodAutoscaler", &keys, problems);
     let mut options = vec![("min", word(spec, "minReplicas", problems)), ("max", word(spec, "maxReplicas", problems))];
+    if options[1].1.is_empty() {
+        problems.add(spec.location, "maxReplicas is required, and must be greater than 0");
+        return None;
+    }
     let percent = Some(word(spec, "targetCPUUtilizationPercentage", problems)).filter(|percent| !percent.is_empty());
     options.extend(list(spec, "metrics", problems).iter().filter_map(|metric| read_metric(metric, problems)));
     if options.len() == 2 {

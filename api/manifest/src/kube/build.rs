@@ -1,42 +1,47 @@
 //! Converts objects to services of the stack. Combines each workload with the Services that select it and the data that
 //! it uses.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 pub use skep_proto::labels::OBJECT_LABEL;
-use skep_proto::model::FileKind;
-use skep_proto::model::container::{ConfigReference, ContainerSpec, FileTarget, SecretReference};
+use skep_proto::model::kube::namespace::Workload as PodsOfService;
+use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::pod::PortRedirect;
 use skep_proto::model::protection::is_reserved;
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PortConfig, PublishMode};
 use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
-use skep_proto::model::{Annotations, ConfigId, Labels, SecretId, ServiceSpec, TaskSpec};
+use skep_proto::model::{Annotations, Labels, ServiceMode, ServiceSpec, TaskSpec};
 
 use super::extension;
 use super::ingress;
+use super::known::NEEDS_API;
 use super::meta::{DEFAULT, Meta};
 use super::network::{Names, Networks, OF_EACH_TASK};
 use super::object::Objects;
-use super::pod::{self, Context, Pod, Restart};
+use super::pod::{self, Context, ORDINAL, Pod, Restart};
 use super::service::{Service, ServicePort, ServiceType, TargetPort};
+use super::uses::Uses;
 use super::workload::{Kind, Workload};
 use crate::problem::{Problems, SourceLocation};
-use crate::stack::{Content, DeclaredFile, IMAGE_LABEL, Parts, STACK_LABEL, StackService};
+use crate::stack::{IMAGE_LABEL, Parts, STACK_LABEL, StackService};
 
 /// Maximum length of a service's name (RFC 1123).
 const MAX_NAME_LENGTH: usize = 63;
-/// Maximum length of the name of a secret or config. Leaves room for the number that is added when its content changes.
-const MAX_FILE_NAME_LENGTH: usize = 56;
 
 /// Converts all objects.
 pub fn parts(objects: &Objects, stack: &str, problems: &mut Problems) -> Parts {
+    with_workloads(objects, stack, problems).0
+}
+
+/// Also returns what nodes know of the pods of each service.
+pub fn with_workloads(objects: &Objects, stack: &str, problems: &mut Problems) -> (Parts, Vec<PodsOfService>) {
     let mut build = Build {
         objects,
         stack,
         networks: Networks::of(objects, stack),
         uses: Uses::default(),
         parts: Parts::default(),
+        pods: Vec::new(),
     };
     objects.check_claims(stack, problems);
     ingress::labels::check(objects, problems);
@@ -51,10 +56,10 @@ pub fn parts(objects: &Objects, stack: &str, problems: &mut Problems) -> Parts {
         let text = format!("the Service {} selects no pod in the files: its name will not resolve", service.meta.name);
         problems.warn(service.meta.location, text);
     }
-    let Build { networks, uses, mut parts, .. } = build;
+    let Build { networks, uses, mut parts, pods, .. } = build;
     parts.networks = networks.used.values().cloned().collect();
     parts.files = uses.files.into_values().collect();
-    parts
+    (parts, pods)
 }
 
 /// The name of an object in the cluster. Names of other namespaces than the stack's own are prefixed with the
@@ -82,6 +87,7 @@ struct Build<'a> {
     networks: Networks,
     uses: Uses,
     parts: Parts,
+    pods: Vec<PodsOfService>,
 }
 
 impl Build<'_> {
@@ -104,37 +110,28 @@ impl Build<'_> {
             problems.add(meta.location, text);
             return;
         }
-        let is_stateful = workload.kind == Kind::StatefulSet;
-        let context = Context {
-            objects: self.objects,
-            stack: self.stack,
-            owner: meta,
-            meta: &workload.template.meta,
-            pod_name: match workload.kind {
-                Kind::StatefulSet => format!("{}-{{{{.Task.Ordinal}}}}", meta.name),
-                Kind::Pod => meta.name.clone(),
-                _ => "{{.Task.Name}}".to_owned(),
-            },
-            own_claims: &workload.claims,
-            spent: Cell::new(0),
-        };
+        let context = Context::new(self.objects, self.stack, workload);
         self.uses.names.clear();
         let mut pod = pod::read(&workload.template, &context, &mut self.uses, problems);
-        if is_stateful {
-            pod.containers.iter_mut().for_each(|container| container.hostname.clone_from(&context.pod_name));
+        if workload.kind == Kind::StatefulSet || workload.is_indexed {
+            pod.containers.iter_mut().for_each(|container| container.hostname = format!("{}-{ORDINAL}", meta.name));
         }
         let all = self.objects.services.iter().enumerate();
         let services: Vec<(usize, &Service)> = all
             .filter(|(_, service)| {
                 service.meta.namespace == meta.namespace
-                    && !service.selector.0.is_empty()
+                    && !service.selector.is_empty()
                     && service.selector.matches(&workload.template.meta.labels)
                     && is_behind(workload, service, &pod)
             })
             .collect();
         selected.extend(services.iter().map(|(index, _)| *index));
         let services: Vec<&Service> = services.into_iter().map(|(_, service)| service).collect();
-        let (endpoint, names) = endpoint_and_names(workload, &services, &pod, problems);
+        let is_second = context.has_details();
+        // No Service reaches pods on the node's network. Their endpoints are listed all the same.
+        let services = if is_second && pod.host_network { Vec::new() } else { services };
+        let (endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
+        self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
         let routes = self.routes(&services, &pod, problems);
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
             self.networks.attach_to(declared, &names, meta.location, &mut self.parts.external_networks)
@@ -145,7 +142,8 @@ impl Build<'_> {
             }
             vec![NetworkAttachmentSpec { target: "host".into(), ..NetworkAttachmentSpec::default() }]
         } else {
-            self.networks.attach(&meta.namespace, names)
+            let own = self.networks.attach(&meta.namespace, names);
+            self.networks.with_shared(own, &meta.namespace, context.model)
         };
         let image = pod.containers.first().map(|container| container.image.clone()).unwrap_or_default();
         let mut spec = ServiceSpec {
@@ -165,6 +163,7 @@ impl Build<'_> {
         };
         meta.change(&mut spec, problems);
         spec.annotations.labels.extend(routes);
+        spec.annotations.labels.extend(self.order(workload, is_second, problems).labels());
         for autoscaler in self.objects.autoscalers.iter().filter(|one| one.is_for(workload)) {
             autoscaler.apply(&mut spec, problems);
         }
@@ -185,6 +184,23 @@ impl Build<'_> {
             other_names: Vec::new(),
             build: None,
         });
+    }
+
+    /// The workload's order, if the cluster keeps to it.
+    fn order(&self, workload: &Workload, has_details: bool, problems: &mut Problems) -> Order {
+        let meta = &workload.meta;
+        if self.objects.known.is_current() && !meta.is_docker() {
+            let failures = workload.attempts.filter(|_| has_details && workload.mode.is_job());
+            return Order { failures, ..workload.order };
+        }
+        let is_several = !matches!(workload.mode, ServiceMode::Replicated { replicas: 0 | 1 });
+        if workload.order.members == Some(Members::Ordered) && is_several && !meta.is_docker() {
+            problems.warn(meta.location, "all pods start at the same time: each must wait for those that it needs");
+        }
+        for (what, location) in &workload.needs_api {
+            problems.add(*location, format!("{what} is not supported here: {NEEDS_API}"));
+        }
+        Order::default()
     }
 
     /// The labels that Ingresses give to the pods behind `services`.
@@ -224,11 +240,12 @@ fn is_behind(workload: &Workload, service: &Service, pod: &Pod) -> bool {
     !runs_once || service.ports.is_empty() || service.ports.iter().any(has)
 }
 
-/// Combines the Services of a workload into its endpoint and names.
+/// Combines the Services of a workload into its endpoint and names. For pods with details they only serve clients that
+/// are not on the shared network, so what cannot be expressed is no problem.
 fn endpoint_and_names(
     workload: &Workload,
     services: &[&Service],
-    pod: &Pod,
+    (pod, has_details): (&Pod, bool),
     problems: &mut Problems,
 ) -> (EndpointSpec, Names) {
     let (mut names, mut endpoint) = (Names::default(), EndpointSpec::default());
@@ -261,7 +278,7 @@ fn endpoint_and_names(
                     .map(|own| own.number),
             };
             let Some(target) = target else {
-                let TargetPort::Name(name) = &port.target else { continue };
+                let (TargetPort::Name(name), false) = (&port.target, has_details) else { continue };
                 let text = format!(
                     "no container of {} has a port with the name {name}: add it under ports",
                     workload.meta.name
@@ -291,7 +308,7 @@ fn endpoint_and_names(
                     .iter()
                     .find(|known| (known.protocol, known.port) == (redirect.protocol, redirect.port));
                 match other {
-                    Some(known) if known.target != redirect.target => {
+                    Some(known) if known.target != redirect.target && !has_details => {
                         let text = format!(
                             "another Service routes port {} of the same pods to {}: give one of them another port",
                             redirect.port, known.target
@@ -312,7 +329,7 @@ fn endpoint_and_names(
         problems.warn(workload.meta.location, text);
     }
     endpoint.ports.extend(pod.host_ports.iter().cloned());
-    check_published(&endpoint.ports, workload.meta.location, problems);
+    check_published(if has_details { &pod.host_ports } else { &endpoint.ports }, workload.meta.location, problems);
     (endpoint, names)
 }
 
@@ -355,112 +372,4 @@ fn restart(workload: &Workload, pod: &Pod, problems: &mut Problems) -> Option<Re
         Some(0) => RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() },
         max_attempts => RestartPolicy { condition, max_attempts, ..RestartPolicy::default() },
     })
-}
-
-/// Files and resources that pods use, collected while they are read.
-#[derive(Debug, Default)]
-pub struct Uses {
-    files: BTreeMap<(FileKind, String), DeclaredFile>,
-    /// Resource requests of the current pod's containers, in order.
-    pub requests: Vec<pod::Amount>,
-    /// Names of the current pod's containers.
-    pub names: BTreeSet<String>,
-    /// Paths of the current container's files.
-    pub paths: BTreeSet<String>,
-}
-
-impl Uses {
-    /// Mounts a file in a container, and declares its content once.
-    pub fn file(
-        &mut self,
-        file: &pod::File,
-        target: FileTarget,
-        container: &mut ContainerSpec,
-        context: &Context<'_>,
-        problems: &mut Problems,
-    ) {
-        let pod::File { kind, of: (object, key), location, .. } = file;
-        let (kind, location) = (*kind, *location);
-        if let Some(content) = &file.content
-            && !check_size(kind, content, (object, key), location, problems)
-        {
-            return;
-        }
-        let of = (context.owner.namespace.as_str(), object.as_str(), key.as_str());
-        let declared = declared_file((kind, context.stack), of, file.name.clone(), location);
-        let name = declared.name.clone();
-        self.files.entry((kind, name.clone())).or_insert_with(|| DeclaredFile {
-            template_driver: file.is_template.then(|| "golang".to_owned()),
-            content: file.content.as_deref().cloned(),
-            ..declared
-        });
-        let path = target.name.clone();
-        if !self.paths.insert(path.clone()) {
-            problems.add(location, format!("two files of the container are at {path}"));
-            return;
-        }
-        match kind {
-            FileKind::Secret => {
-                container.secrets.push(SecretReference { id: SecretId(0), name, file: Some(target) });
-            }
-            FileKind::Config => {
-                container.configs.push(ConfigReference { id: ConfigId(0), name, file: Some(target) });
-            }
-        }
-    }
-}
-
-/// Checks that the content fits into a secret or config.
-pub fn check_size(
-    kind: FileKind,
-    content: &Content,
-    (object, key): (&str, &str),
-    location: SourceLocation,
-    problems: &mut Problems,
-) -> bool {
-    let (length, limit) = (content.0.len(), kind.limit());
-    if length >= limit {
-        let text = format!("{object}/{key} has {length} bytes: a {} has fewer than {limit}", kind.word());
-        problems.add(location, text);
-    }
-    length < limit
-}
-
-/// The secret or config for a key of an object (namespace, name, key), without content.
-pub fn declared_file(
-    (kind, stack): (FileKind, &str),
-    (namespace, object, key): (&str, &str, &str),
-    name: Option<String>,
-    location: SourceLocation,
-) -> DeclaredFile {
-    DeclaredFile {
-        kind,
-        key: format!("{object}/{key}"),
-        location,
-        name: name.unwrap_or_else(|| name_of_file(stack, namespace, object, key)),
-        is_named: false,
-        labels: [(STACK_LABEL.to_owned(), stack.to_owned())].into(),
-        template_driver: None,
-        content: None,
-    }
-}
-
-/// The default name in the cluster of the secret or config for a key of an object.
-pub fn name_of_file(stack: &str, namespace: &str, object: &str, key: &str) -> String {
-    file_name(&format!("{}.{key}", cluster_name(stack, namespace, object)))
-}
-
-/// Converts a name to a valid one for secrets and configs: not too long, with letters or digits at both ends. A
-/// shortened name ends with a hash of the full name.
-pub fn file_name(whole: &str) -> String {
-    let is_edge = |c: char| c.is_ascii_alphanumeric();
-    if whole.len() <= MAX_FILE_NAME_LENGTH && whole.ends_with(is_edge) {
-        return whole.to_owned();
-    }
-    // FNV-1a, because the hash must be the same in all releases.
-    let hash = whole
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-    let kept: String = whole.chars().take(MAX_FILE_NAME_LENGTH - 9).collect();
-    format!("{}-{:08x}", kept.trim_end_matches(|c| !is_edge(c)), hash >> 32)
 }

@@ -73,6 +73,14 @@ fn ordinal(claim: &str, template: &str, set: &str) -> Option<u32> {
     number.parse().ok().filter(|ordinal: &u32| ordinal.to_string() == number)
 }
 
+impl Claim {
+    /// The name of the PersistentVolume that it is bound to; `None` if it has a volume of its own.
+    pub fn persistent_volume(&self, stack: &str) -> Option<&str> {
+        let (name, _) = self.volume.as_ref()?;
+        generation(stack, &self.meta.namespace, &self.meta.name, name).is_none().then_some(name)
+    }
+}
+
 impl Objects {
     /// The volume of a claim.
     pub fn volume_of(&self, stack: &str, namespace: &str, claim: &str) -> String {
@@ -82,7 +90,7 @@ impl Objects {
     /// The volumes of a claim template, as a template for tasks. Each has Kubernetes' name for its claim.
     pub fn volumes_of_members(&self, stack: &str, set: &Meta, template: &str) -> String {
         let declared = self.claims(&set.namespace).map(|claim| &claim.meta.name);
-        let later = declared.chain(self.generations.keys()).filter_map(|claim| {
+        let later = declared.chain(self.known.generations.keys()).filter_map(|claim| {
             let ordinal = ordinal(claim, template, &set.name)?;
             Some((ordinal, self.generation_of(stack, &set.namespace, claim))).filter(|(_, number)| *number > 1)
         });
@@ -102,7 +110,7 @@ impl Objects {
     fn generation_of(&self, stack: &str, namespace: &str, claim: &str) -> u32 {
         let asked = self.claim(namespace, claim).and_then(|claim| claim.volume.as_ref());
         let asked = asked.and_then(|(name, _)| generation(stack, namespace, claim, name));
-        asked.or_else(|| self.generations.get(claim).copied()).unwrap_or(1)
+        asked.or_else(|| self.known.generations.get(claim).copied()).unwrap_or(1)
     }
 
     /// Checks what depends on other objects.
@@ -112,6 +120,7 @@ impl Objects {
             self.check_protection(claim, problems);
             if let Some((asked, location)) = &claim.volume
                 && generation(stack, namespace, name, asked).is_none()
+                && !self.known.is_current()
             {
                 let own = cluster_name(stack, namespace, name);
                 let text = format!("volumeName is one of {own}, {own}.2 and so on: mount an existing path by hostPath");
@@ -140,7 +149,10 @@ impl Objects {
     }
 
     fn check_protection(&self, claim: &Claim, problems: &mut Problems) {
-        if let Some((name, location)) = claim.class.as_ref().filter(|(name, _)| !self.classes.contains_key(name)) {
+        let is_bound = claim.volume.as_ref().is_some_and(|(name, _)| self.persistent_volumes.contains_key(name));
+        if let Some((name, location)) =
+            claim.class.as_ref().filter(|(name, _)| !is_bound && !self.classes.contains_key(name))
+        {
             problems.warn(*location, format!("no StorageClass {name} has the provisioner skep: the class is left out"));
         }
         let is_annotated = claim.meta.annotations.keys().any(|key| is_reserved(key));
@@ -188,6 +200,8 @@ fn read_spec(spec: &Node, claim: &mut Claim, problems: &mut Problems) {
                 problems.add(value.location, "a block device cannot be claimed: use Filesystem");
             }
             "volumeMode" => {}
+            // The Kubernetes API has bound the claim by it.
+            "selector" if spec.get("volumeName").is_some() => {}
             _ => UNREAD_KEYS.report(field, problems),
         }
     }

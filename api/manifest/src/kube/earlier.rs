@@ -20,11 +20,12 @@ use serde_json::{Map, Value, json};
 use skep_proto::model::FileKind;
 use skep_proto::model::ServiceSpec;
 
-use super::build::{self, declared_file};
+use super::build::{self};
 use super::extension::FILES;
 use super::meta::DEFAULT;
 use super::object::Objects;
 use super::pod;
+use super::uses::{self, declared_file};
 use crate::problem::{FileId, Problems, SourceLocation};
 use crate::reader::Scope;
 use crate::stack::{Content, DeclaredFile, Follower, Parts, StackService};
@@ -276,7 +277,7 @@ fn remove_content(object: &mut Object, shown: &Shown, stack: &str) {
         // An empty value hides nothing.
         let stays = |key: &String, value: &Value| is_shown(key) || value.as_str().is_none_or(str::is_empty);
         for (key, _) in values.iter().filter(|(key, value)| !stays(key, value) && !is_login) {
-            names.entry(key.clone()).or_insert_with(|| build::name_of_file(stack, &namespace, &name, key));
+            names.entry(key.clone()).or_insert_with(|| uses::name_of_file(stack, &namespace, &name, key));
         }
         values.retain(|key, value| stays(key, value));
     }
@@ -318,7 +319,7 @@ fn declared_secrets(
             let Some((content, location)) = data.values.get(name).filter(|(content, _)| !content.0.is_empty()) else {
                 continue;
             };
-            build::check_size(FileKind::Secret, content, (&key.2, name), *location, problems);
+            uses::check_size(FileKind::Secret, content, (&key.2, name), *location, problems);
             let own = data.names.get(name).cloned();
             let file = declared_file((FileKind::Secret, stack), (&key.1, &key.2, name), own, *location);
             files.push(DeclaredFile { content: Some(Content::clone(content)), ..file });

@@ -18,14 +18,19 @@ pub mod earlier;
 pub mod export;
 mod extension;
 mod ingress;
+pub mod known;
 mod meta;
+mod namespace;
 mod network;
 mod object;
 pub mod objects;
 mod pod;
+mod policy;
+mod ports;
 mod selector;
 mod service;
 mod unread_keys;
+mod uses;
 mod workload;
 
 #[cfg(test)]
@@ -43,6 +48,8 @@ pub use build::OBJECT_LABEL;
 pub use claim::{generation as claim_generation, volume as claim_volume};
 pub use class::PROVISIONER;
 pub use extension::NAME as NAME_ANNOTATION;
+pub use pod::name_prefix as pod_prefix;
+pub use pod::quantity::parse as parse_quantity;
 
 /// Whether a document is a Kubernetes object: it has `apiVersion` and `kind`.
 pub fn is_kube(document: &Node) -> bool {

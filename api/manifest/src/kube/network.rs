@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::Ipv4Net;
 use skep_proto::model::container::Driver;
+use skep_proto::model::kube::namespace::{POD_NETWORK, halves};
+use skep_proto::model::network::IpamConfig;
 use skep_proto::model::task::NetworkAttachmentSpec;
 use skep_proto::model::{Annotations, NetworkSpec};
 
+use super::known::Model;
 use super::meta::DEFAULT;
 use super::object::Objects;
 use crate::problem::SourceLocation;
@@ -16,6 +20,8 @@ use crate::stack::STACK_LABEL;
 pub struct Networks {
     stack: String,
     has_several: bool,
+    /// Of the network that all pods share.
+    subnet: Option<Ipv4Net>,
     /// Namespaces with a Service that needs IPv6.
     dual: BTreeSet<String>,
     /// Networks that workloads use, by name.
@@ -28,6 +34,7 @@ impl Networks {
         let dual = objects.services.iter().filter(|service| service.ipv6);
         Self {
             stack: stack.to_owned(),
+            subnet: objects.known.subnet,
             has_several: objects.namespaces().len() > 1,
             dual: dual.map(|service| service.meta.namespace.clone()).collect(),
             used: BTreeMap::new(),
@@ -86,6 +93,28 @@ impl Networks {
         let own = self.take(format!("{}_{own}", self.stack), self.dual.contains(namespace));
         let all = self.take(format!("{}_all-namespaces", self.stack), !self.dual.is_empty());
         vec![attachment(own, short.into_iter().chain(full.clone()).collect()), attachment(all, full)]
+    }
+
+    /// Adds the network that all pods share to a workload's `own` ones, if its model has it. The first network has the
+    /// pod's address and answers for names; the shared one has no IPv6.
+    pub fn with_shared(
+        &mut self,
+        mut own: Vec<NetworkAttachmentSpec>,
+        namespace: &str,
+        model: Model,
+    ) -> Vec<NetworkAttachmentSpec> {
+        let (Model::Second { shared_first }, Some(subnet)) = (model, self.subnet) else { return own };
+        let range = halves(subnet).map(|(pods, _)| pods.into());
+        let spec = NetworkSpec {
+            annotations: Annotations { name: POD_NETWORK.to_owned(), labels: BTreeMap::new() },
+            driver: Driver { name: "overlay".into(), options: BTreeMap::new() },
+            ipam: vec![IpamConfig { subnet: Some(subnet.into()), range, ..IpamConfig::default() }],
+            ..NetworkSpec::default()
+        };
+        self.used.insert(POD_NETWORK.to_owned(), spec);
+        let position = if shared_first && !self.dual.contains(namespace) { 0 } else { own.len() };
+        own.insert(position, NetworkAttachmentSpec { target: POD_NETWORK.into(), ..NetworkAttachmentSpec::default() });
+        own
     }
 }
 

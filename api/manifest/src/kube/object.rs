@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use skep_proto::model::kube::namespace::Policy;
 use skep_proto::model::{FileKind, Labels};
 
 use super::claim::{self, Claim};
 use super::class::{self, PROVISIONER};
 use super::data::{self, Data};
+use super::known::{Known, NEEDS_API};
 use super::meta;
 use super::service::{self, Service};
 use super::workload::{self, Kind, Workload};
-use crate::decode::{entries, items};
+use crate::decode::{boolean, entries, items};
 use crate::problem::Problems;
 use crate::yaml::Node;
 
@@ -23,8 +25,12 @@ pub struct Objects {
     claims: BTreeMap<(String, String), Claim>,
     /// The labels that skep's StorageClasses give to volumes, by name.
     pub classes: BTreeMap<String, Labels>,
-    /// For the objects of one namespace: the generations of volumes that the cluster has chosen, by claim.
-    pub generations: BTreeMap<String, u32>,
+    pub known: Known,
+    /// `automountServiceAccountToken` of the service accounts that set it, by name.
+    pub automounts: BTreeMap<String, bool>,
+    /// The `spec` of PersistentVolumes by name.
+    pub persistent_volumes: BTreeMap<String, Rc<Node>>,
+    pub policies: Vec<Policy>,
     /// In the order of the files.
     pub services: Vec<Service>,
     /// In the order of the files.
@@ -35,11 +41,11 @@ pub struct Objects {
 
 /// Kinds that are ignored, and why.
 const IGNORED: [(&str, &str); 12] = [
-    ("ServiceAccount", "tasks have no account: there is no API server that they could ask"),
-    ("Role", "there is no API server that tasks could ask"),
-    ("RoleBinding", "there is no API server that tasks could ask"),
-    ("ClusterRole", "there is no API server that tasks could ask"),
-    ("ClusterRoleBinding", "there is no API server that tasks could ask"),
+    ("ServiceAccount", "only pods of kubectl and Helm have accounts"),
+    ("Role", "only pods of kubectl and Helm have accounts"),
+    ("RoleBinding", "only pods of kubectl and Helm have accounts"),
+    ("ClusterRole", "only pods of kubectl and Helm have accounts"),
+    ("ClusterRoleBinding", "only pods of kubectl and Helm have accounts"),
     ("PodDisruptionBudget", "update_config and drain decide how many tasks stop at a time"),
     ("PriorityClass", "no task is ended to make room for another"),
     ("StorageClass", "only a class with the provisioner skep has an effect"),
@@ -53,13 +59,10 @@ const GATEWAY_API: &str = "it lacks the Gateway API; use an Ingress";
 
 /// Kinds that are refused, with an alternative.
 const REFUSED: [(&str, &str); 6] = [
-    (
-        "NetworkPolicy",
-        "put services that may reach each other into a stack or namespace of their own: other services cannot reach these networks",
-    ),
+    ("NetworkPolicy", NEEDS_API),
     ("Gateway", GATEWAY_API),
     ("HTTPRoute", GATEWAY_API),
-    ("CustomResourceDefinition", "skep has no Kubernetes API server"),
+    ("CustomResourceDefinition", "it has only the kinds of Kubernetes itself"),
     ("EndpointSlice", "a Service finds its pods by its selector"),
     ("Endpoints", "a Service finds its pods by its selector"),
 ];
@@ -107,6 +110,21 @@ impl Objects {
                 let meta = meta::read(metadata, location, true, problems);
                 self.autoscalers.extend(super::autoscaler::read(node, meta, problems));
             }
+            "NetworkPolicy" if self.known.is_current() => self.policies.push(super::policy::read(node, problems)),
+            "ServiceAccount" if self.known.is_current() => {
+                let meta = meta::read(metadata, location, true, problems);
+                if let Some(value) = node.get("automountServiceAccountToken") {
+                    self.automounts.insert(meta.name, boolean(value, "automountServiceAccountToken", problems));
+                }
+                if let Some(value) = node.get("imagePullSecrets") {
+                    problems.warn(value.location, "imagePullSecrets of an account is left out: name them in the pods");
+                }
+            }
+            "PersistentVolume" if self.known.is_current() => {
+                let meta = meta::read(metadata, location, true, problems);
+                let spec = super::pod::check_persistent_volume(node, problems);
+                self.persistent_volumes.extend(spec.map(|spec| (meta.name, spec)));
+            }
             "StorageClass" if word("provisioner") == PROVISIONER => {
                 self.expect(&version, "storage.k8s.io/v1", node, problems);
                 let meta = meta::read(metadata, location, true, problems);
@@ -142,7 +160,7 @@ impl Objects {
             "Service" => {
                 let is_double =
                     self.services.iter().any(|known| (&known.meta.namespace, &known.meta.name) == (&key.0, &key.1));
-                self.services.push(service::read(node, meta, problems));
+                self.services.push(service::read(node, meta, self.known.is_current(), problems));
                 is_double
             }
             "PersistentVolumeClaim" => {

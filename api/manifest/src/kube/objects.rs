@@ -3,12 +3,13 @@
 //! Unlike files, objects may come in any order: an object may refer to others that do not exist yet. So each problem says
 //! which object and field it is about, and whether something is only missing.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use serde_json::Value;
+use skep_proto::model::kube::namespace::Namespace;
 
 use super::build;
+use super::known::Known;
 use super::object::Objects;
 use crate::check;
 use crate::problem::{FileId, Problem, Problems, SourceLocation};
@@ -21,6 +22,8 @@ pub struct Read {
     pub parts: Parts,
     /// For each service of `parts`, the position of its object.
     pub origins: Vec<usize>,
+    /// Without its name and labels. It has a workload for each service of `parts`.
+    pub namespace: Namespace,
     pub problems: Vec<Finding>,
     pub warnings: Vec<Finding>,
 }
@@ -38,20 +41,24 @@ pub struct Finding {
 
 /// Reads all objects as the stack of this name.
 pub fn read(stack: &str, objects: &[&Value]) -> Read {
-    read_with(stack, objects, BTreeMap::new())
+    read_with(stack, objects, Known::default())
 }
 
-/// As [`read`], with the generations of the volumes of claims, by name. A claim that is not named has the first.
-pub fn read_with(stack: &str, objects: &[&Value], generations: BTreeMap<String, u32>) -> Read {
+/// As [`read`], for a namespace of a cluster.
+pub fn read_with(stack: &str, objects: &[&Value], known: Known) -> Read {
     let mut problems = Problems::of_separate_files();
     let mut fields = vec![String::new()];
     let mut found = Objects::default();
-    found.generations = generations;
+    found.known = known;
     for object in objects {
         let file = problems.file("", "");
         found.read(&to_node(object, file, &mut String::new(), &mut fields), &mut problems);
     }
-    let parts = build::parts(&found, stack, &mut problems);
+    let (mut parts, workloads) = build::with_workloads(&found, stack, &mut problems);
+    if found.known.is_current() {
+        super::ports::settle(&mut parts.services, &found.known);
+    }
+    let services = found.services.iter().map(super::namespace::service).collect();
     check::stack(&parts, &mut problems);
     let position = |location: SourceLocation| location.file.position();
     let finding = |problem: &Problem| Finding {
@@ -65,6 +72,7 @@ pub fn read_with(stack: &str, objects: &[&Value], generations: BTreeMap<String, 
         problems: problems.all().iter().map(finding).collect(),
         warnings: problems.all_warnings().iter().map(finding).collect(),
         parts,
+        namespace: Namespace { workloads, services, policies: found.policies, ..Namespace::default() },
     }
 }
 

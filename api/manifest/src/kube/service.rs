@@ -1,5 +1,8 @@
 //! `v1` Service: names, a virtual address and published ports for the pods that it selects.
 
+use std::net::Ipv4Addr;
+
+pub use skep_proto::model::kube::namespace::TargetPort;
 use skep_proto::model::service::Protocol;
 
 use super::meta::Meta;
@@ -53,13 +56,6 @@ pub fn plain_name(protocol: Protocol, target: u16) -> String {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TargetPort {
-    Number(u16),
-    /// The name of a port in the pod.
-    Name(String),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     pub meta: Meta,
     pub service_type: ServiceType,
@@ -69,6 +65,11 @@ pub struct Service {
     pub publishes_unready: bool,
     /// Reachable over IPv6 as well as IPv4.
     pub ipv6: bool,
+    /// The address that the Kubernetes API has given it.
+    pub address: Option<Ipv4Addr>,
+    /// Empty unless that is its type.
+    pub external_name: String,
+    pub is_sticky: bool,
 }
 
 const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
@@ -92,13 +93,17 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     ],
 };
 
-pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Service {
+/// Only with `is_current` is it an object of its own ([`super::known::Known::is_current`]).
+pub fn read(node: &Node, meta: Meta, is_current: bool, problems: &mut Problems) -> Service {
     let mut service = Service {
         service_type: ServiceType::ClusterIp,
         selector: Selector::default(),
         ports: Vec::new(),
         publishes_unready: false,
         ipv6: false,
+        address: None,
+        external_name: String::new(),
+        is_sticky: false,
         meta,
     };
     let Some(spec) = node.get("spec") else {
@@ -118,10 +123,22 @@ pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Service {
             "clusterIP" | "clusterIPs" => {
                 let addresses = texts(value, "clusterIP", problems);
                 headless |= addresses.iter().any(|address| address == "None");
-                if addresses.iter().any(|address| !address.is_empty() && address != "None") {
+                if is_current {
+                    service.address = addresses.first().and_then(|address| address.parse().ok());
+                } else if addresses.iter().any(|address| !address.is_empty() && address != "None") {
                     problems.warn(value.location, "the cluster chooses virtual addresses: this one is left out");
                 }
             }
+            "externalName" if is_current => {
+                service.external_name = text(value, "externalName", problems);
+                if !super::meta::is_name(service.external_name.trim_end_matches('.')) {
+                    problems
+                        .add(value.location, format!("{:?} is not a DNS name in lower case", service.external_name));
+                }
+            }
+            "sessionAffinity" if is_current => service.is_sticky = value.as_text() == Some("ClientIP"),
+            "sessionAffinityConfig" if is_current => {}
+            "externalTrafficPolicy" | "internalTrafficPolicy" if value.as_text() == Some("Cluster") => {}
             "publishNotReadyAddresses" => {
                 service.publishes_unready = boolean(value, "publishNotReadyAddresses", problems);
             }
@@ -151,6 +168,13 @@ pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Service {
         "ClusterIP" => ServiceType::ClusterIp,
         "NodePort" => ServiceType::NodePort,
         "LoadBalancer" => ServiceType::LoadBalancer,
+        "ExternalName" if is_current => {
+            if service.external_name.is_empty() {
+                problems.add(spec.location, "a Service of type ExternalName needs an externalName");
+            }
+            service.selector = Selector::default();
+            return service;
+        }
         "ExternalName" => {
             let text = "a Service of type ExternalName is not supported by skep: use the outside name itself";
             problems.add(service.meta.location, text);
@@ -162,7 +186,8 @@ pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Service {
             ServiceType::ClusterIp
         }
     };
-    if service.selector.0.is_empty() && !problems.has_any_in(node.location.file) {
+    service.external_name.clear();
+    if service.selector.is_empty() && !is_current && !problems.has_any_in(node.location.file) {
         let text = "a Service needs a selector: skep does not support endpoints that are set by hand";
         problems.add(service.meta.location, text);
     }

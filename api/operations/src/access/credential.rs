@@ -25,6 +25,13 @@ impl Credential {
         Self(Arc::new(move || swarm.control().is_ok_and(|control| terms.hold(&*control.state(), clock()))))
     }
 
+    /// Also ends when the state no longer meets a condition.
+    #[must_use]
+    pub fn and(self, backend: &Backend, holds: impl Fn(&dyn ClusterState) -> bool + Send + Sync + 'static) -> Self {
+        let swarm = Arc::clone(&backend.swarm);
+        Self(Arc::new(move || self.is_valid() && swarm.control().is_ok_and(|control| holds(&*control.state()))))
+    }
+
     pub fn is_valid(&self) -> bool {
         self.0()
     }

@@ -150,7 +150,7 @@ mod tests {
 
     fn put(next: Option<Key>) -> Assignments {
         let wireguard = Some(WireGuard { port: 51820, key: [1; 32], next });
-        let peer = Peer { node: A, index: 1, data_path: Vec::new(), wireguard, ipv4_only: false };
+        let peer = Peer { node: A, index: 1, data_path: Vec::new(), wireguard, ipv4_only: false, serves_api: false };
         Assignments { index: 1, complete: false, changes: vec![AssignmentChange::PutPeer(peer)], prune_specs: false }
     }
 

@@ -15,6 +15,8 @@ use super::derive;
 use super::dirty::DirtyKeys;
 use super::files::{self, Files, SentFiles};
 use super::gateway::SentGateway;
+use super::namespaces::SentNamespaces;
+use super::pod_data::{Needs, SentData};
 use crate::dispatcher::nodes::readiness::Unready;
 use crate::dispatcher::store_api::{ClusterView, TaskFacts};
 
@@ -30,8 +32,8 @@ pub struct AssignmentSet {
     index: u64,
     /// Own tasks by position.
     tasks: BTreeMap<u32, (TaskId, u64)>,
-    /// Specs that were sent, with the secrets and configs that they refer to.
-    specs: HashMap<SpecKey, Files>,
+    /// Specs that were sent, with the secrets, configs and documents that they refer to.
+    specs: HashMap<SpecKey, (Files, Option<Arc<Needs>>)>,
     /// The spec of each own task, by position.
     spec_of: HashMap<u32, SpecKey>,
     networks: BTreeMap<NetworkId, u64>,
@@ -46,6 +48,8 @@ pub struct AssignmentSet {
     /// Networks that each own task uses, by position.
     used: HashMap<u32, Vec<NetworkId>>,
     files: SentFiles,
+    pod_data: SentData,
+    namespaces: SentNamespaces,
     volumes: VolumeOrders,
     gateway: SentGateway,
     /// Own tasks that the node was sent as running, by position.
@@ -82,6 +86,8 @@ impl AssignmentSet {
             down: BTreeSet::new(),
             used: HashMap::new(),
             files: SentFiles::default(),
+            pod_data: SentData::default(),
+            namespaces: SentNamespaces::default(),
             volumes: VolumeOrders::default(),
             gateway: SentGateway::default(),
             live: HashMap::new(),
@@ -142,10 +148,17 @@ impl AssignmentSet {
 
         self.diff_peers(view, dirty, &mut out);
         self.diff_networks(view, dirty, &networks, &mut out);
+        if dirty.pod_documents || subscriptions.networks_changed || dirty.nodes.contains(&self.node) {
+            self.namespaces.diff(view, self.node, &networks, &mut out);
+        }
         let services = self.diff_services(view, dirty, subscriptions, &networks, &mut out);
         self.diff_endpoints(view, dirty, subscriptions, &networks, &services, &mut out);
         self.diff_tasks(view, dirty, &networks, drains, &mut out);
         self.files.diff(view, &mut out);
+        if dirty.all || dirty.pod_documents || dirty.cluster {
+            self.pod_data.touch();
+        }
+        self.pod_data.diff(view, &mut out);
         self.diff_volumes(view, dirty, &mut out);
         out.extend(self.gateway.diff(view, self.node, dirty).into_iter().map(AssignmentChange::Gateway));
 
@@ -172,6 +185,7 @@ impl AssignmentSet {
     pub fn remaining_files(&mut self, view: &dyn ClusterView) -> Option<Assignments> {
         let mut out = Vec::new();
         self.files.diff(view, &mut out);
+        self.pod_data.diff(view, &mut out);
         (!out.is_empty()).then_some(Assignments { index: self.index, changes: out, ..Assignments::default() })
     }
 
@@ -371,15 +385,17 @@ impl AssignmentSet {
             {
                 match view.spec(key) {
                     Some(spec) => {
-                        self.specs.insert(key, files::referred(&spec));
+                        self.specs.insert(key, (files::referred(&spec), Needs::of(&spec)));
                         out.push(AssignmentChange::PutSpec(spec));
                     }
                     // A task cannot be sent without its spec; the store keeps a spec as long as its tasks.
                     None => put = None,
                 }
             }
-            let files = put.as_ref().filter(|task| derive::is_live(task)).and_then(|task| self.specs.get(&task.spec));
-            self.files.used_by(handle, files);
+            let live = put.as_ref().filter(|task| derive::is_live(task));
+            let used = live.and_then(|task| Some((task.id, self.specs.get(&task.spec)?)));
+            self.files.used_by(handle, used.map(|(_, (files, _))| files));
+            self.pod_data.used_by(handle, used.and_then(|(task, (_, needs))| Some((task, needs.clone()?))));
             match &put {
                 Some(task) => self.spec_of.insert(handle, task.spec),
                 None => self.spec_of.remove(&handle),

@@ -26,16 +26,29 @@ pub struct DirtyKeys {
     /// The cluster's own record.
     pub cluster: bool,
     pub volumes: bool,
+    pub pod_documents: bool,
     pub certificates: BTreeSet<skep_proto::model::DocumentId>,
 }
 
 impl DirtyKeys {
     fn urgency(&self) -> Urgency {
-        let Self { all, own, endpoints, services, knows_service, networks, nodes, cluster, volumes, certificates } =
-            self;
+        let Self {
+            all,
+            own,
+            endpoints,
+            services,
+            knows_service,
+            networks,
+            nodes,
+            cluster,
+            volumes,
+            pod_documents,
+            certificates,
+        } = self;
         if *all
             || *cluster
             || *volumes
+            || *pod_documents
             || *knows_service
             || !(own.is_empty() && endpoints.is_empty() && certificates.is_empty())
         {
@@ -210,7 +223,8 @@ impl ChangeRouter {
             }
         }
         let has_objects = !(touched.services.is_empty() && touched.networks.is_empty() && touched.nodes.is_empty());
-        if has_objects || touched.cluster || touched.volumes || !touched.certificates.is_empty() {
+        let has_flags = touched.cluster || touched.volumes || touched.pod_documents;
+        if has_objects || has_flags || !touched.certificates.is_empty() {
             for cell in self.cells.values() {
                 cell.mark(|dirty| {
                     dirty.services.extend(&touched.services);
@@ -218,6 +232,7 @@ impl ChangeRouter {
                     dirty.nodes.extend(&touched.nodes);
                     dirty.cluster |= touched.cluster;
                     dirty.volumes |= touched.volumes;
+                    dirty.pod_documents |= touched.pod_documents;
                     dirty.certificates.extend(&touched.certificates);
                 });
             }

@@ -12,7 +12,7 @@ use crate::dispatcher::store_api::ClusterView;
 
 /// Bytes of content in one set of assignments at most, unless a single file is larger. The agent assembles a set in
 /// memory before it applies it.
-const SET_BYTES: usize = 8 * 1024 * 1024;
+pub const SET_BYTES: usize = 8 * 1024 * 1024;
 
 /// Secrets and configs that a spec refers to.
 pub type Files = Arc<[FileId]>;

@@ -5,6 +5,8 @@ pub(super) mod derive;
 pub(super) mod dirty;
 mod files;
 mod gateway;
+mod namespaces;
+mod pod_data;
 pub(super) mod transport;
 mod writer;
 

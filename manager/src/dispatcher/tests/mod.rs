@@ -144,7 +144,9 @@ impl AgentState {
                 AssignmentChange::PutFile(file) => drop(self.files.insert(file.id, file.content)),
                 AssignmentChange::RemoveFile(id) => assert!(self.files.remove(&id).is_some()),
                 AssignmentChange::SetVolumes(_) => unreachable!("the fake store has no volumes"),
-                AssignmentChange::Gateway(_) => unreachable!("the fake store has no routes"),
+                AssignmentChange::Gateway(_)
+                | AssignmentChange::PutNamespace(_)
+                | AssignmentChange::RemoveNamespace(_) => unreachable!("the fake store has no documents"),
             }
         }
         if set.prune_specs {

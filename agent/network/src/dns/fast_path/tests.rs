@@ -53,7 +53,7 @@ fn general(packet: &[u8], transport: Transport, seed: u64) -> Option<Vec<u8>> {
         Decision::Pointer(name) => request.pointer(&name, transport),
         Decision::Nothing => request.status(ResponseCode::NoError),
         Decision::NoSuchName => request.status(ResponseCode::NXDomain),
-        Decision::Forward => return None,
+        Decision::Servers(_) | Decision::Alias(..) | Decision::Forward => return None,
     })
 }
 

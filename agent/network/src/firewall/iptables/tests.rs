@@ -68,7 +68,8 @@ fn ufw_does_not_log_allowed_packets_as_blocked() {
     let wanted = Filter::parse(UFW).wanted(&names(), &[]);
     assert_eq!(wanted.jumps[INPUT], [("INPUT".to_owned(), 1)]);
     let open = ["-i sk-wg -p udp -m udp --dport 4790 -j ACCEPT", "-i sk-wg -p tcp -m tcp --dport 2378 -j ACCEPT"];
-    assert_eq!(wanted.chains[INPUT], open);
+    let api = "-i sk-+ -p tcp -m tcp --dport 6443 -j ACCEPT";
+    assert_eq!(wanted.chains[INPUT], [open[0], open[1], api]);
 }
 
 #[test]

@@ -79,6 +79,11 @@ impl NodeNetwork {
         self.inner.state().addresses().ok().map(|addresses| addresses.wireguard)
     }
 
+    /// This node's address on the routing mesh, which tasks reach on one port. `None` without a cluster.
+    pub fn mesh_address(&self) -> Option<Ipv4Addr> {
+        self.inner.state().addresses().ok().map(|addresses| addresses.mesh)
+    }
+
     /// The state of the WireGuard link; `None` when there is none.
     pub async fn tunnel(&self) -> io::Result<Option<TunnelStatus>> {
         self.inner.netd.tunnel().await

@@ -135,7 +135,7 @@ fn names<'a>(
                 Some(Wanted { kind: RecordType::A, reply: Reply::Addresses { all, cut: false } })
             }
             Found::NoSuchName => Some(Wanted { kind: RecordType::A, reply: Reply::NoSuchName }),
-            Found::Elsewhere => None,
+            Found::Other | Found::Elsewhere => None,
         }
     };
     let is_known = |name: &&str| {

@@ -5,13 +5,14 @@ mod links;
 mod port_check;
 mod reshape;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use skep_proto::model::NetworkId;
 
 use self::links::task_link;
 use super::Inner;
@@ -20,12 +21,15 @@ use super::node::{MAIN_TABLE, index_of, redirect_to_loopback, sysctl};
 use super::state::{Record, netns_path};
 use super::switch::{Attachment, Switch};
 use crate::config::{LOOPBACK_TWIN, PORT_GROUP, TASK_GROUP};
+use crate::config::{mesh_range, twin_net};
 use crate::error::{NetworkError, Step};
 use crate::mac::Mac;
 use crate::netlink::{Neighbour, Requests, Rtnl, Veth, VethPeer, Via};
 use crate::nft::Tables;
 use crate::nft::table::{Family, Table};
 use crate::plan::overlay::TABLE;
+use crate::plan::pods::policy::Isolation;
+use crate::plan::vip::add_for_pod;
 use crate::plan::vip::{Changed, sandbox_patches, sandbox_tables};
 use crate::spec::DnsPorts;
 use crate::spec::Sender;
@@ -50,6 +54,10 @@ pub struct LiveSandbox {
     pub listener: ChangeListener,
     /// Number of a view whose rules it has; it may have newer ones.
     pub view: u64,
+    /// What its rules enforce, as far as this process has loaded them.
+    isolation: Isolation,
+    /// Addresses behind which its rules have a single task of several.
+    sticky: BTreeSet<(NetworkId, IpAddr)>,
     /// MTU of its links to cluster networks in their order, as far as this process has checked them.
     pub sizes: Vec<Option<u32>>,
 }
@@ -60,15 +68,17 @@ impl LiveSandbox {
         let (sizes, listener) = (Vec::new(), ChangeListener::default());
         // The IPv6 table exists only if there is an IPv6 virtual address.
         let tables = if is_registered { Tables::default() } else { Tables::taking_over(Family::Ipv6, TABLE) };
-        Self { netns, tables, dns, is_registered, listener, view: 0, sizes }
+        let (isolation, sticky) = Default::default();
+        Self { netns, tables, dns, is_registered, listener, view: 0, isolation, sticky, sizes }
     }
 
     /// Loads the rules for the latest view.
     pub fn load_rules(&mut self, inner: &Inner, record: &Record) -> Result<(), NetworkError> {
         let view = inner.view_number();
-        let tables = self.wanted(inner, record);
+        let (isolation, sticky) = self.as_pod(inner, record);
+        let tables = self.wanted(inner, record, &isolation);
         self.tables.set(&self.netns, tables).step("load the rules of a sandbox")?;
-        self.view = view;
+        (self.view, self.isolation, self.sticky) = (view, isolation, sticky);
         Ok(())
     }
 
@@ -77,13 +87,37 @@ impl LiveSandbox {
         self.listener.changed(&self.netns, false).rules && !self.tables.is_last_change_ours(&self.netns)
     }
 
-    fn wanted(&self, inner: &Inner, record: &Record) -> Vec<Table> {
-        let vips = inner.state().vips.clone();
-        sandbox_tables(&vips, &record.networks(), self.dns)
+    /// Its isolation and its sticky addresses by the latest view.
+    fn as_pod(&self, inner: &Inner, record: &Record) -> (Isolation, BTreeSet<(NetworkId, IpAddr)>) {
+        let (pods, view) = {
+            let state = inner.state();
+            (state.pods.clone(), state.view.clone())
+        };
+        let isolation = record.spec.task.and_then(|task| pods.isolation(&view, task));
+        (isolation.unwrap_or_else(|| self.isolation.clone()), pods.sticky().collect())
+    }
+
+    fn wanted(&self, inner: &Inner, record: &Record, isolation: &Isolation) -> Vec<Table> {
+        let (vips, pods, mesh) = {
+            let state = inner.state();
+            (state.vips.clone(), state.pods.clone(), mesh_range(state.infra))
+        };
+        let networks = record.networks();
+        let mut tables = sandbox_tables(&pods.vips_for(&record.spec.id, &vips), &networks, self.dns);
+        let gateways = record.links.iter().filter(|link| link.kind == LinkKind::Task).flat_map(SandboxLink::gateways);
+        let on_mesh = mesh.into_iter().flat_map(|range| [range.into(), twin_net(range).into()]);
+        let nodes: Vec<IpNet> = gateways.map(IpNet::from).chain(on_mesh).collect();
+        let api = mesh.filter(|_| pods.network().is_some_and(|shared| networks.contains(&shared))).map(IpNet::from);
+        add_for_pod(&mut tables, isolation, (&nodes, api), record.links.iter().any(|link| link.address6.is_some()));
+        tables
     }
 
     /// Applies changes of virtual addresses to its rules.
     pub fn update_rules(&mut self, inner: &Inner, record: &Record, changed: &Changed) -> Result<(), NetworkError> {
+        let (isolation, sticky) = self.as_pod(inner, record);
+        if isolation != self.isolation || sticky != self.sticky || sticky.iter().any(|vip| changed.contains_key(vip)) {
+            return self.load_rules(inner, record);
+        }
         let networks = record.networks();
         let patches = sandbox_patches(changed, &networks);
         // The IPv6 table goes with the last IPv6 virtual address.
@@ -99,7 +133,7 @@ impl LiveSandbox {
 
     /// Differences between the latest view, the loaded tables and the kernel. Changes nothing.
     pub fn differences(&self, inner: &Inner, record: &Record) -> Result<Vec<String>, NetworkError> {
-        let tables = self.wanted(inner, record);
+        let tables = self.wanted(inner, record, &self.as_pod(inner, record).0);
         let mut found = self.tables.differences(&self.netns).step("read the rules of a sandbox")?;
         if !self.tables.is_loaded(&tables) {
             found.push("its virtual addresses do not match the latest view".into());
@@ -386,7 +420,7 @@ impl Inner {
         node.send(Requests::new().move_link(index, netns.raw_fd(), &link.name)).step("move a link into a sandbox")
     }
 
-    fn attach(&self, network: skep_proto::model::NetworkId, attachment: &Attachment<'_>) -> Result<(), NetworkError> {
+    fn attach(&self, network: NetworkId, attachment: &Attachment<'_>) -> Result<(), NetworkError> {
         let cell = self.switches.of(&network);
         let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
         if switch.is_none() {
@@ -414,7 +448,7 @@ impl Inner {
         result
     }
 
-    fn detach(&self, network: skep_proto::model::NetworkId, record: &Record, port: &str) -> Result<(), NetworkError> {
+    fn detach(&self, network: NetworkId, record: &Record, port: &str) -> Result<(), NetworkError> {
         let cell = self.switches.of(&network);
         let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(there) = switch.as_mut() else { return Ok(()) };
@@ -431,7 +465,7 @@ impl Inner {
 /// Ports that a switch should have, by name.
 pub fn ports_of(
     records: &BTreeMap<crate::spec::SandboxId, Record>,
-    network: skep_proto::model::NetworkId,
+    network: NetworkId,
 ) -> BTreeMap<String, (crate::spec::SandboxId, Sender)> {
     let mut ports = BTreeMap::new();
     for record in records.values() {

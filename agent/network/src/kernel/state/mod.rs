@@ -28,6 +28,7 @@ use crate::plan::encryption::MeshTransport;
 use crate::plan::ingress::Ingress;
 use crate::plan::names::{LocalName, Sources};
 use crate::plan::node::{BridgeFacts, NodeFacts, PublishedTarget, SandboxFacts};
+use crate::plan::pods::{self, Pods};
 use crate::plan::reachability::{LocalNode, Reachability};
 use crate::plan::vip::Vips;
 use crate::spec::{
@@ -142,6 +143,8 @@ pub struct State {
     pub backends: Backends,
     /// Virtual addresses, with their tasks in the order in which all sandboxes number them.
     pub vips: Vips,
+    /// The pods in `view`.
+    pub pods: Pods,
     pub last_known: LastKnownCluster,
     /// All sandboxes, including those that are being created.
     pub records: BTreeMap<SandboxId, Record>,
@@ -306,6 +309,11 @@ impl State {
             if !self.view.networks.contains_key(&overlay.network) {
                 return Err(NetworkError::UnknownNetwork { network: overlay.network });
             }
+            // A view that has the pod also has its policies, which must hold from its first packet.
+            let lacks_task = spec.task.is_some_and(|task| !self.view.endpoints.contains_key(&task));
+            if lacks_task && pods::is_for_pods(&self.view, overlay.network) {
+                return Err(NetworkError::UnknownNetwork { network: overlay.network });
+            }
         }
         let is_encrypted = |network| self.view.networks.get(network).is_some_and(|n| n.encrypted);
         if self.needs_task_link(spec) || spec.overlays.iter().any(|overlay| is_encrypted(&overlay.network)) {
@@ -374,6 +382,7 @@ impl State {
             ports: self.records.values().flat_map(|record| record.ports(&names)).collect(),
             names,
             vxlan_ports: self.vxlan_ports.iter().copied().chain([config.vxlan_port]).chain(mesh_port).collect(),
+            api: crate::config::mesh_range(self.infra),
             tunnels: wireguard_range(self.infra),
             mesh: self.last_known.index.is_some(),
             ipv6: self.ipv6,

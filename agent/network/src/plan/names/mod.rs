@@ -14,6 +14,7 @@ use skep_proto::model::view::{EndpointView, NetworkView, ServiceView};
 use self::records::DnsRecord;
 use self::ref_counts::ZoneRefCounts;
 use super::change::{Backends, Change};
+use super::pods::Pods;
 use crate::dns::patch::{ZonePatch, ZonesPatch};
 use crate::dns::zone::{ZoneKey, Zones};
 use crate::spec::SandboxId;
@@ -51,6 +52,7 @@ type RefCounts = BTreeMap<ZoneKey, ZoneRefCounts>;
 #[derive(Debug, Clone, Default)]
 pub struct ZoneIndex {
     sources: Sources,
+    pods: Pods,
     ref_counts: RefCounts,
     zones: Zones,
 }
@@ -83,6 +85,7 @@ impl ZoneIndex {
         if !new.is_empty() {
             fill(&mut new, &after);
         }
+        self.update_pods(&before, &after, &mut new);
         self.ref_counts.append(&mut new);
         for (key, ref_counts) in &mut self.ref_counts {
             if let Some((names, pointers)) = ref_counts.take_changes(self.zones.get(key)) {
@@ -93,6 +96,27 @@ impl ZoneIndex {
         patch.apply(&mut self.zones);
         self.sources = after;
         patch
+    }
+
+    /// Updates the names of Kubernetes, which are in one zone. That may be among the `new` ones.
+    fn update_pods(&mut self, before: &Sources, after: &Sources, new: &mut RefCounts) {
+        let known = self.pods.clone();
+        let changed = if before.view.networks == after.view.networks {
+            self.pods.update((&before.view, &after.view), &after.backends, &Change::between(&before.view, &after.view))
+        } else {
+            self.pods = Pods::of(&after.view, &after.backends);
+            &known.names() | &self.pods.names()
+        };
+        let Some(key) = self.pods.network().map(ZoneKey::Overlay) else { return };
+        if let Some(zone) = new.get_mut(&key) {
+            let all = self.pods.names().into_iter().map(|name| self.pods.names_in(&name));
+            all.chain([self.pods.names_of_api()]).for_each(|names| records::of_pods(&names, |it| zone.count(it, true)));
+        } else if let Some(zone) = self.ref_counts.get_mut(&key) {
+            for name in changed {
+                records::of_pods(&known.names_in(&name), |it| zone.count(it, false));
+                records::of_pods(&self.pods.names_in(&name), |it| zone.count(it, true));
+            }
+        }
     }
 
     /// Removes the zones of removed networks; returns empty reference counts for new ones.

@@ -12,12 +12,18 @@ use crate::dns::zone::ZoneKey;
 /// Decides which name of an address is its answer to reverse queries: the lowest rank.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
+    /// A name of Kubernetes, by its position among those of its namespace.
+    Pod(usize),
     /// A name of the task that has the address.
     Task(usize),
     /// A name of its service.
     Service(usize),
     /// A name of a sandbox on this node.
     Local(usize),
+}
+
+impl Rank {
+    pub const LOWEST: Self = Self::Pod(0);
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -75,6 +81,13 @@ pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl F
             add(&zone, DnsRecord { name, to: to.filter(|_| by_name) });
             add(&zone, DnsRecord { name: &tasks, to: to.map(|_| (address, Rank::Service(rank + 1))) });
         }
+    }
+}
+
+/// Records for the names of a namespace of Kubernetes.
+pub fn of_pods(names: &[crate::plan::pods::names::Name], mut add: impl FnMut(DnsRecord<'_>)) {
+    for (rank, (name, address)) in names.iter().enumerate() {
+        add(DnsRecord { name, to: address.map(|address| (address, Rank::Pod(rank))) });
     }
 }
 

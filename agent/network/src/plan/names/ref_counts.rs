@@ -104,7 +104,7 @@ impl ZoneRefCounts {
         }
         let mut pointers = BTreeMap::new();
         for address in std::mem::take(&mut self.touched_pointers) {
-            let first = self.pointers.range((address, Rank::Task(0), Arc::from(""))..).next();
+            let first = self.pointers.range((address, Rank::LOWEST, Arc::from(""))..).next();
             let first = first.filter(|((of, ..), _)| *of == address).map(|((.., name), _)| &**name);
             if first != zone.and_then(|zone| zone.pointer(address)) {
                 pointers.insert(address, first.map(str::to_owned));

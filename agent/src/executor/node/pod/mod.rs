@@ -7,6 +7,8 @@
 //! | sidecar | likewise; it is done when its startup probe has succeeded | it is restarted, see [`to_restart`] |
 //! | main | when all of the above are done | ends the task, see [`decisive`], or it is restarted |
 
+pub mod contents;
+pub mod folders;
 pub mod probe_action;
 pub mod probes;
 mod tls;
@@ -15,9 +17,10 @@ pub mod watchers;
 use std::time::Duration;
 
 use skep_proto::model::engine::{Container, ContainerState, ContainerStatus};
+use skep_proto::model::kube::progress::{Phase, Progress};
 use skep_proto::model::pod::Role;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{ContainerSpec, HealthStatus, Timestamp};
+use skep_proto::model::{ContainerSpec, HealthStatus, TaskSpec, Timestamp};
 
 use crate::executor::{Containers, Exit, Running};
 use skep_runner::is_live;
@@ -42,11 +45,34 @@ impl Probed {
 #[derive(Debug, Clone)]
 pub struct Member {
     pub role: Role,
+    pub in_place: InPlace,
     /// Its name in the task.
     pub name: String,
     /// The container; `None` when it does not exist.
     pub container: Option<Container>,
     pub probed: Probed,
+}
+
+/// When a main container that has ended is restarted in its task, if the policy is to restart always.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InPlace {
+    /// If it ran for [`RAN_WELL`], and another container still runs.
+    BesideOthers,
+    /// If it ran for [`RAN_WELL`].
+    AfterGoodRun,
+    /// Another task would lack the content of the pod's `emptyDir`.
+    Always,
+}
+
+impl InPlace {
+    /// For a pod with details.
+    pub fn of(task: &TaskSpec) -> Self {
+        let mut mounts = task.containers.iter().flat_map(|container| &container.mounts);
+        match mounts.any(|mount| mount.volume.as_ref().is_some_and(|volume| volume.scratch)) {
+            true => Self::Always,
+            false => Self::AfterGoodRun,
+        }
+    }
 }
 
 /// A main container that ran for this time is restarted in place. An earlier end is the task's failure, because updates
@@ -108,12 +134,18 @@ fn in_turn(members: &[Member]) -> impl Iterator<Item = (usize, &Member)> {
 /// [`RAN_WELL`] and the task's policy is to restart always.
 fn is_restarted(index: usize, members: &[Member], restart: RestartCondition) -> bool {
     let stays = |(other, member): (usize, &Member)| other != index && member.role != Role::Init && member.is_live();
-    let continues = || members.iter().enumerate().any(stays) && !are_done(members);
+    let in_place = members[index].in_place;
+    let outlives = restart == RestartCondition::Any && in_place != InPlace::BesideOthers;
+    let continues = || outlives || (members.iter().enumerate().any(stays) && !are_done(members));
     let Some(ran) = members[index].ran() else { return false };
     match members[index].role {
         Role::Init => false,
         Role::Sidecar => continues(),
-        Role::Main => restart == RestartCondition::Any && (members[index].is_live() || ran >= RAN_WELL) && continues(),
+        Role::Main => {
+            restart == RestartCondition::Any
+                && (members[index].is_live() || ran >= RAN_WELL || in_place == InPlace::Always)
+                && continues()
+        }
     }
 }
 
@@ -185,6 +217,21 @@ pub fn task_state(members: &[Member], restart: RestartCondition, running: Runnin
     })
 }
 
+/// What kubectl shows of a pod whose task has not ended.
+pub fn progress(members: &[Member], restart: RestartCondition) -> Progress {
+    let phase = if members.iter().any(|member| member.role == Role::Main && member.was_never_started()) {
+        Phase::Initializing
+    } else if !to_restart(members, restart).is_empty() {
+        Phase::BackingOff
+    } else if members.iter().any(|member| member.is_live() && !(member.probed.started && member.probed.ready)) {
+        Phase::Unready
+    } else {
+        Phase::Ready
+    };
+    let restarts = members.iter().map(|member| member.container.as_ref().map_or(0, |found| found.restart_count));
+    Progress { phase, restarts: restarts.collect() }
+}
+
 /// The container's end that ends the task, if there is one.
 ///
 /// A failure of a container that is not restarted ends the task; of several failures the first counts. A main container
@@ -193,6 +240,7 @@ pub fn task_state(members: &[Member], restart: RestartCondition, running: Runnin
 fn decisive(members: &[Member], restart: RestartCondition) -> Option<Exit> {
     let mains = || members.iter().filter(|member| member.role == Role::Main);
     if are_done(members)
+        && to_restart(members, restart).is_empty()
         && let Some(last) = mains().max_by_key(|member| member.ended_at())
     {
         return last.end();

@@ -41,7 +41,13 @@ fn container(status: ContainerStatus, exit_code: i32, error: &str, at: u64) -> C
 }
 
 fn member(role: Role, container: Option<Container>) -> Member {
-    Member { role, name: format!("{role:?}").to_lowercase(), container, probed: Probed::FINE }
+    Member {
+        in_place: InPlace::BesideOthers,
+        role,
+        name: format!("{role:?}").to_lowercase(),
+        container,
+        probed: Probed::FINE,
+    }
 }
 
 fn created() -> Option<Container> {

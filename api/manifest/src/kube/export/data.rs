@@ -9,8 +9,9 @@ use skep_proto::model::FileKind;
 
 use super::{InCluster, Object, metadata, names};
 use crate::export::Export;
-use crate::kube::build::{cluster_name, file_name};
+use crate::kube::build::cluster_name;
 use crate::kube::extension::FILES;
+use crate::kube::uses::file_name;
 use crate::plan::version_of;
 use crate::stack::Content;
 

@@ -7,10 +7,10 @@ use skep_proto::model::FileKind;
 use skep_proto::model::{Labels, route};
 
 use super::{Ingress, Rule};
-use crate::kube::build::{check_size, declared_file};
 use crate::kube::object::Objects;
 use crate::kube::pod::Pod;
 use crate::kube::service::{Service, ServicePort, TargetPort};
+use crate::kube::uses::{check_size, declared_file};
 use crate::problem::Problems;
 use crate::stack::DeclaredFile;
 

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::container::Healthcheck;
-use skep_proto::model::pod::{PodContainer, Pull, Role};
+use skep_proto::model::pod::{Action, PodContainer, Pull, Role};
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::reference::Parts;
 
 use super::env::{self, Environment};
 use super::resources;
 use super::volume::Volumes;
-use super::{ContainerPort, Context, Pod, escaped, part, probe, security, unescaped};
+use super::{ContainerPort, Context, Pod, details, escaped, part, probe, security, unescaped};
 use crate::decode::{boolean, entries, items, text, texts, unknown_key};
-use crate::kube::build::Uses;
 use crate::kube::service::port_number;
 use crate::kube::unread_keys::UnreadKeys;
-use crate::problem::Problems;
+use crate::kube::uses::Uses;
+use crate::problem::{Problems, SourceLocation};
 use crate::yaml::Node;
 
 /// What the containers of a pod have in common.
@@ -88,14 +88,10 @@ pub fn read(
     // Resources, ports and variables come first, because other fields refer to them.
     let amounts = of("resources").map_or_else(Default::default, |node| resources::read(node, is_docker, problems));
     let own_ports = of("ports").map(|node| ports(node, pod, problems)).unwrap_or_default();
-    let mut environment = Environment::default();
-    if let Some(node) = of("envFrom") {
-        env::from(node, context, &mut environment, problems);
-    }
-    if let Some(node) = of("env") {
-        env::read(node, context, &amounts, &mut environment, problems);
-    }
-    container.env = environment.lines();
+    let lists = (of("envFrom").map(|node| &**node), of("env").map(|node| &**node));
+    let (environment, is_resolved) = variables(lists, context, &amounts, &mut container, problems);
+    // The node expands references to variables that it resolves.
+    let known = is_resolved.then_some(&environment);
     for field in fields {
         let value = &field.value;
         match field.key.as_str() {
@@ -116,11 +112,11 @@ pub fn read(
                 }
             }
             "image" => container.image = text(value, "image", problems),
-            "command" => container.command = words(value, &environment, context, problems),
-            "args" => container.args = words(value, &environment, context, problems),
+            "command" => container.command = words(value, known, context, problems),
+            "args" => container.args = words(value, known, context, problems),
             "workingDir" => container.dir = text(value, "workingDir", problems),
             "volumeMounts" => {
-                shared.volumes.mount(value, context, shared.security.fs_group, &mut container, uses, problems);
+                shared.volumes.mount(value, context, (shared.security.fs_group, known), &mut container, uses, problems);
             }
             "livenessProbe" => {
                 part(&mut container).liveness = probe::read(value, "livenessProbe", &own_ports, problems)
@@ -144,7 +140,12 @@ pub fn read(
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
-    security::container(of("securityContext").map(|node| &**node), shared.security, &mut container, problems);
+    security::container(
+        of("securityContext").map(|node| &**node),
+        (shared.security, context.has_details()),
+        &mut container,
+        problems,
+    );
     if container.name.is_empty() || container.image.is_empty() {
         problems.add(node.location, "a container needs a name and an image");
         return None;
@@ -157,6 +158,9 @@ pub fn read(
             node.location,
             "an init container ends by itself: it has no probes unless restartPolicy: Always makes it a sidecar",
         );
+    }
+    if context.has_details() {
+        expand_probes(own, &environment, |bytes| context.spend(bytes, node.location, problems));
     }
     if own.pull.is_none() {
         own.pull = by_default;
@@ -173,11 +177,49 @@ pub fn read(
     Some(container)
 }
 
-fn words(node: &Node, environment: &Environment, context: &Context<'_>, problems: &mut Problems) -> Vec<String> {
+/// Reads `envFrom` and `env`. Returns the variables that are known now, and whether those are all.
+fn variables(
+    (from, own): (Option<&Node>, Option<&Node>),
+    context: &Context<'_>,
+    amounts: &env::Amounts,
+    container: &mut ContainerSpec,
+    problems: &mut Problems,
+) -> (Environment, bool) {
+    let mut environment = Environment::default();
+    if context.has_details() && env::has_references(from, own) {
+        details::of(container).variables = env::unresolved((from, own), context, amounts, &mut environment, problems);
+        return (environment, false);
+    }
+    from.iter().for_each(|node| env::from(node, context, &mut environment, problems));
+    own.iter().for_each(|node| env::read(node, context, amounts, &mut environment, problems));
+    container.env = environment.lines();
+    (environment, true)
+}
+
+fn words(node: &Node, known: Option<&Environment>, context: &Context<'_>, problems: &mut Problems) -> Vec<String> {
     let words = texts(node, "a command", problems);
-    let expand =
-        |word: &String| environment.expand(&escaped(word), |bytes| context.spend(bytes, node.location, problems));
-    words.iter().map(expand).collect()
+    words.iter().map(|word| expanded(word, known, context, node.location, problems)).collect()
+}
+
+/// The text as a template, with its references expanded if the variables are `known`.
+pub fn expanded(
+    text: &str,
+    known: Option<&Environment>,
+    context: &Context<'_>,
+    location: SourceLocation,
+    problems: &mut Problems,
+) -> String {
+    let text = escaped(text);
+    known.map_or(text.clone(), |known| known.expand(&text, |bytes| context.spend(bytes, location, problems)))
+}
+
+/// Expands the references in the commands of probes, which are no templates.
+fn expand_probes(own: &mut PodContainer, environment: &Environment, mut spend: impl FnMut(usize) -> bool) {
+    for probe in [&mut own.startup, &mut own.readiness, &mut own.liveness].into_iter().flatten() {
+        if let Action::Exec { command } = &mut probe.action {
+            command.iter_mut().for_each(|word| *word = unescaped(&environment.expand(word, &mut spend)));
+        }
+    }
 }
 
 fn pull(node: &Node, problems: &mut Problems) -> Option<Pull> {

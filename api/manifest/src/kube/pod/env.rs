@@ -1,64 +1,17 @@
 //! Variables: `env`, `envFrom`, and references with `$(NAME)`.
 
-use std::collections::HashMap;
-
 use skep_proto::model::FileKind;
+use skep_proto::model::kube::details::{DataRef, Variable};
+pub use skep_proto::model::kube::variables::Environment;
+use skep_proto::model::kube::variables::is_variable;
 
+use super::context::COMPLETION_INDEX;
 use super::quantity;
 use super::resources::Amount;
 use super::{Context, escaped};
 use crate::decode::{boolean, entries, items, text, unknown_key};
 use crate::problem::{Problems, SourceLocation};
-use crate::yaml::Node;
-
-/// Variables in the order of their definition. A later value replaces an earlier one.
-#[derive(Debug, Clone, Default)]
-pub struct Environment {
-    variables: Vec<(String, String)>,
-    positions: HashMap<String, usize>,
-}
-
-impl Environment {
-    fn set(&mut self, name: &str, value: String) {
-        let position = *self.positions.entry(name.to_owned()).or_insert(self.variables.len());
-        match self.variables.get_mut(position) {
-            Some((_, known)) => *known = value,
-            None => self.variables.push((name.to_owned(), value)),
-        }
-    }
-
-    pub fn lines(&self) -> Vec<String> {
-        self.variables.iter().map(|(name, value)| format!("{name}={value}")).collect()
-    }
-
-    /// Replaces `$(NAME)` by values. `$$` is a dollar sign; references to unset variables stay unchanged. `spend` is called
-    /// with the length of each value before it is copied; the text ends where it returns false.
-    pub fn expand(&self, text: &str, mut spend: impl FnMut(usize) -> bool) -> String {
-        let (mut out, mut rest) = (String::with_capacity(text.len()), text);
-        while let Some(at) = rest.find('$') {
-            out.push_str(&rest[..at]);
-            rest = &rest[at + 1..];
-            if let Some(after) = rest.strip_prefix('$') {
-                out.push('$');
-                rest = after;
-                continue;
-            }
-            // No name has a dollar sign, so each byte is searched once.
-            let inner = rest.strip_prefix('(').map(|inner| inner.split('$').next().unwrap_or_default());
-            let name = inner.and_then(|inner| inner.split_once(')')).map(|(name, _)| name);
-            match name.and_then(|name| self.positions.get(name)).map(|position| &self.variables[*position]) {
-                Some((_, value)) if !spend(value.len()) => return out,
-                Some((name, value)) => {
-                    out.push_str(value);
-                    rest = &rest[name.len() + 2..];
-                }
-                None => out.push('$'),
-            }
-        }
-        out.push_str(rest);
-        out
-    }
-}
+use crate::yaml::{Entry, Node, Value};
 
 /// Requests and limits of the container, for `resourceFieldRef`.
 pub type Amounts = (Amount, Amount);
@@ -113,12 +66,7 @@ pub fn read(
         let mut is_left_out = false;
         for field in entries(item, "a variable", problems) {
             match field.key.as_str() {
-                "name" => {
-                    name = text(&field.value, "name", problems);
-                    if !is_variable(&name) {
-                        problems.add(field.value.location, format!("{name:?} is not a valid name of a variable"));
-                    }
-                }
+                "name" => name = self::name(&field.value, problems),
                 "value" if field.value.is_null() => {}
                 "value" => {
                     let written = escaped(&text(&field.value, "value", problems));
@@ -137,12 +85,6 @@ pub fn read(
     }
 }
 
-fn is_variable(name: &str) -> bool {
-    !name.is_empty()
-        && !name.starts_with(|c: char| c.is_ascii_digit())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
-}
-
 fn value_from(node: &Node, context: &Context<'_>, amounts: &Amounts, problems: &mut Problems) -> Option<String> {
     let mut value = None;
     for field in entries(node, "valueFrom", problems) {
@@ -154,7 +96,7 @@ fn value_from(node: &Node, context: &Context<'_>, amounts: &Amounts, problems: &
                 key_of(FileKind::Secret, of, context, problems)
             }
             "fieldRef" => field_of(of, context, problems),
-            "resourceFieldRef" => resource_of(of, amounts, problems),
+            "resourceFieldRef" => resource_of(of, Some(amounts), context, problems),
             _ => {
                 let known = ["configMapKeyRef", "secretKeyRef", "fieldRef", "resourceFieldRef"];
                 unknown_key(field, "valueFrom", &known, problems);
@@ -248,12 +190,21 @@ pub fn field_of(node: &Node, context: &Context<'_>, problems: &mut Problems) -> 
         }
     }
     let in_brackets = |prefix: &str| path.strip_prefix(prefix)?.strip_suffix("']");
+    let key = in_brackets("metadata.labels['")
+        .or(in_brackets("metadata.annotations['").filter(|key| *key == COMPLETION_INDEX));
+    if let Some(added) = key.and_then(|key| context.added_labels.get(key)) {
+        return Some(added.clone());
+    }
+    let spec = context.workload.template.spec.as_ref();
+    let is_on_host = spec.and_then(|spec| spec.get("hostNetwork")?.as_text()) == Some("true");
     let value = match path.as_str() {
         "metadata.name" => context.pod_name.clone(),
         "metadata.namespace" => context.owner.namespace.clone(),
+        "metadata.uid" if context.has_details() => "{{.Task.UID}}".to_owned(),
         "metadata.uid" => "{{.Task.ID}}".to_owned(),
         "spec.nodeName" => "{{.Node.Hostname}}".to_owned(),
-        "spec.serviceAccountName" => "default".to_owned(),
+        "spec.serviceAccountName" => context.account().to_owned(),
+        "status.podIP" | "status.podIPs" if context.has_details() && is_on_host => "{{.Node.Address}}".to_owned(),
         "status.podIP" | "status.podIPs" => "{{.Task.Address}}".to_owned(),
         "status.hostIP" | "status.hostIPs" => "{{.Node.Address}}".to_owned(),
         _ => {
@@ -272,18 +223,26 @@ pub fn field_of(node: &Node, context: &Context<'_>, problems: &mut Problems) -> 
     Some(value)
 }
 
-fn resource_of(node: &Node, (requests, limits): &Amounts, problems: &mut Problems) -> Option<String> {
-    let (mut resource, mut divisor) = (String::new(), 1000);
+/// A request or limit (core/v1, `ResourceFieldSelector`), of the container with `own` amounts unless it names another.
+pub fn resource_of(
+    node: &Node,
+    own: Option<&Amounts>,
+    context: &Context<'_>,
+    problems: &mut Problems,
+) -> Option<String> {
+    let (mut resource, mut divisor, mut amounts) = (String::new(), 1000, own.cloned());
     for field in entries(node, "resourceFieldRef", problems) {
         match field.key.as_str() {
             "resource" => resource = text(&field.value, "resource", problems),
             "divisor" => divisor = quantity::read(&field.value, "divisor", problems).filter(|d| *d > 0).unwrap_or(1000),
-            "containerName" => {
-                problems.add(field.location, "containerName is not supported by skep: only the container's own")
-            }
-            _ => unknown_key(field, "resourceFieldRef", &["resource", "divisor"], problems),
+            "containerName" => amounts = amounts_of(&text(&field.value, "containerName", problems), context, problems),
+            _ => unknown_key(field, "resourceFieldRef", &["resource", "divisor", "containerName"], problems),
         }
     }
+    let Some((requests, limits)) = amounts else {
+        problems.add(node.location, "containerName must name a container of the pod");
+        return None;
+    };
     let thousandths = match resource.as_str() {
         "limits.cpu" => i128::from(limits.nano_cpus) / 1_000_000,
         "requests.cpu" => i128::from(requests.nano_cpus) / 1_000_000,
@@ -295,26 +254,106 @@ fn resource_of(node: &Node, (requests, limits): &Amounts, problems: &mut Problem
             return None;
         }
     };
-    if thousandths == 0 {
-        problems.add(node.location, format!("the container has no {resource}: set it, or write the value"));
-        return None;
+    if thousandths > 0 || (context.has_details() && resource.starts_with("requests.")) {
+        return Some((thousandths / divisor + i128::from(thousandths % divisor != 0)).to_string());
     }
-    Some((thousandths / divisor + i128::from(thousandths % divisor != 0)).to_string())
+    // Without a limit, that of the node holds.
+    let of_node = match (resource.as_str(), divisor) {
+        _ if !context.has_details() => None,
+        ("limits.cpu", 1000) => Some("CPUs"),
+        ("limits.cpu", 1) => Some("MilliCPUs"),
+        ("limits.memory", 1000) => Some("MemoryBytes"),
+        ("limits.memory", 1_048_576_000) => Some("MemoryMiB"),
+        _ => None,
+    };
+    if of_node.is_none() {
+        problems.add(node.location, format!("the container has no {resource}: set it, or write the value"));
+    }
+    of_node.map(|field| format!("{{{{.Node.{field}}}}}"))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn amounts_of(container: &str, context: &Context<'_>, problems: &mut Problems) -> Option<Amounts> {
+    let spec = context.workload.template.spec.as_ref()?;
+    let lists = ["containers", "initContainers"].into_iter().filter_map(|key| spec.get(key));
+    let all: Vec<_> = lists.flat_map(|list| items(list, "containers", problems)).collect();
+    let found = all.into_iter().find(|one| one.get("name").and_then(|name| name.as_text()) == Some(container))?;
+    // Its problems are reported when the container is read.
+    let read = |node: &std::rc::Rc<Node>| super::resources::read(node, false, &mut Problems::default());
+    let resources = found.get("resources");
+    let bytes = resources.map_or(0, |node| node.bytes());
+    context.spend(bytes, found.location, problems).then(|| resources.map(read).unwrap_or_default())
+}
 
-    #[test]
-    fn references_to_variables_are_expanded_like_in_kubernetes() {
-        let mut environment = Environment::default();
-        [("A", "0"), ("B", "$(A)"), ("A", "1")].iter().for_each(|(name, value)| environment.set(name, (*value).into()));
-        assert_eq!(environment.lines(), ["A=1", "B=$(A)"]);
-        for (text, expected) in
-            [("x$(A)y", "x1y"), ("$(NO) $$(A) $A $", "$(NO) $(A) $A $"), ("$(B)", "$(A)"), ("$(A", "$(A")]
-        {
-            assert_eq!(environment.expand(text, |_| true), expected, "{text}");
+/// Whether a container with this `envFrom` and `env` takes values from ConfigMaps or Secrets.
+pub fn has_references(from: Option<&Node>, env: Option<&Node>) -> bool {
+    let is_reference = |item: &std::rc::Rc<Node>| {
+        item.get("valueFrom").is_some_and(|of| of.get("configMapKeyRef").or(of.get("secretKeyRef")).is_some())
+    };
+    from.is_some() || env.is_some_and(|env| matches!(&env.value, Value::Sequence(all) if all.iter().any(is_reference)))
+}
+
+/// Reads `envFrom` and `env` for the node to resolve. `literals` gets the variables whose values are written out.
+pub fn unresolved(
+    (from, env): (Option<&Node>, Option<&Node>),
+    context: &Context<'_>,
+    amounts: &Amounts,
+    literals: &mut Environment,
+    problems: &mut Problems,
+) -> Vec<Variable> {
+    let mut variables = Vec::new();
+    for item in from.map(|list| items(list, "envFrom", problems)).unwrap_or_default() {
+        let mut variable = Variable::default();
+        for field in entries(item, "envFrom", problems) {
+            match field.key.as_str() {
+                "prefix" => variable.name = text(&field.value, "prefix", problems),
+                "configMapRef" | "secretRef" => refer(&mut variable, field, context, problems),
+                _ => unknown_key(field, "envFrom", &["prefix", "configMapRef", "secretRef"], problems),
+            }
         }
+        variables.extend(variable.from.is_some().then_some(variable));
     }
+    for item in env.map(|list| items(list, "env", problems)).unwrap_or_default() {
+        let mut variable = Variable::default();
+        for field in entries(item, "a variable", problems) {
+            let value = &field.value;
+            match field.key.as_str() {
+                "name" => variable.name = name(value, problems),
+                "value" => variable.value = escaped(&text(value, "value", problems)),
+                "valueFrom" => match entries(value, "valueFrom", problems) {
+                    [source] if source.key.ends_with("KeyRef") => refer(&mut variable, source, context, problems),
+                    // The value of a field has no references.
+                    _ => {
+                        variable.value =
+                            value_from(value, context, amounts, problems).unwrap_or_default().replace('$', "$$")
+                    }
+                },
+                _ => unknown_key(field, "a variable", &["name", "value", "valueFrom"], problems),
+            }
+        }
+        if item.get("valueFrom").is_none() {
+            literals.set(&variable.name, variable.value.clone());
+        }
+        variables.extend((!variable.name.is_empty()).then_some(variable));
+    }
+    variables
+}
+
+/// Reads a reference like `secretKeyRef` or `configMapRef`, and checks that it can be resolved now.
+fn refer(variable: &mut Variable, field: &Entry, context: &Context<'_>, problems: &mut Problems) {
+    let (is_secret, needs_key) = (field.key.starts_with("secret"), field.key.ends_with("KeyRef"));
+    reference(if is_secret { FileKind::Secret } else { FileKind::Config }, &field.value, context, needs_key, problems);
+    let written = |key| field.value.get(key).and_then(|value| value.as_text()).unwrap_or_default().to_owned();
+    if needs_key && written("key").is_empty() {
+        problems.add(field.location, "a reference to a value needs a key");
+    }
+    variable.value = written("key");
+    variable.from = Some(DataRef { is_secret, name: written("name"), optional: written("optional") == "true" });
+}
+
+fn name(node: &Node, problems: &mut Problems) -> String {
+    let name = text(node, "name", problems);
+    if !is_variable(&name) {
+        problems.add(node.location, format!("{name:?} is not a valid name of a variable"));
+    }
+    name
 }

@@ -12,7 +12,7 @@ use crate::stack::Content;
 use crate::yaml::Node;
 
 /// Default permission bits.
-const MODE: u32 = 0o644;
+pub const MODE: u32 = 0o644;
 
 /// A file in a volume with data.
 #[derive(Debug, Clone)]
@@ -93,7 +93,7 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
     files
 }
 
-fn key_to_path(node: &Node, default: u32, problems: &mut Problems) -> (String, String, u32) {
+pub fn key_to_path(node: &Node, default: u32, problems: &mut Problems) -> (String, String, u32) {
     let (mut key, mut path, mut bits) = (String::new(), String::new(), default);
     for field in entries(node, "an item", problems) {
         match field.key.as_str() {
@@ -116,7 +116,7 @@ pub fn relative(node: &Node, problems: &mut Problems) -> String {
 }
 
 /// A mode in YAML 1.1's format, decimal or octal: `420`, `0644`, `0o644`.
-fn mode(node: &Node, problems: &mut Problems) -> u32 {
+pub fn mode(node: &Node, problems: &mut Problems) -> u32 {
     let written = text(node, "a mode", problems);
     let octal = written.strip_prefix("0o").or_else(|| written.strip_prefix('0').filter(|rest| !rest.is_empty()));
     let bits = octal.map_or_else(|| written.parse().ok(), |digits| u32::from_str_radix(digits, 8).ok());
@@ -127,11 +127,11 @@ fn mode(node: &Node, problems: &mut Problems) -> u32 {
 }
 
 /// Reads `downwardAPI`: fields of the pod as files.
-pub fn downward(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Vec<File> {
+pub fn downward(node: &Node, mut default: u32, context: &Context<'_>, problems: &mut Problems) -> Vec<File> {
     if !context.spend(0, node.location, problems) {
         return Vec::new();
     }
-    let (mut files, mut default) = (Vec::new(), MODE);
+    let mut files = Vec::new();
     for field in entries(node, "downwardAPI", problems) {
         match field.key.as_str() {
             "defaultMode" => default = mode(&field.value, problems),
@@ -146,7 +146,13 @@ pub fn downward(node: &Node, context: &Context<'_>, problems: &mut Problems) -> 
                                 content = all_of(&part.value, context)
                                     .or_else(|| env::field_of(&part.value, context, problems))
                             }
-                            _ => unknown_key(part, "an item", &["path", "fieldRef", "mode"], problems),
+                            "resourceFieldRef" => content = env::resource_of(&part.value, None, context, problems),
+                            _ => unknown_key(
+                                part,
+                                "an item",
+                                &["path", "fieldRef", "resourceFieldRef", "mode"],
+                                problems,
+                            ),
                         }
                     }
                     let Some(content) = content else { continue };
@@ -179,7 +185,9 @@ fn all_of(node: &Node, context: &Context<'_>) -> Option<String> {
         "metadata.annotations" => &context.meta.annotations,
         _ => return None,
     };
-    Some(all.iter().map(|(key, value)| super::escaped(&format!("{key}={value:?}\n"))).collect())
+    let own = all.iter().map(|(key, value)| super::escaped(&format!("{key}={value:?}\n")));
+    let added = context.added_labels.iter().filter(|_| std::ptr::eq(all, &context.meta.labels));
+    Some(own.chain(added.map(|(key, value)| format!("{key}=\"{value}\"\n"))).collect())
 }
 
 /// Reads `projected`: files from several sources in one directory.
@@ -195,9 +203,9 @@ pub fn projected(node: &Node, context: &Context<'_>, problems: &mut Problems) ->
                         match part.key.as_str() {
                             "configMap" => files.extend(of_data(FileKind::Config, &part.value, context, problems)),
                             "secret" => files.extend(of_data(FileKind::Secret, &part.value, context, problems)),
-                            "downwardAPI" => files.extend(downward(&part.value, context, problems)),
+                            "downwardAPI" => files.extend(downward(&part.value, MODE, context, problems)),
                             "serviceAccountToken" | "clusterTrustBundle" => {
-                                let text = "is not supported by skep: tasks have no API server";
+                                let text = format!("is not supported here: {}", crate::kube::known::NEEDS_API);
                                 problems.add(part.location, format!("{} {text}", part.key));
                             }
                             _ => unknown_key(part, "a source", &["configMap", "secret", "downwardAPI"], problems),

@@ -1,8 +1,11 @@
 //! Pod templates (core/v1, `PodTemplateSpec`, `PodSpec`): the containers of a task and their common settings.
 
 mod container;
+mod context;
+mod details;
 mod env;
 mod files;
+mod folder;
 mod placement;
 mod probe;
 mod pull;
@@ -11,7 +14,6 @@ mod resources;
 mod security;
 mod volume;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,22 +31,21 @@ use crate::stack::DeclaredVolume;
 use crate::yaml::Node;
 
 pub use container::default_pull;
+pub use context::{Context, ORDINAL, name_prefix};
 pub use files::File;
 pub use pull::is_credentials;
 pub use resources::{Amount, PLAIN_DOMAIN};
+pub use skep_proto::model::kube::namespace::NamedPort as ContainerPort;
+pub use volume::check_persistent_volume;
 
-use super::build::Uses;
-use super::claim::Claim;
 use super::extension;
+use super::known::NEEDS_API;
 use super::meta::{self, Meta};
-use super::object::Objects;
 use super::unread_keys::UnreadKeys;
+use super::uses::Uses;
 
 /// Kubernetes' default time between the stop signal and SIGKILL.
 const GRACE: Duration = Duration::from_secs(30);
-
-/// Bytes of a pod once its references are expanded, without the contents of mounted files.
-const MAX_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Clone, Default)]
 pub struct Template {
@@ -66,56 +67,12 @@ pub fn template(node: &Node, problems: &mut Problems) -> Template {
     template
 }
 
-/// What pods of a workload can refer to.
-pub struct Context<'a> {
-    pub objects: &'a Objects,
-    pub stack: &'a str,
-    pub owner: &'a Meta,
-    /// Metadata of the pod template.
-    pub meta: &'a Meta,
-    /// The name of a pod; a template if each pod has another name.
-    pub pod_name: String,
-    /// Templates of claims that each pod of a StatefulSet has for itself.
-    pub own_claims: &'a [Claim],
-    /// Bytes that the pod has spent.
-    pub spent: Cell<usize>,
-}
-
-impl Context<'_> {
-    fn own_claim(&self, name: &str) -> Option<&Claim> {
-        self.own_claims.iter().find(|claim| claim.meta.name == name)
-    }
-
-    /// Spends bytes before they are copied into the pod. False, with a problem, when the pod would be too large.
-    #[must_use]
-    pub fn spend(&self, bytes: usize, location: SourceLocation, problems: &mut Problems) -> bool {
-        let before = self.spent.replace(self.spent.get().saturating_add(bytes));
-        let most = MAX_BYTES.min(problems.budget());
-        if before <= most && self.spent.get() > most {
-            let text = match most {
-                MAX_BYTES => format!("the pod has more than {MAX_BYTES} bytes once its references are expanded: mount large values as files"),
-                _ => "the pods together have too many bytes once their references are expanded: use several namespaces or stacks".to_owned(),
-            };
-            problems.add(location, text);
-        }
-        self.spent.get() <= most
-    }
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Restart {
     #[default]
     Always,
     OnFailure,
     Never,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ContainerPort {
-    /// May be empty.
-    pub name: String,
-    pub number: u16,
-    pub protocol: Protocol,
 }
 
 /// The result of a pod template.
@@ -130,6 +87,9 @@ pub struct Pod {
     /// Ports that are published only on the pod's node.
     pub host_ports: Vec<PortConfig>,
     pub host_network: bool,
+    /// As written, or empty; like `subdomain`.
+    pub hostname: String,
+    pub subdomain: String,
     /// The restart policy, with its location.
     pub restart: Option<(Restart, SourceLocation)>,
     pub volumes: Vec<DeclaredVolume>,
@@ -159,13 +119,13 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         "imagePullSecrets",
     ],
     refused: &[
-        ("hostPID", "tasks have their own processes"),
-        ("hostIPC", "tasks have their own shared objects"),
-        ("shareProcessNamespace", "containers of a task have their own processes: signal others by a file or a port"),
+        ("hostPID", NEEDS_API),
+        ("hostIPC", NEEDS_API),
+        ("shareProcessNamespace", NEEDS_API),
         ("runtimeClassName", "there is one runtime"),
         ("schedulerName", "there is one scheduler: remove it"),
         ("activeDeadlineSeconds", "let the program end itself, as with timeout(1)"),
-        ("ephemeralContainers", "use skep exec"),
+        ("ephemeralContainers", "add them to a running pod with kubectl debug"),
         ("overhead", "add it to the requests of a container"),
         ("resources", "set resources of the containers"),
         ("setHostnameAsFQDN", "remove it"),
@@ -174,8 +134,8 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         ("os", "use nodeSelector with kubernetes.io/os"),
     ],
     ignored: &[
-        ("serviceAccountName", "tasks have no account: there is no API server that they could ask"),
-        ("serviceAccount", "tasks have no account: there is no API server that they could ask"),
+        ("serviceAccountName", "only pods of kubectl and Helm have accounts"),
+        ("serviceAccount", "only pods of kubectl and Helm have accounts"),
         ("priorityClassName", "no task is ended to make room for another"),
         ("priority", "no task is ended to make room for another"),
         ("preemptionPolicy", "no task is ended to make room for another"),
@@ -192,13 +152,15 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
     };
     let mut security = security::Pod::default();
     let is_docker = context.owner.is_docker();
-    let (mut grace, mut host_name, mut hosts) = ((!is_docker).then_some(GRACE), String::new(), Vec::new());
+    let (mut grace, mut hosts) = ((!is_docker).then_some(GRACE), Vec::new());
     let (mut dns, mut dns_policy) = (None, None);
     let mut volumes = volume::Volumes::default();
     let mut lists: Vec<(Role, &Rc<Node>)> = Vec::new();
+    let mut common = context.has_details().then(|| details::Common::new(context));
     for field in entries(spec, "a pod", problems) {
         let value = &field.value;
         match field.key.as_str() {
+            _ if common.as_mut().is_some_and(|common| common.read(field, &mut pod.placement, problems)) => {}
             "containers" => lists.insert(0, (Role::Main, value)),
             "initContainers" => lists.push((Role::Init, value)),
             "volumes" => volumes = volume::read(value, context, problems),
@@ -214,14 +176,17 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
             "nodeName" => {
                 pod.placement.constraints.push(format!("node.hostname=={}", text(value, "nodeName", problems)))
             }
-            "affinity" => placement::affinity(value, &template.meta.labels, &mut pod.placement, problems),
+            "affinity" => {
+                let terms = common.as_mut().map(|common| &mut common.details.affinity);
+                placement::affinity(value, &template.meta.labels, (&mut pod.placement, terms), problems);
+            }
             "topologySpreadConstraints" => placement::spread(value, &mut pod.placement, problems),
-            // Nodes have no taints.
+            // Taints concern only pods with details.
             "tolerations" => drop(items(value, "tolerations", problems)),
             "securityContext" => security = security::pod(value, problems),
             "hostNetwork" => pod.host_network = boolean(value, "hostNetwork", problems),
             "hostAliases" => hosts = host_aliases(value, problems),
-            "hostname" => host_name = escaped(&text(value, "hostname", problems)),
+            "hostname" => pod.hostname = text(value, "hostname", problems),
             // The Service of a StatefulSet gives the pods their names.
             "subdomain" => {
                 problems.warn(field.location, "subdomain is left out: members of a StatefulSet have names of their own")
@@ -233,23 +198,25 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
             "hostPID" | "hostIPC" | "shareProcessNamespace" | "setHostnameAsFQDN"
                 if value.as_text() == Some("false") => {}
             "serviceAccountName" | "serviceAccount" if value.as_text() == Some("default") => {}
-            // Tasks have neither tokens nor variables for Services.
+            // Tasks have no variables for Services, and only pods with details have tokens.
             "automountServiceAccountToken" | "enableServiceLinks" => drop(boolean(value, &field.key, problems)),
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
-    if let Some((policy, location)) = dns_policy
+    if let Some((policy, location)) = &dns_policy
         && !matches!(policy.as_str(), "ClusterFirst" | "ClusterFirstWithHostNet" | "None" | "Default")
     {
-        problems.add(location, format!("dnsPolicy is ClusterFirst, Default or None, not {policy:?}"));
+        problems.add(*location, format!("dnsPolicy is ClusterFirst, Default or None, not {policy:?}"));
     }
     // Each container gets a copy of these.
-    let common = ["hostname", "hostAliases", "dnsConfig", "securityContext"].iter().filter_map(|key| spec.get(key));
+    let copied = ["hostname", "hostAliases", "dnsConfig", "securityContext", "affinity", "tolerations"]
+        .iter()
+        .filter_map(|key| spec.get(key));
     let pairs = template.meta.labels.iter().chain(&template.meta.annotations);
-    let common: usize = common.map(|node| node.bytes()).chain(pairs.map(|(key, value)| key.len() + value.len())).sum();
+    let copied: usize = copied.map(|node| node.bytes()).chain(pairs.map(|(key, value)| key.len() + value.len())).sum();
     for (role, list) in lists {
         for item in items(list, "containers", problems) {
-            if !context.spend(common + size_of::<ContainerSpec>(), item.location, problems) {
+            if !context.spend(copied + size_of::<ContainerSpec>(), item.location, problems) {
                 break;
             }
             let shared = container::Shared { security: &security, volumes: &mut volumes, grace, role };
@@ -264,12 +231,16 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
         return Pod::default();
     }
     for container in &mut pod.containers {
-        container.hostname.clone_from(&host_name);
+        container.hostname = escaped(&pod.hostname);
         container.hosts.clone_from(&hosts);
         container.dns.clone_from(&dns);
     }
     if pod.containers.iter().all(|container| container.pod.as_ref().is_some_and(|pod| pod.role != Role::Main)) {
         problems.add(spec.location, "a pod needs at least one container under containers");
+    }
+    if let Some(common) = common {
+        let has_search = dns_policy.is_none_or(|(policy, _)| policy.starts_with("ClusterFirst"));
+        common.complete(&mut pod, (&volumes.affinity, has_search), security.fs_group, context);
     }
     pod.resources = resources::whole(&pod.containers, uses);
     if let (true, [only]) = (is_docker, pod.containers.as_mut_slice()) {

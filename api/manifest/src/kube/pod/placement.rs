@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::task::Placement;
 
 use crate::decode::{entries, items, text, text_map, unknown_key};
-use crate::kube::selector::{self, Term};
+use crate::kube::selector;
 use crate::problem::Problems;
 use crate::yaml::Node;
 
@@ -26,7 +27,12 @@ fn is_manager(label: &str) -> bool {
 }
 
 pub fn node_selector(node: &Node, placement: &mut Placement, problems: &mut Problems) {
-    for (label, value) in text_map(node, "nodeSelector", problems) {
+    select_nodes(text_map(node, "nodeSelector", problems), node, placement, problems);
+}
+
+/// Adds a constraint for each of the labels of `node`.
+pub fn select_nodes(labels: BTreeMap<String, String>, node: &Node, placement: &mut Placement, problems: &mut Problems) {
+    for (label, value) in labels {
         if is_manager(&label) {
             placement.constraints.push("node.role==manager".to_owned());
         } else if value.is_empty() {
@@ -40,11 +46,52 @@ pub fn node_selector(node: &Node, placement: &mut Placement, problems: &mut Prob
     }
 }
 
-/// Reads `affinity`. `own` has the labels of the pods.
-pub fn affinity(node: &Node, own: &BTreeMap<String, String>, placement: &mut Placement, problems: &mut Problems) {
+/// The selector with the present names of labels that Kubernetes has renamed.
+pub fn with_present_labels(mut selector: Selector) -> Selector {
+    for Requirement { key, .. } in &mut selector.requirements {
+        match key.as_str() {
+            "metadata.name" => HOSTNAME.clone_into(key),
+            "beta.kubernetes.io/os" | "beta.kubernetes.io/arch" => drop(key.drain(.."beta.".len())),
+            label if is_manager(label) => "node-role.kubernetes.io/control-plane".clone_into(key),
+            _ => {}
+        }
+    }
+    selector
+}
+
+/// Reads a `NodeSelector`: terms of which a node must match one.
+pub fn node_terms(node: &Node, problems: &mut Problems) -> Vec<Selector> {
+    let mut terms = Vec::new();
+    for term in node.get("nodeSelectorTerms").map(|list| items(list, "nodeSelectorTerms", problems)).unwrap_or_default()
+    {
+        let mut requirements = Vec::new();
+        for field in entries(term, "a term", problems) {
+            if !["matchExpressions", "matchFields"].contains(&field.key.as_str()) {
+                unknown_key(field, "a term", &["matchExpressions", "matchFields"], problems);
+            }
+            let list = items(&field.value, &field.key, problems);
+            requirements.extend(list.iter().filter_map(|item| selector::expression(item, problems)));
+        }
+        // An empty term matches no node.
+        terms.extend((!requirements.is_empty()).then(|| with_present_labels(Selector { requirements })));
+    }
+    if terms.is_empty() {
+        problems.add(node.location, "nodeSelectorTerms needs a term with an expression");
+    }
+    terms
+}
+
+/// Reads `affinity`. `own` has the labels of the pods. A required node affinity becomes `terms` if the pod can have
+/// them, and constraints otherwise.
+pub fn affinity(
+    node: &Node,
+    own: &BTreeMap<String, String>,
+    (placement, mut terms): (&mut Placement, Option<&mut Vec<Selector>>),
+    problems: &mut Problems,
+) {
     for field in entries(node, "affinity", problems) {
         match field.key.as_str() {
-            "nodeAffinity" => node_affinity(&field.value, placement, problems),
+            "nodeAffinity" => node_affinity(&field.value, placement, terms.take(), problems),
             "podAffinity" => {
                 for part in entries(&field.value, "podAffinity", problems) {
                     if part.key.starts_with("required") && !items(&part.value, "podAffinity", problems).is_empty() {
@@ -65,8 +112,17 @@ pub fn affinity(node: &Node, own: &BTreeMap<String, String>, placement: &mut Pla
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-fn node_affinity(node: &Node, placement: &mut Placement, problems: &mut Problems) {
+fn node_affinity(
+    node: &Node,
+    placement: &mut Placement,
+    mut terms: Option<&mut Vec<Selector>>,
+    problems: &mut Problems,
+) {
     for field in entries(node, "nodeAffinity", problems) {
+        if let Some(terms) = terms.take_if(|_| field.key == REQUIRED) {
+            *terms = node_terms(&field.value, problems);
+            continue;
+        }
         match field.key.as_str() {
             REQUIRED => {
                 let terms = field.value.get("nodeSelectorTerms").cloned();
@@ -95,17 +151,21 @@ fn node_term(node: &Node, placement: &mut Placement, problems: &mut Problems) {
             continue;
         }
         for item in items(&field.value, "matchExpressions", problems) {
-            let term = selector::expression(item, problems);
+            let term = selector::expression(item, problems).map(|term| (term.operator, term.key, term.values));
             let constraints = &mut placement.constraints;
             match term {
-                Some(Term::In(label, values)) if values.len() == 1 => {
+                Some((Operator::In, label, values)) if values.len() == 1 => {
                     constraints.push(format!("{}=={}", subject(&label), values[0]));
                 }
-                Some(Term::NotIn(label, values)) => {
+                Some((Operator::NotIn, label, values)) => {
                     constraints.extend(values.iter().map(|value| format!("{}!={value}", subject(&label))));
                 }
-                Some(Term::Exists(label)) if is_manager(&label) => constraints.push("node.role==manager".to_owned()),
-                Some(Term::Absent(label)) if is_manager(&label) => constraints.push("node.role==worker".to_owned()),
+                Some((Operator::Exists, label, _)) if is_manager(&label) => {
+                    constraints.push("node.role==manager".to_owned())
+                }
+                Some((Operator::Absent, label, _)) if is_manager(&label) => {
+                    constraints.push("node.role==worker".to_owned())
+                }
                 Some(_) => {
                     let text = "a constraint compares a label with one value: give the nodes a label that says it";
                     problems.add(item.location, text);

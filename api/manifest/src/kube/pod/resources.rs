@@ -6,7 +6,7 @@ use skep_proto::model::ContainerSpec;
 use skep_proto::model::pod::Role;
 use skep_proto::model::task::{Limits, Reservations, Resources};
 
-use super::super::build::Uses;
+use super::super::uses::Uses;
 use super::quantity;
 use crate::decode::{entries, parsed, unknown_key};
 use crate::problem::Problems;

@@ -94,7 +94,12 @@ const UNREAD_CONTAINER_KEYS: UnreadKeys<'_> = UnreadKeys {
 };
 
 /// Combines the security contexts of pod and container.
-pub fn container(node: Option<&Node>, pod: &Pod, container: &mut ContainerSpec, problems: &mut Problems) {
+pub fn container(
+    node: Option<&Node>,
+    (pod, has_details): (&Pod, bool),
+    container: &mut ContainerSpec,
+    problems: &mut Problems,
+) {
     let mut user = pod.user;
     let mut privileges = Privileges { seccomp_unconfined: pod.seccomp_unconfined, ..Privileges::default() };
     for field in node.map(|node| entries(node, "a container's securityContext", problems)).unwrap_or_default() {
@@ -113,7 +118,9 @@ pub fn container(node: Option<&Node>, pod: &Pod, container: &mut ContainerSpec, 
             _ => UNREAD_CONTAINER_KEYS.report(field, problems),
         }
     }
-    if user.not_root
+    if has_details {
+        super::details::of(container).non_root = user.not_root;
+    } else if user.not_root
         && let Some(node) = node
         && user.user.is_none()
     {

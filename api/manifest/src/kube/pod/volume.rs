@@ -1,19 +1,21 @@
-//! Volumes of a pod, and their mounts in containers.
+//! Volumes of a pod.
+
+mod mounts;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use skep_proto::model::ContainerSpec;
 use skep_proto::model::FileKind;
-use skep_proto::model::container::{BindOptions, Driver, FileTarget, Mount, MountKind, TmpfsOptions, VolumeOptions};
+use skep_proto::model::container::{BindOptions, Driver, Mount, MountKind, TmpfsOptions, VolumeOptions};
+use skep_proto::model::kube::details::Projection;
+use skep_proto::model::kube::selector::Selector;
 
-use super::files::{File, downward, of_data, projected, relative};
-use super::{Context, quantity};
+use super::files::{File, MODE, downward, of_data, projected};
+use super::{Context, folder, placement, quantity};
 use crate::decode::{boolean, entries, items, text, unknown_key};
-use crate::kube::build::Uses;
 use crate::kube::claim::Claim;
 use crate::kube::unread_keys::UnreadKeys;
-use crate::problem::{Problems, SourceLocation};
+use crate::problem::Problems;
 use crate::stack::DeclaredVolume;
 use crate::yaml::{Node, Value};
 
@@ -23,6 +25,8 @@ pub struct Volumes {
     volumes: BTreeMap<String, Volume>,
     /// Volumes that outlive a task.
     pub declared: Vec<DeclaredVolume>,
+    /// The node affinity of each PersistentVolume that has one.
+    pub affinity: Vec<Vec<Selector>>,
 }
 
 #[derive(Debug, Clone)]
@@ -31,6 +35,8 @@ enum Volume {
     Mount(Box<Mount>),
     /// Files in a directory.
     Files(Rc<[File]>),
+    /// The same for a pod with details.
+    Folder(Rc<[Projection]>),
     /// Not readable, or an absent optional object.
     Nothing,
 }
@@ -81,13 +87,16 @@ pub fn read(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Volu
                     name = text(value, "name", problems);
                     continue;
                 }
+                _ if folder::is_folder(field, context) => {
+                    Volume::Folder(folder::read(field, MODE, context, problems).into())
+                }
                 "emptyDir" => empty_dir(value, context, problems),
                 "hostPath" => host_path(value, problems),
                 "configMap" => Volume::Files(of_data(FileKind::Config, value, context, problems).into()),
                 "secret" => Volume::Files(of_data(FileKind::Secret, value, context, problems).into()),
-                "downwardAPI" => Volume::Files(downward(value, context, problems).into()),
+                "downwardAPI" => Volume::Files(downward(value, MODE, context, problems).into()),
                 "projected" => Volume::Files(projected(value, context, problems).into()),
-                "persistentVolumeClaim" => claim(value, context, &mut volumes.declared, problems),
+                "persistentVolumeClaim" => claim(value, context, &mut volumes, problems),
                 "nfs" => nfs(value, context, &mut volumes.declared, problems),
                 "ephemeral" => scratch(None),
                 _ => {
@@ -182,7 +191,7 @@ fn host_path(node: &Node, problems: &mut Problems) -> Volume {
     Volume::Mount(Box::new(Mount { bind: Some(bind), ..mount(MountKind::Bind, path) }))
 }
 
-fn claim(node: &Node, context: &Context<'_>, declared: &mut Vec<DeclaredVolume>, problems: &mut Problems) -> Volume {
+fn claim(node: &Node, context: &Context<'_>, volumes: &mut Volumes, problems: &mut Problems) -> Volume {
     let (mut name, mut read_only) = (String::new(), false);
     for field in entries(node, "persistentVolumeClaim", problems) {
         match field.key.as_str() {
@@ -198,11 +207,63 @@ fn claim(node: &Node, context: &Context<'_>, declared: &mut Vec<DeclaredVolume>,
         );
         return Volume::Nothing;
     };
+    if let Some(bound) = claim.persistent_volume(context.stack).filter(|_| context.objects.known.is_current()) {
+        let Some(spec) = context.objects.persistent_volumes.get(bound).filter(|_| context.has_details()) else {
+            problems.add_missing(node.location, format!("there is no PersistentVolume {bound:?} for the claim {name}"));
+            return Volume::Nothing;
+        };
+        let mut volume = persistent(spec, context, volumes, problems);
+        if let Volume::Mount(mount) = &mut volume {
+            mount.read_only |= read_only;
+        }
+        return volume;
+    }
     let source = context.objects.volume_of(context.stack, &context.owner.namespace, &name);
     let (mut mount, volume) = of_claim(claim, source, context);
     mount.read_only = read_only;
-    declared.push(volume);
+    volumes.declared.push(volume);
     Volume::Mount(Box::new(mount))
+}
+
+/// Checks a PersistentVolume, and returns its `spec`.
+pub fn check_persistent_volume(node: &Node, problems: &mut Problems) -> Option<Rc<Node>> {
+    let spec = node.get("spec");
+    let source = ["hostPath", "local", "nfs"].into_iter().find_map(|key| Some((key, spec?.get(key)?)));
+    let (Some(spec), Some((key, source))) = (spec, source) else {
+        problems.add(node.location, "a PersistentVolume is a hostPath, local or nfs");
+        return None;
+    };
+    if key != "nfs" {
+        host_path(source, problems);
+    }
+    match spec.get("nodeAffinity").and_then(|affinity| affinity.get("required")) {
+        Some(required) => drop(placement::node_terms(required, problems)),
+        None if key == "local" => problems.add(source.location, "a local volume needs a nodeAffinity"),
+        None => {}
+    }
+    if let Some(mode) = spec.get("volumeMode").filter(|mode| mode.as_text() == Some("Block")) {
+        problems.add(mode.location, "a block device cannot be claimed: use Filesystem");
+    }
+    if let Some(options) = spec.get("mountOptions") {
+        problems.warn(options.location, "mountOptions is left out: NFS is mounted with version 4 and its defaults");
+    }
+    Some(spec.clone())
+}
+
+/// The volume of a `spec` that [`check_persistent_volume`] has returned.
+fn persistent(spec: &Node, context: &Context<'_>, volumes: &mut Volumes, problems: &mut Problems) -> Volume {
+    let required = spec.get("nodeAffinity").and_then(|affinity| affinity.get("required"));
+    volumes.affinity.extend(required.map(|required| placement::node_terms(required, problems)));
+    match (spec.get("hostPath"), spec.get("local"), spec.get("nfs")) {
+        (Some(path), ..) => host_path(path, problems),
+        // Its path is not created: a disk may be missing there.
+        (_, Some(local), _) => {
+            let path = local.get("path").and_then(|path| path.as_text()).unwrap_or_default();
+            Volume::Mount(Box::new(mount(MountKind::Bind, path.to_owned())))
+        }
+        (.., Some(share)) => nfs(share, context, &mut volumes.declared, problems),
+        (None, None, None) => Volume::Nothing,
+    }
 }
 
 /// The mount of a claim, and its volume.
@@ -245,183 +306,4 @@ fn nfs(node: &Node, context: &Context<'_>, declared: &mut Vec<DeclaredVolume>, p
     let name = format!("{}_{}", context.stack, word.trim_end_matches('-'));
     declared.push(DeclaredVolume { key: word, name: name.clone(), options: Some(options.clone()) });
     Volume::Mount(Box::new(Mount { read_only, volume: Some(options), ..mount(MountKind::Volume, name) }))
-}
-
-impl Volumes {
-    /// Reads `volumeMounts` of a container. `gid` is the group of the pod's volumes.
-    pub fn mount(
-        &mut self,
-        node: &Node,
-        context: &Context<'_>,
-        gid: Option<u32>,
-        container: &mut ContainerSpec,
-        uses: &mut Uses,
-        problems: &mut Problems,
-    ) {
-        for item in items(node, "volumeMounts", problems) {
-            let Some(requested) = VolumeMount::read(item, problems) else { continue };
-            let name = &requested.name;
-            if !self.volumes.contains_key(name)
-                && let Some(claim) = context.own_claim(name)
-            {
-                let source = context.objects.volumes_of_members(context.stack, context.owner, name);
-                let (mount, volume) = of_claim(claim, source, context);
-                self.declared.push(volume);
-                self.volumes.insert(name.clone(), Volume::Mount(Box::new(mount)));
-            }
-            let Some(volume) = self.volumes.get(name) else {
-                problems
-                    .add(item.location, format!("the pod has no volume with the name {name:?}: add it under volumes"));
-                continue;
-            };
-            if !context.spend(requested.cost(volume), item.location, problems) {
-                return;
-            }
-            match volume.clone() {
-                Volume::Nothing => {}
-                Volume::Mount(mount) => container.mounts.extend(requested.apply(*mount, gid, item.location, problems)),
-                Volume::Files(files) => requested.files(&files, gid, container, uses, context, problems),
-            }
-        }
-    }
-}
-
-/// An entry of `volumeMounts`.
-struct VolumeMount {
-    name: String,
-    target: String,
-    sub_path: String,
-    read_only: bool,
-    propagation: String,
-}
-
-impl VolumeMount {
-    fn read(node: &Node, problems: &mut Problems) -> Option<Self> {
-        let mut mount = Self {
-            name: String::new(),
-            target: String::new(),
-            sub_path: String::new(),
-            read_only: false,
-            propagation: String::new(),
-        };
-        for field in entries(node, "a volume mount", problems) {
-            let value = &field.value;
-            match field.key.as_str() {
-                "name" => mount.name = text(value, "name", problems),
-                "mountPath" => mount.target = text(value, "mountPath", problems),
-                // Helm writes an empty path for none.
-                "subPath" if value.as_text().is_none_or(str::is_empty) => {}
-                "subPath" => mount.sub_path = relative(value, problems),
-                "readOnly" => mount.read_only = boolean(value, "readOnly", problems),
-                "mountPropagation" => match text(value, "mountPropagation", problems).as_str() {
-                    "None" => {}
-                    "HostToContainer" => mount.propagation = "rslave".to_owned(),
-                    "Bidirectional" => mount.propagation = "rshared".to_owned(),
-                    other => problems.add(value.location, format!("{other:?} is not a mountPropagation")),
-                },
-                "subPathExpr" if value.as_text().is_none_or(str::is_empty) => {}
-                "subPathExpr" => problems.add(field.location, "subPathExpr is not supported by skep: use subPath"),
-                "recursiveReadOnly" => problems.warn(field.location, "recursiveReadOnly is left out"),
-                _ => unknown_key(
-                    field,
-                    "a volume mount",
-                    &["name", "mountPath", "subPath", "readOnly", "mountPropagation"],
-                    problems,
-                ),
-            }
-        }
-        if !mount.target.starts_with('/') {
-            problems.add(node.location, format!("mountPath is an absolute path, not {:?}", mount.target));
-            return None;
-        }
-        Some(mount)
-    }
-
-    /// The bytes that mounting the volume adds to a container; for one file of many, also the steps to find it.
-    fn cost(&self, volume: &Volume) -> usize {
-        match volume {
-            Volume::Mount(mount) => {
-                let options = mount.volume.iter().flat_map(|volume| &volume.driver).flat_map(|driver| &driver.options);
-                let labels = mount.volume.iter().flat_map(|volume| &volume.labels);
-                mount.source.len() + options.chain(labels).map(|(key, value)| key.len() + value.len()).sum::<usize>()
-            }
-            Volume::Files(files) if self.sub_path.is_empty() => {
-                files.iter().map(|file| self.target.len() + file.path.len() + file.of.0.len() + file.of.1.len()).sum()
-            }
-            Volume::Files(files) => files.len(),
-            Volume::Nothing => 0,
-        }
-    }
-
-    fn apply(
-        &self,
-        mut mount: Mount,
-        gid: Option<u32>,
-        location: SourceLocation,
-        problems: &mut Problems,
-    ) -> Option<Mount> {
-        mount.target.clone_from(&self.target);
-        mount.read_only |= self.read_only;
-        match mount.kind {
-            MountKind::Bind => {
-                if !self.sub_path.is_empty() {
-                    mount.source = format!("{}/{}", mount.source.trim_end_matches('/'), self.sub_path);
-                }
-                mount.bind.get_or_insert_default().propagation.clone_from(&self.propagation);
-            }
-            MountKind::Volume => {
-                let options = mount.volume.get_or_insert_default();
-                options.gid = gid;
-                options.subpath.clone_from(&self.sub_path);
-                if options.scratch {
-                    mount.source.clone_from(&self.name);
-                }
-                if !self.propagation.is_empty() {
-                    problems.add(location, "mountPropagation is for hostPath only");
-                }
-            }
-            MountKind::Tmpfs => {}
-        }
-        Some(mount)
-    }
-
-    fn files(
-        &self,
-        files: &[File],
-        gid: Option<u32>,
-        container: &mut ContainerSpec,
-        uses: &mut Uses,
-        context: &Context<'_>,
-        problems: &mut Problems,
-    ) {
-        let chosen: Vec<&File> = if self.sub_path.is_empty() {
-            files.iter().collect()
-        } else {
-            files.iter().filter(|file| file.path == self.sub_path).collect()
-        };
-        if chosen.is_empty() && !self.sub_path.is_empty() {
-            let below = format!("{}/", self.sub_path);
-            if files.iter().any(|file| file.path.starts_with(&below)) {
-                let location = files[0].location;
-                problems.add(location, format!("subPath {} names a folder of data: name a file", self.sub_path));
-            }
-        }
-        for file in chosen {
-            let path = if self.sub_path.is_empty() {
-                format!("{}/{}", self.target.trim_end_matches('/'), file.path)
-            } else {
-                self.target.clone()
-            };
-            // Like the kubelet, gives the pod's group read access to files in its volumes.
-            let (group, mode) = gid.map_or((0, file.mode), |gid| (gid, file.mode | 0o440));
-            // Docker's names of secrets are relative to this directory.
-            let in_folder = path.strip_prefix("/run/secrets/").filter(|rest| !rest.contains('/'));
-            let path = match in_folder {
-                Some(rest) if context.owner.is_docker() && file.kind == FileKind::Secret => rest.to_owned(),
-                _ => path,
-            };
-            let target = FileTarget { name: path, uid: "0".to_owned(), gid: group.to_string(), mode };
-            uses.file(file, target, container, context, problems);
-        }
-    }
 }

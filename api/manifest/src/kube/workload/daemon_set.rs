@@ -5,7 +5,7 @@ use std::time::Duration;
 use skep_proto::model::ServiceMode;
 
 use super::{Workload, check_selector, read_selector, rollout};
-use crate::decode::{entries, parsed, text, unknown_key};
+use crate::decode::{entries, parsed, unknown_key};
 use crate::kube::pod::template;
 use crate::kube::unread_keys::UnreadKeys;
 use crate::problem::Problems;
@@ -29,7 +29,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 let seconds: Option<u32> = parsed(value, "minReadySeconds", "a number of seconds", problems);
                 ready = seconds.filter(|n| *n > 0).map(|n| Duration::from_secs(n.into()));
             }
-            "updateStrategy" => (missing, surge) = strategy(value, problems),
+            "updateStrategy" => (missing, surge) = strategy(value, &mut workload, problems),
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
@@ -42,18 +42,11 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
     workload
 }
 
-fn strategy(node: &Node, problems: &mut Problems) -> (u64, u64) {
+fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) -> (u64, u64) {
     let (mut missing, mut surge) = (1, 0);
     for field in entries(node, "updateStrategy", problems) {
         match field.key.as_str() {
-            "type" => match text(&field.value, "type", problems).as_str() {
-                "RollingUpdate" => {}
-                "OnDelete" => problems
-                    .add(field.value.location, "OnDelete is not supported by skep: a changed DaemonSet is rolled out"),
-                other => {
-                    problems.add(field.value.location, format!("an update strategy is RollingUpdate, not {other:?}"))
-                }
-            },
+            "type" => workload.read_strategy_type(&field.value, problems),
             "rollingUpdate" => {
                 for part in entries(&field.value, "rollingUpdate", problems) {
                     let number = |problems: &mut Problems| {

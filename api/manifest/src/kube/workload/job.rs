@@ -1,5 +1,7 @@
 //! `batch/v1` Job: a replicated job.
 
+use std::time::Duration;
+
 use skep_proto::model::ServiceMode;
 
 use super::Workload;
@@ -13,7 +15,6 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     what: "a Job",
     known: &["completions", "parallelism", "backoffLimit", "template", "completionMode"],
     refused: &[
-        ("activeDeadlineSeconds", "let the program end itself, as with timeout(1)"),
         ("podFailurePolicy", "every failure counts against backoffLimit"),
         ("successPolicy", "a Job is done when all its completions are"),
         ("backoffLimitPerIndex", "use backoffLimit"),
@@ -46,11 +47,19 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
             "template" => workload.template = template(value, problems),
             "completionMode" => match text(value, "completionMode", problems).as_str() {
                 "NonIndexed" => {}
-                other => problems.add(
-                    value.location,
-                    format!("completionMode is NonIndexed, not {other:?}: tasks of a job have no numbers"),
-                ),
+                "Indexed" => {
+                    workload.is_indexed = true;
+                    workload.needs_api.push(("an Indexed Job", value.location));
+                }
+                other => {
+                    problems.add(value.location, format!("completionMode is NonIndexed or Indexed, not {other:?}"))
+                }
             },
+            "activeDeadlineSeconds" => {
+                let seconds: Option<u32> = parsed(value, &field.key, "a number of seconds", problems);
+                workload.order.deadline = seconds.map(|seconds| Duration::from_secs(seconds.into()));
+                workload.needs_api.push(("activeDeadlineSeconds", field.location));
+            }
             "suspend" if boolean(value, "suspend", problems) => {
                 problems.add(field.location, "a suspended Job is not supported by skep: apply it when it is to run");
             }

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use skep_proto::model::ServiceMode;
+use skep_proto::model::kube::order::{ON_DELETE, Order};
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 
 use super::claim::Claim;
@@ -19,7 +20,7 @@ use super::meta::Meta;
 use super::pod::{Restart, Template};
 use super::selector::{self, Selector};
 use crate::decode::{entries, parsed, text};
-use crate::problem::Problems;
+use crate::problem::{Problems, SourceLocation};
 use crate::stack::Schedule;
 use crate::yaml::{Entry, Node};
 
@@ -89,6 +90,11 @@ pub struct Workload {
     pub claims: Vec<Claim>,
     /// The default restart policy.
     pub restart: Restart,
+    pub order: Order,
+    /// The pods of a Job have numbers.
+    pub is_indexed: bool,
+    /// Settings that only the Kubernetes API has.
+    pub needs_api: Vec<(&'static str, SourceLocation)>,
 }
 
 impl Workload {
@@ -104,6 +110,23 @@ impl Workload {
             governing: None,
             claims: Vec::new(),
             restart: Restart::Always,
+            order: Order::default(),
+            is_indexed: false,
+            needs_api: Vec::new(),
+        }
+    }
+
+    /// Reads `type` of an `updateStrategy`.
+    fn read_strategy_type(&mut self, node: &Node, problems: &mut Problems) {
+        match text(node, "type", problems).as_str() {
+            "RollingUpdate" => {}
+            "OnDelete" => {
+                self.order.partition = Some(ON_DELETE);
+                self.needs_api.push(("OnDelete", node.location));
+            }
+            other => {
+                problems.add(node.location, format!("an update strategy is RollingUpdate or OnDelete, not {other:?}"))
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skep_proto::model::ServiceMode;
+use skep_proto::model::kube::order::Members;
 
 use super::{Workload, check_selector, read_selector, replicas, rollout};
 use crate::decode::{entries, items, parsed, text, unknown_key};
@@ -32,6 +33,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 };
 
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
+    workload.order.members = Some(Members::Ordered);
     let (mut count, mut selector, mut ready) = (1, None, None);
     for field in entries(spec, "a StatefulSet", problems) {
         let value = &field.value;
@@ -50,9 +52,8 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 }
             }
             "podManagementPolicy" => match text(value, "podManagementPolicy", problems).as_str() {
-                "Parallel" => {}
-                "OrderedReady" => problems
-                    .warn(value.location, "all pods start at the same time: each must wait for those that it needs"),
+                "Parallel" => workload.order.members = Some(Members::Parallel),
+                "OrderedReady" => {}
                 other => problems
                     .add(value.location, format!("podManagementPolicy is OrderedReady or Parallel, not {other:?}")),
             },
@@ -60,7 +61,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 let seconds: Option<u32> = parsed(value, "minReadySeconds", "a number of seconds", problems);
                 ready = seconds.filter(|n| *n > 0).map(|n| Duration::from_secs(n.into()));
             }
-            "updateStrategy" => strategy(value, problems),
+            "updateStrategy" => strategy(value, &mut workload, problems),
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
@@ -74,25 +75,18 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
     workload
 }
 
-fn strategy(node: &Node, problems: &mut Problems) {
+fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) {
     for field in entries(node, "updateStrategy", problems) {
         match field.key.as_str() {
-            "type" => match text(&field.value, "type", problems).as_str() {
-                "RollingUpdate" => {}
-                "OnDelete" => problems.add(
-                    field.value.location,
-                    "OnDelete is not supported by skep: a changed StatefulSet is rolled out",
-                ),
-                other => {
-                    problems.add(field.value.location, format!("an update strategy is RollingUpdate, not {other:?}"))
-                }
-            },
+            "type" => workload.read_strategy_type(&field.value, problems),
             "rollingUpdate" => {
                 for part in entries(&field.value, "rollingUpdate", problems) {
                     match part.key.as_str() {
                         "partition" if part.value.as_text() == Some("0") => {}
                         "partition" => {
-                            problems.add(part.location, "a partition is not supported by skep: all members are updated")
+                            let partition = parsed(&part.value, "partition", "a whole number", problems);
+                            workload.order.partition = workload.order.partition.max(partition);
+                            workload.needs_api.push(("a partition", part.location));
                         }
                         "maxUnavailable" => problems
                             .warn(part.location, "maxUnavailable is left out: members are updated one at a time"),

@@ -1,0 +1,85 @@
+//! The names of Services and pods on the shared network (Kubernetes DNS-Based Service Discovery, 1.1.0).
+
+use std::net::IpAddr;
+
+use skep_proto::model::NetworkId;
+use skep_proto::model::kube::namespace::{API_NAMES, KubeService, api_address};
+use skep_proto::model::service::Protocol;
+
+use super::{Pod, Pods, Resolved};
+use crate::dns::record::Record;
+
+/// A name, with an address unless it only exists. The first name of an address answers reverse queries.
+pub type Name = (String, Option<IpAddr>);
+
+/// What follows `SERVICE.NAMESPACE`, the complete name first.
+const DOMAINS: [&str; 3] = [".svc.cluster.local", ".svc", ""];
+
+impl Pods {
+    pub fn network(&self) -> Option<NetworkId> {
+        self.network.map(|(id, _)| id)
+    }
+
+    pub fn names_of_api(&self) -> Vec<Name> {
+        let address = self.network.and_then(|(_, subnet)| api_address(subnet)).map(IpAddr::V4);
+        API_NAMES.map(|name| (name.to_owned(), address)).into()
+    }
+
+    pub fn names_in(&self, namespace: &str) -> Vec<Name> {
+        let Some(resolved) = self.namespaces.get(namespace) else { return Vec::new() };
+        let mut names = Vec::new();
+        resolved.spec.services.iter().for_each(|service| resolved.add_names(service, &mut names));
+        let of_pod = |address| (format!("{}.{namespace}.pod.cluster.local", dashed(address)), Some(address));
+        names.extend(resolved.pods.values().filter_map(|pod| pod.address).map(of_pod));
+        names
+    }
+}
+
+impl Resolved {
+    fn add_names(&self, service: &KubeService, names: &mut Vec<Name>) {
+        // Pods of an earlier release are only on their namespace's network, whose zone then answers.
+        if self.selected(service).any(|pod| pod.address.is_none() && !pod.addresses.is_empty()) {
+            return;
+        }
+        let own = format!("{}.{}", service.name, self.spec.name);
+        let mut add = |name: &str, address: Option<IpAddr>| {
+            names.extend(DOMAINS.map(|domain| (format!("{name}{domain}"), address)));
+        };
+        if !service.external_name.is_empty() {
+            let alias = Record::Alias(service.external_name.trim_end_matches('.').to_owned());
+            return names.extend(DOMAINS.map(|domain| (alias.name(&format!("{own}{domain}")), None)));
+        }
+        let is_named = |pod: &Pod| self.workload(pod).subdomain == service.name && !pod.hostname.is_empty();
+        // Members find each other before they are ready.
+        for pod in self.selected(service).filter(|pod| is_named(pod)) {
+            add(&format!("{}.{own}", pod.hostname), pod.address);
+        }
+        let (pods, ports) = self.behind(service);
+        let mut hosts = Vec::new();
+        if let Some(address) = service.address {
+            add(&own, Some(address.into()));
+            hosts.push(own.clone());
+        }
+        for (pod, address) in pods.iter().filter(|_| service.address.is_none()).filter_map(|p| Some((p, p.address?))) {
+            let host = format!("{}.{own}", if is_named(pod) { pod.hostname.clone() } else { dashed(address) });
+            add(&host, Some(address));
+            add(&own, Some(address));
+            hosts.push(host);
+        }
+        for host in hosts {
+            for port in &service.ports {
+                let target = ports.iter().find(|known| (known.protocol, known.port) == (port.protocol, port.port));
+                let number = target.filter(|_| service.address.is_none()).map_or(port.port, |known| known.target);
+                let record = Record::Server { port: number, host: format!("{host}{}", DOMAINS[0]) };
+                let protocol = if port.protocol == Protocol::Udp { "udp" } else { "tcp" };
+                let by_port = (!port.name.is_empty()).then(|| format!("_{}._{protocol}.{own}", port.name));
+                let owners = by_port.into_iter().chain([own.clone()]);
+                names.extend(owners.map(|owner| (record.name(&format!("{owner}{}", DOMAINS[0])), None)));
+            }
+        }
+    }
+}
+
+fn dashed(address: IpAddr) -> String {
+    address.to_string().replace('.', "-")
+}

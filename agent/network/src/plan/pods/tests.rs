@@ -1,0 +1,115 @@
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use skep_proto::model::kube::namespace::{KubeService, Namespace, Policy, ServicePort, TargetPort, Workload};
+use skep_proto::model::network::Subnet;
+use skep_proto::model::service::{EndpointMode, Protocol};
+use skep_proto::model::view::{EndpointAddress, OverlayNetwork, ServiceView};
+use skep_proto::model::{NodeId, ServiceId};
+
+use super::*;
+use crate::config::INFRA;
+use crate::dns::zone::ZoneKey;
+use crate::plan::names::{Sources, ZoneIndex};
+use crate::plan::vip::Vips;
+
+const NET: NetworkId = NetworkId(1);
+
+fn app(name: &str) -> Labels {
+    [("app".to_owned(), name.to_owned())].into()
+}
+
+/// The services 0 and 1 are the workloads `a` and `b` of the namespace `shop`. Its Services select `selected`.
+fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
+    let mut view = NetworkView::default();
+    let subnets = vec![Subnet { subnet: "10.42.0.0/15".parse().unwrap(), range: None, gateway: [10, 42, 0, 1].into() }];
+    let name = POD_NETWORK.to_owned();
+    view.networks.insert(
+        NET,
+        OverlayNetwork { id: NET, name, vni: 1, subnets, internal: false, encrypted: false, mtu: None, port: 0 },
+    );
+    let mut namespace = Namespace { name: "shop".into(), ..Namespace::default() };
+    for (id, own) in [(ServiceId(0), "a"), (ServiceId(1), "b")] {
+        let (name, (virtual_ips, aliases, ports, redirects)) = (format!("shop_{own}"), Default::default());
+        namespace.workloads.push(Workload { service: name.clone(), labels: app(own), ..Workload::default() });
+        view.services
+            .insert(id, ServiceView { id, name, mode: EndpointMode::Vip, virtual_ips, aliases, ports, redirects });
+    }
+    let ports =
+        vec![ServicePort { name: "web".into(), protocol: Protocol::Tcp, port: 80, target: TargetPort::Number(8080) }];
+    let headless = KubeService {
+        name: "all".into(),
+        selector: Selector::of_labels(app(selected)),
+        ports,
+        ..KubeService::default()
+    };
+    namespace.services =
+        vec![KubeService { name: "one".into(), address: Some([10, 43, 0, 9].into()), ..headless.clone() }, headless];
+    namespace.policies.push(Policy { pods: Selector::of_labels(app("a")), ingress: Some(Vec::new()), egress: None });
+    view.namespaces.insert("shop".into(), Arc::new(namespace));
+    for (number, serving) in tasks {
+        let (task, service) = (TaskId((*number).into()), Some(ServiceId((number % 2).into())));
+        let address = format!("10.42.1.{number}/15").parse().unwrap();
+        let addresses = vec![EndpointAddress { network: NET, address, aliases: Vec::new(), names: Vec::new() }];
+        let (node, name, serving) = (NodeId(1), format!("shop_x.{number}.id"), *serving);
+        view.endpoints
+            .insert(task, EndpointView { task, service, node, name, addresses, mesh: None, serving, is_canary: false });
+    }
+    view
+}
+
+fn whole(view: &NetworkView, known: &Vips) -> (Pods, Vips) {
+    let (pods, mut vips) = (Pods::of(view, &Backends::of(view)), Vips::new());
+    pods.add_vips(&mut vips, known, view, INFRA.into());
+    (pods, vips)
+}
+
+fn sources(view: &NetworkView) -> Sources {
+    Sources { view: Arc::new(view.clone()), backends: Backends::of(view), ..Sources::default() }
+}
+
+#[test]
+fn a_service_that_selects_a_pod_of_an_earlier_release_leaves_its_name_to_the_zone_of_the_namespace() {
+    let mut view = view(&[(2, true), (4, true)], "a");
+    let has_name =
+        |view: &NetworkView| ZoneIndex::of(sources(view)).zones()[&ZoneKey::Overlay(NET)].known("one.shop").is_some();
+    assert!(has_name(&view));
+    view.endpoints[&TaskId(4)].addresses[0].network = NetworkId(2);
+    assert!(!has_name(&view));
+}
+
+#[test]
+fn a_pod_whose_service_is_being_removed_keeps_its_rules() {
+    let mut view = view(&[(2, true), (3, true)], "a");
+    let is_open = |view: &NetworkView, task| {
+        whole(view, &Vips::new()).0.isolation(view, TaskId(task)).map(|found| found.is_open())
+    };
+    assert_eq!([is_open(&view, 2), is_open(&view, 3)], [Some(false), Some(true)]);
+    view.services.remove(&ServiceId(0));
+    assert_eq!(is_open(&view, 2), None);
+}
+
+proptest! {
+    #[test]
+    fn updates_give_the_addresses_and_names_of_the_whole_view(
+        steps in prop::collection::vec((prop::collection::vec((0..8u8, any::<bool>()), 0..8), "[abc]"), 1..6),
+    ) {
+        let mut before = view(&[], "a");
+        let ((mut pods, mut vips), mut index) = (whole(&before, &Vips::new()), ZoneIndex::of(sources(&before)));
+        for (tasks, selected) in steps {
+            let (after, known) = (view(&tasks, &selected), pods.clone());
+            let names = pods.update((&before, &after), &Backends::of(&after), &Change::between(&before, &after));
+            pods.update_vips(&known, &names, &mut vips);
+            index.update(sources(&after));
+            prop_assert_eq!(&vips, &whole(&after, &vips).1);
+            let fresh = ZoneIndex::of(sources(&after));
+            prop_assert_eq!(index.zones(), fresh.zones());
+
+            let is_selected = |task: &&EndpointView| task.serving && ["a", "b"][usize::from(task.task.0 % 2 == 1)] == selected;
+            let expected = BTreeSet::from_iter(after.endpoints.values().filter(is_selected).map(|task| task.addresses[0].address.addr()));
+            prop_assert_eq!(BTreeSet::from_iter(vips[&(NET, [10, 43, 0, 9].into())].tasks.clone()), expected);
+            before = after;
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! What the reader of a namespace's manifests must know of the cluster.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use skep_manifest::kube::known::{Known, Model};
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::namespace::POD_NETWORK;
+use skep_proto::model::service::Protocol;
+use skep_proto::model::{Service, route};
+
+use super::{Applied, Inputs};
+use crate::view::{World, revision};
+
+impl Inputs<'_> {
+    pub fn known(&self) -> Known {
+        self.known_with(None)
+    }
+
+    /// `other` replaces the manifest of the same kind and name.
+    pub(super) fn known_with(&self, other: Option<&Value>) -> Known {
+        let key = |object: &Value| {
+            let [kind, name] =
+                [&object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default().to_owned());
+            (kind, name)
+        };
+        let services: BTreeMap<_, _> =
+            self.services.iter().filter_map(|(service, origin)| Some((origin.document?, service))).collect();
+        let models = self.manifests.iter().filter_map(|(document, stored)| {
+            let service = services.get(&document.id)?;
+            let object = other.filter(|other| key(other) == key(stored)).unwrap_or(stored);
+            Some((key(stored), self.model(service, object)))
+        });
+        Known {
+            generations: self.world.generations(self.namespace),
+            subnet: self.world.pod_subnet(),
+            models: models.collect(),
+            ports: published(self.world),
+            gateway: gateway(self.world),
+        }
+    }
+
+    /// A service of the first model keeps it until its template changes, and then keeps the network of its addresses.
+    fn model(&self, service: &Service, object: &Value) -> Model {
+        let labels = &service.spec.annotations.labels;
+        let is_replaced = || match labels.get(revision::TEMPLATE_LABEL) {
+            Some(hash) => *hash != revision::hash(&object["spec"]["template"]),
+            None => object["kind"] == "CronJob" && object["metadata"]["generation"] != Applied::of(service).generation,
+        };
+        if PodDetails::of_task(&service.spec.task).is_none() && !is_replaced() {
+            return Model::First;
+        }
+        let first =
+            service.spec.task.networks.first().and_then(|first| self.world.0.network(first.target.parse().ok()?));
+        Model::Second { shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK) }
+    }
+}
+
+/// The name of the service that has each published port.
+pub fn published(world: &World) -> BTreeMap<(Protocol, u16), String> {
+    let mut all = BTreeMap::new();
+    for service in world.0.services() {
+        let asked = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+        let ports = asked.chain(&service.endpoint.ports).filter_map(|port| Some((port.protocol, port.published?)));
+        all.extend(ports.map(|port| (port, service.spec.annotations.name.clone())));
+    }
+    all
+}
+
+/// The ports of the gateway, and whether it runs.
+pub fn gateway(world: &World) -> (Vec<u16>, bool) {
+    let settings = world.0.cluster().and_then(|cluster| cluster.gateway.clone()).unwrap_or_default();
+    let has_routes = world.0.services().iter().any(|service| route::has_any(&service.spec.annotations.labels));
+    (vec![settings.http_port, settings.https_port], has_routes)
+}

@@ -1,0 +1,57 @@
+//! Stores what nodes need for the Services and policies of a namespace, and gives an address to each Service without one.
+
+use serde_json::json;
+use skep_backend::stacks::{Draft, Step};
+use skep_proto::model::Document;
+use skep_proto::model::kube::namespace::{NAME, Namespace, RESOURCE};
+use skep_proto::model::secret::SecretData;
+
+use super::inputs::Inputs;
+use super::plan::Plan;
+use crate::view::{World, meta};
+
+impl Plan {
+    /// Returns whether the stored document is up to date. Until then no pod may be created, since it would lack its
+    /// policies.
+    pub fn network(&mut self, inputs: &Inputs<'_>, mut namespace: Namespace) -> bool {
+        let Some(subnet) = inputs.world.pod_subnet() else { return true };
+        let before = self.steps.len();
+        let mut services = inputs
+            .manifests
+            .iter()
+            .filter(|(_, object)| object["kind"] == "Service" && World::needs_address(object))
+            .peekable();
+        let holders = services.peek().map(|_| inputs.world.address_holders()).unwrap_or_default();
+        for (document, object) in services {
+            let own = World::address_of(object);
+            let chosen = World::choose_address(subnet, &holders, &document.path, own);
+            if let Some(address) = chosen.filter(|_| chosen != own) {
+                let mut object = object.clone();
+                object["spec"]["clusterIP"] = json!(address);
+                self.steps.push(Step::Put(Draft::new(
+                    Some(document),
+                    document.path.clone(),
+                    SecretData(object.to_string().into()),
+                )));
+            }
+        }
+        let path = Document::path(RESOURCE, inputs.namespace, NAME);
+        let stored = inputs.world.0.document(&path);
+        if self.steps.len() > before {
+            return false;
+        }
+        if namespace == Namespace::default() {
+            self.steps.extend(stored.map(|stored| Step::RemoveDocument(stored.id, stored.meta.version)));
+            return true;
+        }
+        let record = inputs.record.as_ref().map(|record| meta::content(record)["metadata"]["labels"].take());
+        inputs.namespace.clone_into(&mut namespace.name);
+        namespace.labels = record.and_then(|labels| serde_json::from_value(labels).ok()).unwrap_or_default();
+        namespace.labels.insert("kubernetes.io/metadata.name".to_owned(), namespace.name.clone());
+        let content = SecretData(serde_json::to_vec(&namespace).expect("a namespace is JSON").into());
+        if stored.as_ref().is_none_or(|stored| stored.content != content) {
+            self.steps.push(Step::Put(Draft::new(stored.as_deref(), path, content)));
+        }
+        self.steps.len() == before
+    }
+}

@@ -1,0 +1,53 @@
+//! Ephemeral containers. The container `NAME` of the pod `POD` is stored and run as the pod `POD.NAME`, its guest.
+
+use serde_json::{Value, json};
+use skep_proto::model::kube::guest::{Guest, LABEL};
+use skep_proto::model::{Document, Task};
+
+use super::{World, meta, pod_status};
+
+/// The annotation with `targetContainerName`.
+pub const TARGET: &str = "io.skep.guest-target";
+
+pub fn pod_name(host: &str, container: &str) -> String {
+    format!("{host}.{container}")
+}
+
+/// The name of the pod that would show this one as a container.
+pub fn host_name(pod: &str) -> Option<&str> {
+    pod.rsplit_once('.').map(|(host, _)| host)
+}
+
+/// `None` for any other object.
+pub fn of(object: &Value) -> Option<Guest> {
+    Guest::parse(object["metadata"]["annotations"][LABEL].as_str().filter(|_| object["kind"] == "Pod")?)
+}
+
+impl World {
+    /// Adds the ephemeral containers to the pod of a task.
+    pub(super) fn add_guests(&self, task: &Task, namespace: &str, name: &str, pod: &mut Value) {
+        let (mut containers, mut statuses) = (Vec::new(), Vec::new());
+        let mut version = task.meta.version;
+        for document in self.0.documents(&Document::path("pods", namespace, &pod_name(name, ""))) {
+            let object = meta::content(&document);
+            if of(&object).is_none_or(|guest| guest.host != task.id) {
+                continue;
+            }
+            let mut container = object["spec"]["containers"][0].clone();
+            let target = object["metadata"]["annotations"].get(TARGET).filter(|name| *name != "");
+            target.into_iter().for_each(|name| container["targetContainerName"] = name.clone());
+            let own = self.pod_task(namespace, document.name()).map(|pod| pod.task);
+            let status = own.as_ref().map(|task| pod_status::of(task, &pod_status::Context::default()));
+            let waiting = json!({"name": container["name"], "image": container["image"], "imageID": "", "ready": false,
+                "restartCount": 0, "state": {"waiting": {"reason": "ContainerCreating"}}});
+            statuses.push(status.and_then(|status| status.pointer("/containerStatuses/0").cloned()).unwrap_or(waiting));
+            containers.push(container);
+            version = version.max(own.map_or(document.meta.version, |task| task.meta.version));
+        }
+        if !containers.is_empty() {
+            pod["metadata"]["resourceVersion"] = json!(version.0.to_string());
+            pod["spec"]["ephemeralContainers"] = json!(containers);
+            pod["status"]["ephemeralContainerStatuses"] = json!(statuses);
+        }
+    }
+}

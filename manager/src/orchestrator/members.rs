@@ -1,0 +1,45 @@
+//! Services whose slots are identities, as those of a StatefulSet: they always have the slots from 1 to their number of
+//! replicas.
+
+use std::collections::BTreeMap;
+
+use skep_proto::model::kube::order::Members;
+use skep_proto::model::kube::progress::Progress;
+
+use super::slot::{Slot, Verdict};
+use super::{Input, MustMove, must_move};
+
+/// The slots that are not empty.
+type Judged<'a> = BTreeMap<u32, (Verdict, Slot<'a>)>;
+
+/// The slots above `wanted` that are removed now, and those that wait for their turn.
+pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, wanted: u32) -> (Vec<u32>, Vec<u32>) {
+    let mut now: Vec<u32> = judged.keys().rev().copied().take_while(|number| *number > wanted).collect();
+    if members == Members::Parallel {
+        return (now, Vec::new());
+    }
+    let highest = now.first().copied().unwrap_or(u32::MAX);
+    let is_stopping = input.state.rows_of_service(input.reference).any(|(_, row)| {
+        row.slot > highest
+            && !row.is_dead()
+            && row.node.is_some()
+            && must_move(input.state, row) != Some(MustMove::Lost)
+    });
+    let later = now.split_off(now.len().min(usize::from(!is_stopping)));
+    (now, later)
+}
+
+/// The empty slots that get a task now.
+pub(super) fn missing(input: &Input<'_>, members: Members, judged: &Judged<'_>, wanted: u32) -> Vec<u32> {
+    let empty = (1..=wanted).filter(|number| !judged.contains_key(number));
+    if members == Members::Parallel {
+        return empty.collect();
+    }
+    let is_ready = |(verdict, _): &(Verdict, Slot<'_>)| match verdict {
+        Verdict::Occupied(occupant) if occupant.is_running => {
+            input.state.extra(occupant.newest).is_none_or(|extra| Progress::is_ready(&extra.message))
+        }
+        _ => false,
+    };
+    empty.take(1).filter(|first| judged.range(..first).all(|(_, below)| is_ready(below))).collect()
+}

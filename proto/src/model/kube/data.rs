@@ -1,0 +1,62 @@
+//! Values by key, as nodes are sent them for pods: of a ConfigMap, a Secret, or the identity of a task.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use prost::Message;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+use crate::model::Document;
+use crate::model::secret::SecretData;
+use crate::model::session::{FileContent, FileId};
+use crate::wire::session as wire;
+
+/// In an identity: the key with which the node signs the task's tokens.
+pub const TOKEN_KEY: &str = "key";
+/// In an identity: the cluster's roots, as PEM.
+pub const ROOTS: &str = "roots";
+
+pub type Values = BTreeMap<String, Bytes>;
+
+/// The id of the document at this path, which need not exist.
+pub fn id(path: &str) -> FileId {
+    let hash = Sha256::digest(path);
+    FileId::Data(*hash.first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// Whether pods can read a document at this path.
+pub fn is_data(path: &str) -> bool {
+    path.starts_with("configmaps/") || path.starts_with("secrets/")
+}
+
+/// The values of a stored ConfigMap or Secret, without the rest of the object.
+pub fn of_document(document: &Document) -> Values {
+    type Texts = Option<BTreeMap<String, Option<String>>>;
+    #[derive(Default, Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Object {
+        data: Texts,
+        binary_data: Texts,
+    }
+    let object: Object = serde_json::from_slice(&document.content.0).unwrap_or_default();
+    let decode = |texts: Texts, is_base64: bool| {
+        texts.into_iter().flatten().filter_map(move |(key, text)| {
+            let text = text.unwrap_or_default();
+            let bytes =
+                if is_base64 { BASE64_STANDARD.decode(text.replace(['\r', '\n'], "")).ok()? } else { text.into() };
+            Some((key, Bytes::from(bytes)))
+        })
+    };
+    decode(object.data, document.resource() == "secrets").chain(decode(object.binary_data, true)).collect()
+}
+
+pub fn encode(values: Values) -> FileContent {
+    FileContent { data: SecretData(wire::Values { values }.encode_to_vec().into()), template: false }
+}
+
+pub fn decode(content: &FileContent) -> Option<Values> {
+    wire::Values::decode(content.data.0.clone()).ok().map(|message| message.values)
+}

@@ -1,0 +1,135 @@
+//! The settings of a pod's container that its node resolves when it starts, or keeps up to date while it runs.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::placement::Toleration;
+use super::selector::Selector;
+use crate::model::{ContainerSpec, Document, TaskSpec};
+
+/// Where clients look for the credentials of a pod's service account.
+pub const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// Only `variables`, `folders` and `non_root` differ between the containers of a pod.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a field of Kubernetes")]
+pub struct PodDetails {
+    pub namespace: String,
+    /// The name of the service account.
+    pub account: String,
+    /// The domain of the host name; empty for none.
+    pub domain: String,
+    /// The environment of a container that takes values from ConfigMaps or Secrets. If there are any, `$(NAME)` in its
+    /// command, arguments and subpaths is not expanded yet.
+    pub variables: Vec<Variable>,
+    pub folders: Vec<Folder>,
+    /// It is not started as root.
+    pub non_root: bool,
+    pub host_pid: bool,
+    pub host_ipc: bool,
+    pub shares_processes: bool,
+    /// Its node matches one of these, if there are any.
+    pub affinity: Vec<Selector>,
+    pub tolerations: Vec<Toleration>,
+}
+
+/// A variable with a value, with one key of `from`, or for each key of `from`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Variable {
+    /// For all keys: the prefix of their names.
+    pub name: String,
+    /// With `from`: the key, or empty for all. Otherwise a template, which may refer to earlier variables.
+    pub value: String,
+    pub from: Option<DataRef>,
+}
+
+/// A ConfigMap or Secret of the pod's namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataRef {
+    pub is_secret: bool,
+    pub name: String,
+    /// The object or its keys may be missing.
+    pub optional: bool,
+}
+
+/// A mounted volume of files in memory.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Folder {
+    /// Absolute path in the container.
+    pub target: String,
+    /// The file or folder that is mounted, and then never updated; empty for the whole volume.
+    pub sub_path: String,
+    /// The group of the files.
+    pub gid: u32,
+    /// A later one replaces an earlier one at the same path.
+    pub files: Vec<Projection>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Projection {
+    pub kind: ProjectionKind,
+    /// In the volume. Empty for all keys of `from`.
+    pub path: String,
+    pub mode: u32,
+    pub value: String,
+    pub from: Option<DataRef>,
+    /// The lifetime of a token.
+    pub seconds: u32,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProjectionKind {
+    /// The template in `value`.
+    #[default]
+    Text,
+    /// The key `value` of `from`.
+    Data,
+    /// A token for the audience in `value`; empty for the Kubernetes API.
+    Token,
+    /// The certificates of the cluster's authority.
+    Roots,
+}
+
+impl PodDetails {
+    pub fn of(container: &ContainerSpec) -> Option<&Self> {
+        container.pod.as_ref()?.details.as_deref()
+    }
+
+    /// For the settings that all containers have in common.
+    pub fn of_task(task: &TaskSpec) -> Option<&Self> {
+        Self::of(task.containers.first()?)
+    }
+
+    /// The paths of the documents that the container reads.
+    pub fn documents(&self) -> BTreeSet<String> {
+        let of_variables = self.variables.iter().map(|variable| &variable.from);
+        let all = of_variables.chain(self.projections().map(|file| &file.from));
+        all.flatten().map(|data| data.path(&self.namespace)).collect()
+    }
+
+    /// Whether the container gets a token or the cluster's roots.
+    pub fn needs_identity(&self) -> bool {
+        self.projections().any(|file| matches!(file.kind, ProjectionKind::Token | ProjectionKind::Roots))
+    }
+
+    fn projections(&self) -> impl Iterator<Item = &Projection> {
+        self.folders.iter().flat_map(|folder| &folder.files)
+    }
+}
+
+impl DataRef {
+    pub fn path(&self, namespace: &str) -> String {
+        Document::path(if self.is_secret { "secrets" } else { "configmaps" }, namespace, &self.name)
+    }
+
+    /// As the kubelet names it in errors.
+    pub fn describe(&self) -> String {
+        format!("{} {:?}", if self.is_secret { "secret" } else { "configmap" }, self.name)
+    }
+}

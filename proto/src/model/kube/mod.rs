@@ -1,0 +1,17 @@
+//! What managers and nodes know of Kubernetes' objects. The planner of the Kubernetes API derives all of it from
+//! manifests, since cluster version [`VERSION`].
+
+pub mod data;
+pub mod details;
+pub mod guest;
+pub mod namespace;
+pub mod order;
+pub mod placement;
+pub mod progress;
+pub mod selector;
+pub mod token;
+pub mod variables;
+
+/// The cluster version that introduced these types. A node of an earlier one gets no pod that has
+/// [details](details::PodDetails).
+pub const VERSION: u32 = 9;

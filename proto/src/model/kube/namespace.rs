@@ -1,0 +1,157 @@
+//! What nodes need to know of a namespace for its Services and network policies.
+//!
+//! The planner stores it as JSON in a document, and nodes are sent that. Selectors are evaluated on the nodes, so a new
+//! pod changes no document. Fields may only be added.
+
+use std::net::Ipv4Addr;
+
+use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
+
+use super::selector::Selector;
+use crate::model::Labels;
+use crate::model::service::Protocol;
+
+/// The resource of the documents. Each has the name [`NAME`] in its namespace.
+pub const RESOURCE: &str = "networks.skep";
+pub const NAME: &str = "pods";
+/// The network that the pods of all namespaces share. The lower half of its subnet is for pods, the upper half for
+/// Services.
+pub const POD_NETWORK: &str = "kubernetes-pods";
+/// The port of the Kubernetes API on the managers' addresses in the routing mesh.
+pub const API_PORT: u16 = 6443;
+/// The names of the Kubernetes API in pods.
+pub const API_NAMES: [&str; 3] =
+    ["kubernetes.default.svc.cluster.local", "kubernetes.default.svc", "kubernetes.default"];
+/// Labels of the members of a StatefulSet.
+pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+pub const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Namespace {
+    pub name: String,
+    pub labels: Labels,
+    pub workloads: Vec<Workload>,
+    pub services: Vec<KubeService>,
+    pub policies: Vec<Policy>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Workload {
+    /// The name of the cluster's service whose tasks are the pods.
+    pub service: String,
+    /// Of the pods.
+    pub labels: Labels,
+    pub ports: Vec<NamedPort>,
+    /// Of the pods, or empty. Members append their ordinal.
+    pub hostname: String,
+    /// The Service below whose name the pods have their host names, or empty.
+    pub subdomain: String,
+    pub has_members: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedPort {
+    pub name: String,
+    pub protocol: Protocol,
+    pub number: u16,
+}
+
+/// A Service of Kubernetes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KubeService {
+    pub name: String,
+    /// `None` for a headless Service, and for an external name.
+    pub address: Option<Ipv4Addr>,
+    /// The name for which its own is an alias, or empty.
+    pub external_name: String,
+    /// If it is empty, the Service has no pods.
+    pub selector: Selector,
+    pub ports: Vec<ServicePort>,
+    /// Pods that are not ready count too.
+    pub publishes_unready: bool,
+    /// All connections of a client go to the same pod.
+    pub is_sticky: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServicePort {
+    /// May be empty.
+    pub name: String,
+    pub protocol: Protocol,
+    pub port: u16,
+    pub target: TargetPort,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetPort {
+    Number(u16),
+    /// The name of a port in the pod.
+    Name(String),
+}
+
+/// A NetworkPolicy. A pod that policies select in a direction has only the connections that one of them allows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    pub pods: Selector,
+    /// `None` if the policy does not concern the direction.
+    pub ingress: Option<Vec<PolicyRule>>,
+    pub egress: Option<Vec<PolicyRule>>,
+}
+
+/// Allows one of the peers on one of the ports. An empty list means any.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PolicyRule {
+    pub peers: Vec<PolicyPeer>,
+    pub ports: Vec<PolicyPort>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PolicyPeer {
+    Pods {
+        /// `None` for the policy's own.
+        namespaces: Option<Selector>,
+        pods: Selector,
+    },
+    Block {
+        range: IpNet,
+        except: Vec<IpNet>,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolicyPort {
+    pub protocol: Protocol,
+    /// `None` for all.
+    pub port: Option<TargetPort>,
+    /// The end of a range that begins at `port`.
+    pub last: Option<u16>,
+}
+
+impl Workload {
+    /// `None` for a name that the pods do not have.
+    pub fn port(&self, target: &TargetPort, protocol: Protocol) -> Option<u16> {
+        match target {
+            TargetPort::Number(number) => Some(*number),
+            TargetPort::Name(name) => {
+                self.ports.iter().find(|own| own.name == *name && own.protocol == protocol).map(|own| own.number)
+            }
+        }
+    }
+}
+
+/// The parts of the subnet of [`POD_NETWORK`] for pods and for Services.
+pub fn halves(subnet: Ipv4Net) -> Option<(Ipv4Net, Ipv4Net)> {
+    let mut halves = subnet.subnets(subnet.prefix_len() + 1).ok()?;
+    halves.next().zip(halves.next())
+}
+
+/// The address of the Kubernetes API: the first one for Services.
+pub fn api_address(subnet: Ipv4Net) -> Option<Ipv4Addr> {
+    halves(subnet)?.1.hosts().next()
+}
