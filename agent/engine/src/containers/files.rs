@@ -51,10 +51,11 @@ pub fn split_variables(mut files: Vec<(PathBuf, String)>) -> (Vec<String>, Vec<(
 /// Never swapped out if the kernel supports that (`noswap`, Linux 6.4).
 fn mount_memory(dir: &Path, files: &[ContainerFile]) -> io::Result<()> {
     // Whole pages, plus one for the directory entry.
-    let pages: usize = files.iter().map(|file| file.data.len() / 4096 + 2).sum();
+    let page = rustix::param::page_size();
+    let pages: usize = files.iter().map(|file| file.data.len() / page + 2).sum();
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     let with = |more: &str| {
-        let options = CString::new(format!("mode=0700,size={}{more}", (pages + 16) * 4096))?;
+        let options = CString::new(format!("mode=0700,size={}{more}", (pages + 16) * page))?;
         Ok::<(), io::Error>(mount("tmpfs", dir, "tmpfs", flags, Some(options.as_c_str()))?)
     };
     with(",noswap").or_else(|_| with(""))

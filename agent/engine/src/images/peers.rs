@@ -31,6 +31,7 @@ use super::document::{Descriptor, Document, ImageDocument, Manifest};
 use super::error::{ImageError, blocking};
 use super::install::PendingImage;
 use super::lease::Lease;
+use super::platform::Platform;
 use super::registry::{check_sizes, names_of, write_chunks};
 use super::save::Download;
 
@@ -189,6 +190,11 @@ impl Images {
                 source.forwarded_document(&manifest.config.digest).await?
             }
         };
+        // Managers of earlier releases offer any node's part of an image for several platforms.
+        let (has, wanted) = (ImageDocument::parse(&config)?.platform, Platform::host());
+        if index.is_some() && !has.runs_on(&wanted) {
+            return Err(ImageError::NoManifest(format!("other nodes have {reference} for {has}, not for {wanted}")));
+        }
         let (inner, held, documents) = (self.0.clone(), lease.clone(), [found.manifest, config.clone()]);
         blocking(move || documents.iter().try_for_each(|bytes| inner.content.put(bytes, &held).map(drop))).await?;
         self.peer_layers(&source, &manifest, &config, &lease).await?;

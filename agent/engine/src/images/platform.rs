@@ -37,7 +37,7 @@ const NO_VARIANT: u32 = 1000;
 /// Rank of 32-bit images on a 64-bit machine.
 const OTHER_WIDTH: u32 = 1001;
 /// Rank of images without a platform, which is optional (image-spec, image index).
-const NO_PLATFORM: u32 = 1002;
+const NO_PLATFORM: u32 = 2000;
 
 /// The machine's highest variant of an architecture whose variant is usually omitted: the level of x86-64.
 fn level(architecture: &str) -> u32 {
@@ -80,13 +80,13 @@ impl Platform {
         if self.os != wanted.os {
             return None;
         }
-        if (architecture.as_str(), wanted.architecture.as_str()) == ("386", "amd64") {
-            return Some(OTHER_WIDTH);
-        }
-        if architecture != wanted.architecture {
-            return None;
-        }
         let version = |v: &str| v.strip_prefix('v').and_then(|v| v.parse::<u32>().ok());
+        match (architecture.as_str(), wanted.architecture.as_str()) {
+            ("386", "amd64") => return Some(OTHER_WIDTH),
+            ("arm", "arm64") => return Some(OTHER_WIDTH + 8_u32.checked_sub(version(&variant)?)?),
+            (own, other) if own != other => return None,
+            _ => {}
+        }
         match (version(&variant), version(&wanted.variant)) {
             // Machines run images for earlier versions, but not for later ones.
             (Some(made_for), Some(has)) => has.checked_sub(made_for),
@@ -191,6 +191,9 @@ mod tests {
         assert_eq!(pick(&["linux/amd64/v3", "linux/amd64"], "linux/amd64"), Some(1));
         assert_eq!(pick(&["linux/386", "linux/amd64"], "linux/amd64"), Some(1));
         assert_eq!(pick(&["linux/386"], "linux/amd64"), Some(0));
+        assert_eq!(pick(&["linux/arm/v7", "linux/arm64"], "linux/arm64"), Some(1));
+        assert_eq!(pick(&["linux/amd64", "linux/arm/v6", "linux/arm/v7"], "linux/arm64"), Some(2));
+        assert_eq!(pick(&["linux/arm64"], "linux/arm/v7"), None);
         assert_eq!(pick(&["linux/amd64/v9"], "linux/amd64"), None);
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use libc::sock_filter;
 use serde_json::Value;
 
-use super::{ARCH, CALL, ENOSYS, abis, answer, jump, load, statement};
+use super::{ARCH, ARM_PRIVATE, CALL, ENOSYS, abis, answer, jump, load, statement, when};
 
 /// Limit of the kernel (linux/bpf_common.h, `BPF_MAXINSNS`).
 const MAX_LENGTH: usize = 4096;
@@ -82,6 +82,9 @@ fn section(calls: &[(u32, &'static str)], profile: &Value, default: u32) -> Resu
         section.extend([jump(libc::BPF_JEQ, *number, 1, 0), statement(libc::BPF_JMP | libc::BPF_JA, length)]);
         section.extend(&rules.conditional);
         section.push(answer(default));
+    }
+    for (number, rules) in rules.split_off(&ARM_PRIVATE) {
+        section.extend(when(number, vec![answer(rules.always.unwrap_or(default))]));
     }
     section.extend(ranges(&rules, default));
     Ok(section)

@@ -40,8 +40,18 @@ fn abis() -> [Abi; 2] {
 /// The ABIs of this architecture.
 #[cfg(target_arch = "aarch64")]
 fn abis() -> [Abi; 2] {
-    [abi!(0xc000_00b7, syscalls::aarch64::Sysno), abi!(0x4000_0028, syscalls::arm::Sysno)]
+    abis_of_arm64()
 }
+
+#[cfg(any(target_arch = "aarch64", test))]
+fn abis_of_arm64() -> [Abi; 2] {
+    let mut arm: Abi = abi!(0x4000_0028, syscalls::arm::Sysno);
+    arm.1.extend([(ARM_PRIVATE + 1, "breakpoint"), (ARM_PRIVATE + 2, "cacheflush"), (ARM_PRIVATE + 5, "set_tls")]);
+    [abi!(0xc000_00b7, syscalls::aarch64::Sysno), arm]
+}
+
+/// Where the private calls of 32-bit ARM begin (`__ARM_NR_BASE`). They are not newer than the others.
+const ARM_PRIVATE: u32 = 0xf_0000;
 
 /// The program for a container with these capabilities.
 pub fn program(capabilities: &[String]) -> Vec<sock_filter> {
@@ -92,9 +102,11 @@ fn section(calls: &[(u32, &str)], capabilities: &[String]) -> Vec<sock_filter> {
         let body: Vec<_> = [load(ARGUMENT)].into_iter().chain(within(values)).collect();
         section.extend(number(name).into_iter().flat_map(|number| when(number, body.clone())));
     }
-    section.extend([jump(libc::BPF_JGT, profile::NEWEST, 0, 1), answer(ENOSYS)]);
     let is_allowed = |name: &str| profile::ALLOWED.binary_search(&name).is_ok() || granted.contains(&name);
-    let mut allowed: Vec<u32> = calls.iter().filter(|(_, name)| is_allowed(name)).map(|(number, _)| *number).collect();
+    let allowed = calls.iter().filter(|(_, name)| is_allowed(name)).map(|(number, _)| *number);
+    let (private, mut allowed): (Vec<u32>, Vec<u32>) = allowed.partition(|number| *number >= ARM_PRIVATE);
+    section.extend(private.into_iter().flat_map(|number| when(number, vec![answer(ALLOW)])));
+    section.extend([jump(libc::BPF_JGT, profile::NEWEST, 0, 1), answer(ENOSYS)]);
     allowed.sort_unstable();
     section.extend(within(&ranges(&allowed)));
     section
@@ -247,11 +259,22 @@ mod tests {
         assert_eq!((asked(&[], "personality", 8), asked(&[], "personality", 9)), ([Some(ALLOW); 2], [Some(EPERM); 2]));
     }
 
+    /// The numbers are those of asm-generic/unistd.h and arch/arm/include/uapi/asm/unistd.h.
     #[test]
-    fn on_arm64_the_call_for_the_status_of_files_is_allowed() {
-        let (_, calls): Abi = abi!(0xc000_00b7, syscalls::aarch64::Sysno);
-        // asm-generic/unistd.h
-        assert!(calls.contains(&(79, "newfstatat")));
-        assert!(profile::ALLOWED.contains(&"newfstatat"));
+    fn programs_of_arm64_and_of_arm_can_start() {
+        let [(_, native), (_, arm)] = abis_of_arm64();
+        let ask = |calls, number| run(&section(calls, &[]), 0, number, [0; 6]);
+        assert_eq!(ask(&native, 79), ALLOW, "newfstatat");
+        assert_eq!([270, 341, 0xf_0001, 0xf_0002, 0xf_0005].map(|number| ask(&arm, number)), [ALLOW; 5]);
+        assert_eq!([ask(&arm, 0xf_0003), ask(&native, 0xf_0005)], [ENOSYS; 2]);
+    }
+
+    #[test]
+    fn arm64_has_no_call_that_x86_64_allows_under_another_name() {
+        let [(_, native), _] = abis_of_arm64();
+        let (_, known): Abi = abi!(0, syscalls::x86_64::Sysno);
+        let is_own = |name: &&str| !known.iter().any(|(_, other)| other == name) && !name.ends_with("64");
+        let own = Vec::from_iter(native.iter().map(|(_, name)| *name).filter(is_own));
+        assert!(own.is_empty(), "{own:?}");
     }
 }

@@ -12,7 +12,8 @@ use rand::seq::{IteratorRandom, SliceRandom};
 use skep_backend::image_transfer::SharedManifest;
 use skep_backend::remote::{NodeImage, RemoteImages};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
-use skep_proto::model::{NodeId, NodeState};
+use skep_proto::model::{Node, NodeId, NodeState};
+use skep_proto::platform::go_architecture;
 use tokio::time::{Instant, timeout};
 
 use crate::store::State;
@@ -35,9 +36,9 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// make a download faster.
 const PEERS: usize = 16;
 
-/// Remembers which nodes have which images.
+/// Remembers which nodes have which images, by reference and by the architecture of those that need them.
 #[derive(Default)]
-pub struct Finder(Mutex<HashMap<String, Arc<Entry>>>);
+pub struct Finder(Mutex<HashMap<(String, String), Arc<Entry>>>);
 
 /// Locked while the nodes are asked, so that nodes that need an image at the same time get the same ticket, and can read
 /// from each other what they have of it.
@@ -86,24 +87,26 @@ impl Found {
 }
 
 impl Finder {
-    /// Finds an image on the nodes that are ready; `None` if none has it.
+    /// Finds an image for a node on those that are ready; `None` if none has it.
     ///
     /// Of several nodes that need such an image, one pulls it from the registry, and the others get it from that one.
-    /// `puller` is the node that would do it. If it gets `None`, it is its turn.
+    /// If the node `may_pull` and gets `None`, it is its turn.
     pub async fn find(
         &self,
         remote: &dyn RemoteImages,
         state: &State,
         reference: &str,
-        puller: Option<NodeId>,
+        (node, may_pull): (NodeId, bool),
     ) -> Option<Found> {
-        let deadline = Instant::now() + PULL;
+        let (deadline, puller) = (Instant::now() + PULL, may_pull.then_some(node));
+        let architecture = |node: &Node| go_architecture(&node.description.platform.architecture).to_owned();
+        let wanted = state.nodes().values().find(|other| other.id == node).map(|node| architecture(node))?;
         let entry = {
             let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let is_recent =
                 |entry: &Entry| entry.try_lock().is_ok_and(|asked| asked.as_ref().is_some_and(Asked::is_recent));
             entries.retain(|_, entry| Arc::strong_count(entry) > 1 || is_recent(entry));
-            entries.entry(reference.into()).or_default().clone()
+            entries.entry((reference.into(), wanted.clone())).or_default().clone()
         };
         let mut entry = entry.lock().await;
         loop {
@@ -111,7 +114,7 @@ impl Finder {
                 Some(asked) if asked.is_recent() => asked,
                 _ => {
                     let ready = state.nodes().values().filter(|node| node.state == NodeState::Ready);
-                    ask(remote, ready.map(|node| node.id).collect(), reference).await
+                    ask(remote, ready.map(|node| (node.id, architecture(node) == wanted)).collect(), reference).await
                 }
             };
             let asked = entry.insert(asked);
@@ -131,7 +134,7 @@ impl Finder {
 
     /// Has the next call ask the nodes again.
     pub fn forget(&self, reference: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(reference);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|(known, _), _| known != reference);
     }
 }
 
@@ -155,21 +158,25 @@ impl Asked {
     }
 }
 
-/// Asks all nodes. Only those that have the same manifest as the first one count.
-async fn ask(remote: &dyn RemoteImages, nodes: Vec<NodeId>, reference: &str) -> Asked {
+/// Asks all nodes. Only those that have the same manifest as the first one count. Each comes with whether it has the wanted
+/// architecture: another one has a different part of an image for several platforms.
+async fn ask(remote: &dyn RemoteImages, nodes: BTreeMap<NodeId, bool>, reference: &str) -> Asked {
     let ticket = hex::encode(rand::random::<[u8; 32]>());
     let permit = Some(ticket.as_str());
-    let answers =
-        nodes.into_iter().map(async |node| (node, timeout(ANSWER, remote.image(node, reference, permit)).await));
+    let answers = nodes
+        .clone()
+        .into_keys()
+        .map(async |node| (node, timeout(ANSWER, remote.image(node, reference, permit)).await));
     let mut answers: FuturesUnordered<_> = answers.collect();
     let (mut found, mut addresses): (Option<(Bytes, String)>, _) = (None, BTreeMap::new());
     let (mut holders, mut puller, mut end) = (Vec::new(), None, Instant::now() + ANSWER);
     while let Ok(Some((node, answer))) = tokio::time::timeout_at(end, answers.next()).await {
         let Ok(Ok(NodeImage { manifest, address, is_pulling })) = answer else { continue };
         addresses.extend(address.map(|address| (node, address)));
-        if is_pulling {
+        if is_pulling && nodes[&node] {
             puller.get_or_insert((node, Instant::now()));
         }
+        let manifest = manifest.filter(|shared| shared.index.is_none() || nodes[&node]);
         let Some(image) = manifest.map(|shared| (shared.manifest, shared.index.unwrap_or_default())) else { continue };
         if found.is_none() {
             end = end.min(Instant::now() + MORE);

@@ -49,12 +49,16 @@ impl Control {
     ) -> Result<Vec<OfferedImage>, ControlError> {
         // The nodes that have it may have changed since they were asked for a task.
         self.images.forget(reference);
-        let found = self.images.find(&*self.parts.remote, &self.parts.store.view(), reference, None).await;
-        let found = found.ok_or_else(|| {
-            let text = format!("no node has the image {reference}: build, load or pull it on one of them first");
-            ControlError::InvalidArgument(text)
-        })?;
-        Ok(nodes.iter().map(|node| found.offer(*node, nodes.iter().copied())).collect())
+        let (state, mut offers) = (self.parts.store.view(), Vec::new());
+        for node in nodes {
+            let found = self.images.find(&*self.parts.remote, &state, reference, (*node, false)).await;
+            let found = found.ok_or_else(|| {
+                let text = format!("no node has the image {reference}: build, load or pull it on one of them first");
+                ControlError::InvalidArgument(text)
+            })?;
+            offers.push(found.offer(*node, nodes.iter().copied()));
+        }
+        Ok(offers)
     }
 }
 
@@ -83,7 +87,7 @@ impl Inner {
         if !needs(&state, node, reference) && !expected().any(|image| image.reference == reference) {
             return Err(Status::permission_denied(format!("no task of this node has the image {reference}")));
         }
-        let found = images.find(&*parts.remote, &state, reference, shares_pulls.then_some(node)).await;
+        let found = images.find(&*parts.remote, &state, reference, (node, shares_pulls)).await;
         let found = found.ok_or_else(|| Status::not_found(format!("no node has the image {reference}")))?;
         Ok((found, state))
     }

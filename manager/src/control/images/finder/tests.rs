@@ -56,7 +56,7 @@ impl Need {
 
     /// The nodes that have the image for one that needs it; `None` if it is to ask the registry.
     async fn find(&self, node: usize) -> Option<Vec<NodeId>> {
-        let found = self.finder.find(&self.nodes, &self.state, "web@sha256:1", Some(self.ids[node])).await;
+        let found = self.finder.find(&self.nodes, &self.state, "web@sha256:1", (self.ids[node], true)).await;
         found.map(|found| found.holders)
     }
 }
