@@ -1,19 +1,27 @@
-//! Where a daemon is reached: a Unix socket, or TCP with or without TLS.
+//! Where a daemon is reached: a Unix socket, TCP with or without TLS, or a command over SSH.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use http::{Request, Response};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
 use super::Body;
+use super::ssh::{Closing, Remote};
+
+/// Bytes of what ssh says that an error quotes.
+const MAX_COMPLAINT: u64 = 4096;
 
 #[derive(Debug, Clone)]
 pub enum Endpoint {
@@ -24,12 +32,34 @@ pub enum Endpoint {
         port: u16,
         tls: Option<Arc<ClientConfig>>,
     },
+    /// The command connects its standard streams to the daemon's socket.
+    Ssh(Remote),
+}
+
+/// A connection for one request.
+pub(super) struct Sender {
+    requests: SendRequest<Body>,
+    /// What ssh has said when it ends.
+    complaint: Option<JoinHandle<String>>,
+}
+
+impl Sender {
+    pub(super) async fn send(mut self, request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
+        match (self.requests.send_request(request).await, self.complaint) {
+            (Err(error), Some(complaint)) => {
+                let said = tokio::time::timeout(Duration::from_secs(2), complaint).await.ok().and_then(Result::ok);
+                bail!(said.unwrap_or_else(|| format!("no answer of a daemon came through ssh: {error}")))
+            }
+            (answer, _) => answer.context("the daemon closed the connection"),
+        }
+    }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(path) => path.display().fmt(f),
+            Self::Ssh(remote) => write!(f, "ssh://{}", remote.destination),
             Self::Tcp { host, port, .. } if host.contains(':') => write!(f, "tcp://[{host}]:{port}"),
             Self::Tcp { host, port, .. } => write!(f, "tcp://{host}:{port}"),
         }
@@ -63,8 +93,33 @@ impl Endpoint {
         Ok(Self::Tcp { host: host.to_owned(), port, tls })
     }
 
-    pub(super) async fn connect(&self) -> anyhow::Result<SendRequest<Body>> {
+    /// Reads `ssh://[USER@]HOST[:PORT][/SOCKET]`. `program` is the client on that machine: `skep` or `docker`.
+    ///
+    /// # Errors
+    /// When it is no such address.
+    pub fn ssh(text: &str, program: &str) -> anyhow::Result<Self> {
+        let address = text.strip_prefix("ssh://").unwrap_or(text);
+        let (destination, socket) = address.split_at(address.find('/').unwrap_or(address.len()));
+        let host = (socket.len() > 1).then(|| format!("--host=unix://{socket}"));
+        let words = [program.to_owned()].into_iter().chain(host).chain(["system".into(), "dial-stdio".into()]);
+        Ok(Self::Ssh(Remote { destination: destination.parse()?, words: words.collect() }))
+    }
+
+    pub(super) async fn connect(&self) -> anyhow::Result<Sender> {
         match self {
+            Self::Ssh(remote) => {
+                let mut ssh = remote.spawn()?;
+                let pipes = ssh.stdout.take().zip(ssh.stdin.take()).zip(ssh.stderr.take());
+                let ((output, input), errors) = pipes.context("ssh has no pipes")?;
+                let mut text = format!("cannot reach the daemon at {self}: ");
+                let complaint = tokio::spawn(async move {
+                    // What could be read is enough.
+                    let _ = errors.take(MAX_COMPLAINT).read_to_string(&mut text).await;
+                    let _ = ssh.wait().await;
+                    text.trim_end().to_owned()
+                });
+                Ok(Sender { complaint: Some(complaint), ..start(tokio::io::join(output, Closing::new(input))).await? })
+            }
             Self::Unix(path) => {
                 let stream = UnixStream::connect(path).await;
                 start(stream.with_context(|| format!("cannot reach the daemon at {self}: is `skep daemon` running?"))?)
@@ -84,11 +139,11 @@ impl Endpoint {
     }
 }
 
-async fn start<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(stream: S) -> anyhow::Result<SendRequest<Body>> {
-    let (sender, connection) = handshake(TokioIo::new(stream)).await.context("handshake with the daemon")?;
+async fn start<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(stream: S) -> anyhow::Result<Sender> {
+    let (requests, connection) = handshake(TokioIo::new(stream)).await.context("handshake with the daemon")?;
     // Ends when the response is read or dropped, or with an upgraded connection.
     tokio::spawn(connection.with_upgrades());
-    Ok(sender)
+    Ok(Sender { requests, complaint: None })
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ pub mod credentials;
 mod endpoint;
 mod hijack;
 pub mod output;
+pub mod ssh;
 
 use std::io;
 use std::path::PathBuf;
@@ -81,7 +82,7 @@ impl Client {
         headers: &[(&str, &str)],
         body: Body,
     ) -> anyhow::Result<Response<Incoming>> {
-        let mut sender = self.endpoint.connect().await?;
+        let sender = self.endpoint.connect().await?;
         let version = self.version.iter().map(|version| format!("/{version}")).collect::<String>();
         let mut request = Request::builder()
             .method(method)
@@ -96,7 +97,7 @@ impl Client {
             request = request.header(*name, *value);
         }
         let request = request.body(body).context("building a request")?;
-        sender.send_request(request).await.context("the daemon closed the connection")
+        sender.send(request).await
     }
 
     /// Sends a request, and returns a successful response with its body unread.

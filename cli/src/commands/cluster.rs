@@ -1,4 +1,4 @@
-//! `skep cluster`: backs up the whole cluster, and restores it.
+//! `skep cluster`: creates and upgrades the cluster, backs it up, and restores it.
 
 use std::io::{Read, Write};
 use std::net::IpAddr;
@@ -13,10 +13,11 @@ use skep_proto::model::backup::{SavedBackup, StateBackupRequest};
 
 use super::backup_file;
 use super::backup_target::BucketFlags;
+use super::servers::{join, upgrade};
 use super::volume::backup;
 use crate::client::{Client, encode, parse};
 
-/// Back up and restore the cluster's state
+/// Create and upgrade a cluster; back up and restore its state
 #[derive(Debug, Args)]
 pub struct ClusterCommand {
     #[command(subcommand)]
@@ -25,6 +26,8 @@ pub struct ClusterCommand {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    Create(join::CreateFlags),
+    Upgrade(upgrade::UpgradeFlags),
     /// Write the cluster's state to an encrypted file or to a backup target; the cluster keeps running
     ///
     /// The state is everything that managers store: services, networks, secrets, the root key, join tokens, the unlock
@@ -89,6 +92,8 @@ struct RestoreArgs {
 
 pub async fn run(command: ClusterCommand, client: impl FnOnce() -> anyhow::Result<Client>) -> anyhow::Result<()> {
     match command.action {
+        Action::Create(flags) => join::create(flags).await?,
+        Action::Upgrade(flags) => upgrade::run(flags, client).await?,
         Action::Backup { file: Some(file), passphrase_file, .. } => {
             let state = client()?.call(Method::GET, "/skep/cluster/backup", None).await?;
             let passphrase = passphrase_file.as_deref().map(first_line).transpose()?;

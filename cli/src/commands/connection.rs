@@ -14,11 +14,13 @@ mod context;
 use context::DockerContext;
 
 const DEFAULT_SOCKET: &str = "/run/skep/docker.sock";
+/// Exists also while a server's daemon does not run.
+const DEFAULT_ROOT: &str = "/var/lib/skep";
 
 /// Flags that choose the daemon.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Connection {
-    /// Daemon to connect to, unix:///PATH or tcp://HOST:PORT [default: DOCKER_HOST, else unix:///run/skep/docker.sock]
+    /// Daemon to connect to, unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST [default: DOCKER_HOST, else unix:///run/skep/docker.sock]
     #[arg(short = 'H', long = "host", global = true)]
     host: Option<String>,
     /// Context of the docker CLI that names the daemon [default: DOCKER_CONTEXT]
@@ -55,7 +57,7 @@ fn docker_directory() -> PathBuf {
 
 impl Connection {
     /// A client for the chosen daemon. As with the docker CLI, a flag comes before `DOCKER_HOST`, and that before
-    /// `DOCKER_CONTEXT`.
+    /// `DOCKER_CONTEXT`. The choice of `docker context use` counts only on a machine that has no daemon.
     ///
     /// # Errors
     /// When the address, the context or a certificate cannot be used.
@@ -63,6 +65,8 @@ impl Connection {
         // Not with `env` on the flags: usage lines would then show them as if they had been given.
         let host = self.host.clone().or_else(|| variable("DOCKER_HOST").filter(|_| self.context.is_none()));
         let context = self.context.clone().or_else(|| variable("DOCKER_CONTEXT").filter(|_| host.is_none()));
+        let is_client = host.is_none() && !Path::new(DEFAULT_SOCKET).exists() && !Path::new(DEFAULT_ROOT).exists();
+        let context = context.or_else(|| is_client.then(|| context::current(&docker_directory())).flatten());
         // The docker CLI's name for the daemon without a context.
         let (host, tls) = match context.filter(|name| name != "default") {
             Some(name) => {
@@ -81,7 +85,8 @@ impl Connection {
                 let tls = tls.map(|files| client_config(&files)).transpose()?.map(Arc::new);
                 Ok(Client::of(Endpoint::tcp(&host, tls)?))
             }
-            _ => bail!("{host}: skep's client supports unix:///PATH and tcp://HOST:PORT; the docker CLI supports more"),
+            Some(("ssh", _)) => Ok(Client::of(Endpoint::ssh(&host, "skep")?)),
+            _ => bail!("{host} is not a daemon's address: write unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST"),
         }
     }
 

@@ -74,8 +74,8 @@ To try it out on this machine:
   skep apply -f compose.yaml   run a Compose file or a Kubernetes manifest
   skep lab down                remove it all
 
-On servers `skep daemon` runs on each; `skep swarm init` makes the first a manager, `skep swarm join` adds the others. The
-docker CLI works with the same socket: export DOCKER_HOST=unix:///run/skep/docker.sock";
+On servers: `skep cluster create root@a root@b root@c` installs skep by SSH and forms a cluster. The docker CLI works
+with the same socket: export DOCKER_HOST=ssh://root@a, or unix:///run/skep/docker.sock on a server";
 
 /// The command line, with a help text that lists the commands in groups.
 pub fn command() -> Command {

@@ -35,6 +35,7 @@ mod network;
 mod node;
 mod notify;
 mod registry;
+mod servers;
 mod service;
 mod stack;
 mod swarm;
@@ -93,6 +94,8 @@ enum Command {
     Version(system::FormatFlags),
     /// Show the state of the daemon and its node
     Info(system::FormatFlags),
+    #[command(hide = true, subcommand)]
+    System(system::SystemCommand),
     Doctor(doctor::DoctorFlags),
     Dashboard(dashboard::DashboardFlags),
     Token(token::TokenCommand),
@@ -123,7 +126,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Apply(command) => block_on(apply::run(command, &client()?))?,
         Command::Swarm(command) => block_on(swarm::run(command, &client()?))?,
         Command::Node(command) => block_on(node::run(command, &client()?))?,
-        Command::Service(command) => block_on(service::run(command, &client()?))?,
+        Command::Service(command) => return block_on(service::run(command, &client()?)),
         Command::Stack(command) => block_on(stack::run(command, &client()?))?,
         Command::Network(command) => block_on(network::run(command, &client()?))?,
         Command::Route(command) => block_on(gateway::run_route(command, &client()?))?,
@@ -152,6 +155,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Notify(command) => block_on(notify::run(command, &client()?))?,
         Command::Token(command) => block_on(token::run(command, &client()?))?,
         Command::Version(flags) => block_on(system::version(flags, &client()?))?,
+        Command::System(system::SystemCommand::DialStdio) => block_on(system::dial_stdio(&client()?))?,
         Command::Info(flags) => block_on(system::info(flags, &client()?))?,
     }
     Ok(ExitCode::SUCCESS)

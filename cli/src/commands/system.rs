@@ -1,11 +1,14 @@
-//! `skep version` and `skep info`.
+//! `skep version`, `skep info` and `skep system`.
 
-use clap::Args;
+use anyhow::{Context, bail};
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use skep_docker_json::types::swarm::SwarmInfo;
 use skep_docker_json::types::system::{SystemInfo, SystemVersion};
+use tokio::io::AsyncWriteExt;
+use tokio::net::UnixStream;
 
-use crate::client::{API_VERSION, Client};
+use crate::client::{API_VERSION, Client, Endpoint};
 use crate::output::format::Format;
 use crate::output::human::binary_size;
 
@@ -15,6 +18,26 @@ pub struct FormatFlags {
     /// json, or a text with fields
     #[arg(short, long)]
     format: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SystemCommand {
+    /// Connect standard input and output to the daemon's socket; clients run this for ssh://
+    DialStdio,
+}
+
+/// Ends when the daemon closes the connection.
+pub async fn dial_stdio(client: &Client) -> anyhow::Result<()> {
+    let Endpoint::Unix(path) = client.endpoint() else { bail!("dial-stdio needs a Unix socket") };
+    let stream = UnixStream::connect(path).await.with_context(|| {
+        format!("connecting to {}: does the daemon run, and is this user in the group skep?", path.display())
+    })?;
+    let (mut from_daemon, mut to_daemon) = stream.into_split();
+    // The daemon may answer without reading all of a request.
+    tokio::spawn(async move { tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await });
+    let mut output = tokio::io::stdout();
+    tokio::io::copy(&mut from_daemon, &mut output).await?;
+    Ok(output.flush().await?)
 }
 
 pub async fn version(flags: FormatFlags, client: &Client) -> anyhow::Result<()> {

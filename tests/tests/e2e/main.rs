@@ -60,6 +60,7 @@ mod markdown;
 mod migrate;
 mod moves;
 mod names;
+mod one_off;
 mod pins;
 mod placement;
 mod privileges;

@@ -15,6 +15,12 @@ pub struct DockerContext {
     pub tls: Option<ClientFiles>,
 }
 
+/// The name that `docker context use` has stored.
+pub fn current(config: &Path) -> Option<String> {
+    let settings: Value = serde_json::from_slice(&std::fs::read(config.join("config.json")).ok()?).ok()?;
+    settings["currentContext"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
+}
+
 /// # Errors
 /// When the context does not exist, or its file cannot be read.
 pub fn read(config: &Path, name: &str) -> anyhow::Result<DockerContext> {

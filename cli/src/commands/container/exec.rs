@@ -14,8 +14,17 @@ use crate::terminal::session::{End, Session};
 
 /// Run another command in a running container
 #[derive(Debug, Args)]
-#[allow(clippy::struct_excessive_bools, reason = "Docker's flags")]
 pub struct ExecFlags {
+    #[command(flatten)]
+    process: ProcessFlags,
+    /// The container, and the command
+    #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["CONTAINER", "COMMAND"])]
+    container_and_command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "Docker's flags")]
+pub struct ProcessFlags {
     /// Run the command in the background
     #[arg(short, long)]
     detach: bool,
@@ -43,14 +52,20 @@ pub struct ExecFlags {
     /// Working directory
     #[arg(short, long)]
     workdir: Option<String>,
-    /// The container, and the command
-    #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["CONTAINER", "COMMAND"])]
-    container_and_command: Vec<String>,
+}
+
+pub async fn run(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
+    let [container, command @ ..] = flags.container_and_command.as_slice() else { bail!("a container is required") };
+    execute(flags.process, container, command, client).await
 }
 
 /// The exit code is the command's.
-pub async fn run(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
-    let [container, command @ ..] = flags.container_and_command.as_slice() else { bail!("a container is required") };
+pub async fn execute(
+    flags: ProcessFlags,
+    container: &str,
+    command: &[String],
+    client: &Client,
+) -> anyhow::Result<ExitCode> {
     let stdin = flags.interactive && !flags.detach;
     ensure!(!(flags.tty && stdin) || terminal::is_input_a_terminal(), "the input device is not a TTY: -t needs one");
     let env = [text_lines(&flags.env_file)?, flags.env].concat();

@@ -1,11 +1,11 @@
 //! Docker's commands for containers, with and without the noun `container`: plain containers of this node, and those of
 //! tasks on any node.
 
-mod attach;
+pub mod attach;
 mod changes;
 mod copy;
 mod copy_plan;
-mod exec;
+pub mod exec;
 mod flags;
 mod isolation;
 mod lifecycle;

@@ -27,6 +27,7 @@ pub struct NodeCommand {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    Add(super::servers::join::AddFlags),
     /// List nodes
     #[command(alias = "list")]
     Ls {
@@ -123,6 +124,7 @@ enum Action {
 
 pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
+        Action::Add(flags) => super::servers::join::add(flags, client).await?,
         Action::Ls { filter, format, quiet } => list(client, &filter, format.as_deref(), quiet).await?,
         Action::Inspect { nodes } => {
             let mut found: Vec<Value> = Vec::new();

@@ -5,6 +5,7 @@ pub mod health;
 mod lists;
 mod logs;
 pub mod mount;
+mod one_off;
 pub mod outcome;
 mod pretty;
 mod progress;
@@ -15,6 +16,7 @@ mod routes;
 mod security;
 pub mod values;
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -109,6 +111,8 @@ enum Action {
         flags: TaskFlags,
     },
     Logs(logs::LogsFlags),
+    Exec(one_off::ExecFlags),
+    Run(one_off::RunFlags),
     /// Show services in full, as JSON
     Inspect {
         /// json, or a text with fields such as {{.Spec.Name}}
@@ -130,8 +134,10 @@ enum Action {
     },
 }
 
-pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<()> {
+pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<ExitCode> {
     match command.action {
+        Action::Exec(flags) => return one_off::exec(flags, client).await,
+        Action::Run(flags) => return one_off::run(flags, client).await,
         Action::Create(flags) => {
             let mut spec = flags.spec()?;
             flags.files.apply(spec.task_template.container_spec.get_or_insert_default(), client).await?;
@@ -165,7 +171,7 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<()>
         Action::Logs(flags) => logs::run(flags, client).await?,
         Action::Rm { services } => remove_each(client, "/services", &services).await?,
     }
-    Ok(())
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn rebalance(client: &Client, mut services: Vec<String>, all: bool, detach: bool) -> anyhow::Result<()> {

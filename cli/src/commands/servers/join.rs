@@ -1,0 +1,199 @@
+//! `skep cluster create` and `skep node add`.
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use serde_json::json;
+use skep_daemon::config::CLUSTER_PORT;
+use skep_docker_json::types::swarm::{Node, Swarm};
+use skep_docker_json::types::system::SystemInfo;
+
+use super::programs::Sources;
+use super::server::Server;
+use super::{Flags, SSH_LABEL, inspect, on_all, wait_until};
+use crate::client::Client;
+use crate::client::ssh::Destination;
+use crate::output::table::Table;
+
+const WIREGUARD: &str = "51820/udp";
+
+/// Install skep on servers by SSH, and form a cluster of them
+///
+/// Checks all servers first, and shows its plan. It can be run again after an interruption.
+#[derive(Debug, Args)]
+pub struct CreateFlags {
+    /// How many of the first servers become managers [default: 3 of three or more, else 1]
+    #[arg(long)]
+    managers: Option<usize>,
+    #[command(flatten)]
+    join: JoinFlags,
+}
+
+/// Install skep on servers by SSH, and add them to the cluster
+#[derive(Debug, Args)]
+pub struct AddFlags {
+    /// Add them as managers
+    #[arg(long)]
+    manager: bool,
+    #[command(flatten)]
+    join: JoinFlags,
+}
+
+#[derive(Debug, Args)]
+struct JoinFlags {
+    /// Destinations for ssh, [USER@]HOST[:PORT]; the user is root, or needs no password for sudo
+    #[arg(required = true)]
+    servers: Vec<Destination>,
+    /// Interface over which nodes reach each other, such as eth1 [default: the address that ssh connects to]
+    #[arg(long)]
+    interface: Option<String>,
+    /// Port on which managers listen for nodes
+    #[arg(long, default_value_t = CLUSTER_PORT)]
+    port: u16,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+pub async fn create(CreateFlags { managers, join }: CreateFlags) -> anyhow::Result<()> {
+    let count = join.servers.len();
+    let managers = managers.unwrap_or(if count >= 3 { 3 } else { 1 });
+    ensure!((1..=count).contains(&managers), "--managers is a number from 1 to {count}");
+    if join.run(None, managers).await? {
+        println!("\nThe cluster is ready. To use it from here: export DOCKER_HOST=ssh://{}", join.servers[0]);
+    }
+    Ok(())
+}
+
+pub async fn add(AddFlags { manager, join }: AddFlags, client: &Client) -> anyhow::Result<()> {
+    join.run(Some(client.clone()), if manager { join.servers.len() } else { 0 }).await.map(drop)
+}
+
+impl JoinFlags {
+    /// Without a `cluster`, the first server begins one. Returns false for a dry run.
+    async fn run(&self, cluster: Option<Client>, managers: usize) -> anyhow::Result<bool> {
+        let sources = Sources::read(&self.flags.programs)?;
+        let servers = inspect(&self.servers, &sources, |server| self.obstacles(server)).await?;
+        let founder = servers.first().filter(|first| cluster.is_none() && first.node().is_none());
+        let cluster = cluster.unwrap_or_else(|| servers[0].client());
+        let members: Vec<Node> = if founder.is_none() { cluster.get("/nodes").await? } else { Vec::new() };
+        for server in &servers {
+            check_membership(server, &members)
+                .with_context(|| format!("nothing was changed: {}", server.destination))?;
+        }
+        // Members keep their programs: replacing those is an upgrade.
+        let installs = |server: &Server| server.node().is_none() && !server.is_current(&sources);
+        let is_manager = |server: &Server| self.servers[..managers].contains(&server.destination);
+        let mut plan = Table::new(&["SERVER", "NAME", "ARCHITECTURE", "ROLE", "STEPS"]);
+        for server in &servers {
+            let (firewall, is_new) = (server.facts.get("firewall"), server.node().is_none());
+            let steps = [
+                installs(server).then(|| "install skep".to_owned()),
+                (is_new && !firewall.is_empty()).then(|| format!("open {} in {firewall}", self.ports().join(" and "))),
+                Some(if is_new { format!("join as {}", self.advertised(server)) } else { "none".to_owned() }),
+            ];
+            let member = members.iter().find(|node| Some(&node.id) == server.node().as_ref());
+            let role = member.map_or(if is_manager(server) { "manager" } else { "worker" }, |node| &node.spec.role);
+            let [name, machine, role] = [server.hostname(), server.facts.get("machine"), role].map(str::to_owned);
+            let steps = Vec::from_iter(steps.into_iter().flatten()).join(", ");
+            plan.row([server.destination.to_string(), name, machine, role, steps]);
+        }
+        if !self.flags.approve(&plan)? {
+            return Ok(false);
+        }
+        let installing = || servers.iter().filter(|server| installs(server));
+        on_all(installing(), async |server| server.send(&sources).await).await?;
+        on_all(installing(), async |server| server.activate().await).await?;
+        let ports = self.ports();
+        let ports = ports.each_ref().map(String::as_str);
+        on_all(servers.iter().filter(|server| server.node().is_none()), async |one| one.open_ports(&ports).await)
+            .await?;
+        // Raft adds one manager at a time.
+        for server in servers.iter().filter(|server| is_manager(server)) {
+            let begins = founder.is_some_and(|founder| founder.destination == server.destination);
+            on_all([server], async |server| self.enter(server, &cluster, true, begins).await).await?;
+        }
+        let workers = servers.iter().filter(|server| !is_manager(server));
+        on_all(workers, async |server| self.enter(server, &cluster, false, false).await).await?;
+        Ok(true)
+    }
+
+    /// Workers get the managers' port too, for their promotion.
+    fn ports(&self) -> [String; 2] {
+        [format!("{}/tcp", self.port), WIREGUARD.to_owned()]
+    }
+
+    fn advertised(&self, server: &Server) -> String {
+        self.interface.clone().or_else(|| server.address().map(|address| address.to_string())).unwrap_or_default()
+    }
+
+    fn obstacles(&self, server: &Server) -> Vec<String> {
+        let is_new = server.node().is_none();
+        let is_silent = !server.facts.get("installed").is_empty()
+            && server.facts.get("process") != "0"
+            && server.facts.swarm().is_none();
+        let checks = [
+            (is_silent, "its daemon does not answer: see systemctl status skep".to_owned()),
+            (
+                is_new && self.advertised(server).is_empty(),
+                "ssh reaches it through a tunnel: name an --interface".to_owned(),
+            ),
+            (
+                is_new && server.listens_on(self.port),
+                format!("port {} is in use, perhaps by Swarm: choose a --port", self.port),
+            ),
+        ];
+        checks.into_iter().filter(|(fails, _)| *fails).map(|(_, text)| text).collect()
+    }
+
+    /// Makes the server a node if it is none, and waits until it is ready.
+    async fn enter(&self, server: &Server, cluster: &Client, is_manager: bool, begins: bool) -> anyhow::Result<()> {
+        let client = server.client();
+        let id = async || anyhow::Ok(client.get::<SystemInfo>("/info").await?.swarm.node_id);
+        let any = if server.address().is_some_and(|address| address.is_ipv6()) { "[::]" } else { "0.0.0.0" };
+        let mut request =
+            json!({"ListenAddr": format!("{any}:{}", self.port), "AdvertiseAddr": self.advertised(server)});
+        // A daemon that was stopped during the check may turn out to be in a cluster.
+        match (id().await?.is_empty(), begins) {
+            (false, _) => {}
+            (true, true) => drop(client.post("/swarm/init", &request).await?),
+            (true, false) => {
+                server.report("joining");
+                let tokens = cluster.get::<Swarm>("/swarm").await?.join_tokens.context("the join tokens are hidden")?;
+                let managers =
+                    cluster.get::<Vec<Node>>("/nodes").await?.into_iter().filter_map(|node| node.manager_status);
+                let reachable = managers.filter(|manager| manager.reachability == "reachable");
+                request["RemoteAddrs"] = reachable.map(|manager| manager.addr).collect();
+                request["JoinToken"] = json!(if is_manager { tokens.manager } else { tokens.worker });
+                client.post("/swarm/join", &request).await?;
+            }
+        }
+        let path = format!("/nodes/{}", id().await?);
+        wait_until(async || {
+            let mut node: Node = cluster.get_for_update(&path).await?;
+            ensure!(node.status.state == "ready", "its node is {}: {}", node.status.state, node.status.message);
+            let votes = node.manager_status.is_some_and(|manager| manager.reachability == "reachable");
+            ensure!(votes || node.spec.role != "manager", "the other managers do not reach it");
+            let destination = server.destination.to_string();
+            if node.spec.labels.insert(SSH_LABEL.to_owned(), destination.clone()) != Some(destination) {
+                cluster.post(&format!("{path}/update?version={}", node.meta.version.index), &node.spec).await?;
+            }
+            Ok(())
+        })
+        .await?;
+        server.report("ready");
+        Ok(())
+    }
+}
+
+fn check_membership(server: &Server, members: &[Node]) -> anyhow::Result<()> {
+    match server.node() {
+        Some(id) => {
+            ensure!(members.iter().any(|node| node.id == id), "it is in another cluster: run skep swarm leave there")
+        }
+        None => {
+            let name = server.hostname();
+            let is_taken = members.iter().any(|node| node.description.hostname == name && node.status.state == "ready");
+            ensure!(!is_taken, "a node has its host name {name}: change that with hostnamectl");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! One server: what it has, and the steps that change it (`server.sh`).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::{Context, ensure};
+use skep_docker_json::types::swarm::SwarmInfo;
+use skep_docker_json::types::system::SystemInfo;
+use skep_proto::text::printable;
+use tokio::io::AsyncWriteExt;
+
+use super::programs::{NAMES, Sources};
+use crate::client::ssh::{Destination, Remote};
+use crate::client::{Client, Endpoint, parse};
+
+const SCRIPT: &str = include_str!("server.sh");
+const UNIT: &str = include_str!("../../../../deploy/systemd/skep.service");
+/// Runs its arguments as root. sudo drops the environment.
+const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n env "SSH_CONNECTION=$SSH_CONNECTION" "$@"; exec "$@""#;
+/// For the programs and the cluster's state.
+const LEAST_FREE_KIB: u64 = 1 << 20;
+/// Certificates are not valid before their time.
+const MAX_CLOCK_OFFSET: i64 = 120;
+
+pub struct Server {
+    pub destination: Destination,
+    pub facts: Facts,
+    /// Seconds that its clock is ahead of this machine's.
+    clock_offset: i64,
+}
+
+/// The lines that a step has printed.
+pub struct Facts(BTreeMap<String, String>);
+
+impl Facts {
+    fn read(text: &str) -> Self {
+        let pairs = text.lines().filter_map(|line| line.split_once('='));
+        Self(pairs.map(|(key, value)| (key.to_owned(), printable(value.trim()).to_string())).collect())
+    }
+
+    pub fn get(&self, key: &str) -> &str {
+        self.0.get(key).map_or("", String::as_str)
+    }
+
+    /// `None` while no daemon answers.
+    pub fn swarm(&self) -> Option<SwarmInfo> {
+        parse::<SystemInfo>(self.get("info").as_bytes()).ok().map(|info| info.swarm)
+    }
+}
+
+impl Server {
+    pub async fn inspect(destination: &Destination) -> anyhow::Result<Self> {
+        let before = jiff::Timestamp::now().as_second();
+        let facts = Facts::read(&run(destination, &["inspect"], &[]).await?);
+        let time: i64 = facts.get("time").parse().context("its shell does not run commands")?;
+        let clock_offset = time - time.clamp(before, jiff::Timestamp::now().as_second().max(before));
+        Ok(Self { destination: destination.clone(), facts, clock_offset })
+    }
+
+    pub fn hostname(&self) -> &str {
+        self.facts.get("hostname")
+    }
+
+    /// The id of its node, if it is in a cluster.
+    pub fn node(&self) -> Option<String> {
+        self.facts.swarm().map(|swarm| swarm.node_id).filter(|id| !id.is_empty())
+    }
+
+    /// The address at which it got the connection of ssh, unless that came through a tunnel.
+    pub fn address(&self) -> Option<IpAddr> {
+        self.facts.get("connection").split(' ').nth(2)?.parse().ok().filter(|address: &IpAddr| !address.is_loopback())
+    }
+
+    pub fn listens_on(&self, port: u16) -> bool {
+        self.facts.get("listening").split(' ').any(|socket| socket.ends_with(&format!(":{port:04X}")))
+    }
+
+    /// Why skep cannot run there.
+    pub fn obstacles(&self, sources: &Sources) -> Vec<String> {
+        let fact = |key| self.facts.get(key);
+        if fact("system") != "Linux" {
+            return vec![format!("it runs {}, and skep needs Linux", fact("system"))];
+        }
+        let is_full = fact("free").parse().is_ok_and(|free: u64| free < LEAST_FREE_KIB);
+        let checks = [
+            (fact("systemd").is_empty(), "it has no systemd: install skep by hand (docs/install.md)".to_owned()),
+            (fact("libc").is_empty(), "it has no glibc".to_owned()),
+            (!fact("missing").is_empty(), format!("its kernel lacks the modules {}", fact("missing"))),
+            (is_full, "it has less than 1 GiB free in /var/lib".to_owned()),
+            (
+                self.clock_offset.abs() > MAX_CLOCK_OFFSET,
+                format!("its clock differs by {} s from this machine's: timedatectl set-ntp true", self.clock_offset),
+            ),
+        ];
+        let failed = checks.into_iter().filter(|(fails, _)| *fails).map(|(_, text)| text);
+        failed.chain(sources.of(fact("machine")).err().map(|error| error.to_string())).collect()
+    }
+
+    /// Whether its daemon runs the programs.
+    pub fn is_current(&self, sources: &Sources) -> bool {
+        let programs = sources.of(self.facts.get("machine"));
+        programs.is_ok_and(|[skep, shim]| self.facts.get("programs") == format!("{} {}", skep.sum, shim.sum))
+    }
+
+    /// Copies the programs there without using them yet. Fails if they do not run there.
+    pub async fn send(&self, sources: &Sources) -> anyhow::Result<()> {
+        self.report("copying the programs");
+        for (name, program) in NAMES.iter().zip(sources.of(self.facts.get("machine"))?) {
+            run(&self.destination, &["receive", name, &program.sum], &program.bytes).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the daemon with the programs that were sent, and returns when its socket answers.
+    pub async fn activate(&self) -> anyhow::Result<()> {
+        self.report("starting the daemon");
+        run(&self.destination, &["activate"], UNIT.as_bytes()).await.map(drop)
+    }
+
+    pub async fn open_ports(&self, ports: &[&str]) -> anyhow::Result<()> {
+        run(&self.destination, &[&["open_ports"], ports].concat(), &[]).await.map(drop)
+    }
+
+    /// The present facts about its daemon.
+    pub async fn status(&self) -> anyhow::Result<Facts> {
+        Ok(Facts::read(&run(&self.destination, &["status"], &[]).await?))
+    }
+
+    /// Secrets such as join tokens travel in requests, and so are in no list of processes.
+    pub fn client(&self) -> Client {
+        Client::of(Endpoint::Ssh(step(&self.destination, &["skep", "system", "dial-stdio"])))
+    }
+
+    pub fn report(&self, progress: &str) {
+        eprintln!("{}: {progress}", self.destination);
+    }
+}
+
+fn step(destination: &Destination, words: &[&str]) -> Remote {
+    let all = ["sh", "-c", AS_ROOT, "sh", "sh", "-c", SCRIPT, "skep"].iter().chain(words);
+    Remote { destination: destination.clone(), words: all.map(|word| (*word).to_owned()).collect() }
+}
+
+/// Runs a step, and returns its output.
+pub async fn run(destination: &Destination, words: &[&str], input: &[u8]) -> anyhow::Result<String> {
+    let mut ssh = step(destination, words).spawn()?;
+    let mut pipe = ssh.stdin.take().context("ssh has no pipes")?;
+    // A step that ends early says why.
+    let (_, output) = tokio::join!(async move { pipe.write_all(input).await }, ssh.wait_with_output());
+    let output = output.context("running ssh")?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    let advice =
+        if said.contains("sudo") { " (log in as root, or as a user whose sudo needs no password)" } else { "" };
+    ensure!(output.status.success(), "{}{advice}", if said.is_empty() { "the connection ended" } else { said.trim() });
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}

@@ -1,0 +1,130 @@
+//! `skep cluster upgrade`. It reads the cluster through commands that every release has.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use skep_docker_json::types::swarm::Node;
+
+use super::programs::Sources;
+use super::server::{self, Server};
+use super::{Flags, SSH_LABEL, inspect, on_all, wait_until};
+use crate::client::ssh::Destination;
+use crate::client::{Client, Endpoint, parse};
+use crate::output::table::Table;
+
+/// Longer than managers take to notice a silent node, so that `ready` is about the new daemon.
+const SETTLE: Duration = Duration::from_secs(10);
+
+/// Upgrade all nodes by SSH, one after the other and the managers last; containers keep running
+///
+/// Stops at the first node that does not come back well. It can be run again after an interruption.
+#[derive(Debug, Args)]
+pub struct UpgradeFlags {
+    /// Destinations for ssh of all nodes [default: their labels skep.ssh, else root@ADDRESS]
+    servers: Vec<Destination>,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+pub async fn run(command: UpgradeFlags, client: impl FnOnce() -> anyhow::Result<Client>) -> anyhow::Result<()> {
+    let UpgradeFlags { servers, flags } = command;
+    let sources = Sources::read(&flags.programs)?;
+    let destinations = if servers.is_empty() { destinations(&client()?).await? } else { servers };
+    let is_outside =
+        |server: &Server| server.node().is_none().then(|| "its daemon does not run, or is in no cluster".to_owned());
+    let servers = inspect(&destinations, &sources, |server| is_outside(server).into_iter().collect()).await?;
+    let is_manager = |server: &&Server| server.facts.swarm().is_some_and(|swarm| swarm.control_available);
+    let manager = &servers.iter().find(is_manager).context("none of the servers is a manager")?.destination;
+    let nodes = nodes(manager).await?;
+    all_are_well(&nodes).context("nothing was changed")?;
+    let mut order = Vec::new();
+    for node in &nodes {
+        let server = servers.iter().find(|server| server.node().as_ref() == Some(&node.id));
+        order.push((
+            node,
+            server.with_context(|| format!("none of the servers is the node {}", node.description.hostname))?,
+        ));
+    }
+    ensure!(order.len() == servers.len(), "some of the servers are in another cluster");
+    order.sort_by_key(|(node, _)| {
+        (node.manager_status.as_ref().map(|manager| manager.leader), &node.description.hostname)
+    });
+    let mut plan = Table::new(&["SERVER", "NAME", "ROLE", "INSTALLED", "STEPS"]);
+    for (node, server) in &order {
+        let steps = if server.is_current(&sources) { "none" } else { "replace the programs, restart the daemon" };
+        let [name, role, installed, steps] =
+            [server.hostname(), &node.spec.role, server.facts.get("installed"), steps].map(str::to_owned);
+        plan.row([server.destination.to_string(), name, role, installed, steps]);
+    }
+    if !flags.approve(&plan)? {
+        return Ok(());
+    }
+    let due = || order.iter().map(|(_, server)| *server).filter(|server| !server.is_current(&sources));
+    on_all(due(), async |server| server.send(&sources).await).await?;
+    for server in due() {
+        let stopped = || format!("the upgrade has stopped at {}; later nodes are unchanged", server.destination);
+        upgrade(server, manager).await.with_context(stopped)?;
+    }
+    println!("\nAll nodes run the new programs.");
+    Ok(())
+}
+
+async fn upgrade(server: &Server, manager: &Destination) -> anyhow::Result<()> {
+    let before = running_tasks(manager).await?;
+    server.activate().await?;
+    let process = server.status().await?.get("process").to_owned();
+    tokio::time::sleep(SETTLE).await;
+    wait_until(async || {
+        let status = server.status().await?;
+        ensure!(status.get("process") == process, "the new daemon has ended: see journalctl -u skep");
+        let swarm = status.swarm().context("the new daemon does not answer")?;
+        ensure!(swarm.local_node_state == "active", "the node is {} {}", swarm.local_node_state, swarm.error);
+        all_are_well(&nodes(manager).await?)?;
+        for (service, (running, wanted)) in running_tasks(manager).await? {
+            let needed = before.get(&service).map_or(0, |(running, _)| wanted.min(*running));
+            ensure!(running >= needed, "{service} has {running} running tasks, and had {needed}");
+        }
+        Ok(())
+    })
+    .await?;
+    server.report("upgraded");
+    Ok(())
+}
+
+fn all_are_well(nodes: &[Node]) -> anyhow::Result<()> {
+    for node in nodes {
+        let name = &node.description.hostname;
+        ensure!(node.status.state == "ready", "the node {name} is {}: repair or remove it", node.status.state);
+        let votes = node.manager_status.as_ref().is_none_or(|manager| manager.reachability == "reachable");
+        ensure!(votes, "the manager {name} is unreachable");
+    }
+    Ok(())
+}
+
+async fn destinations(client: &Client) -> anyhow::Result<Vec<Destination>> {
+    let nodes = match client.endpoint() {
+        Endpoint::Ssh(remote) => nodes(&remote.destination).await?,
+        Endpoint::Unix(_) | Endpoint::Tcp { .. } => client.get("/nodes").await?,
+    };
+    let of =
+        |node: &Node| node.spec.labels.get(SSH_LABEL).cloned().unwrap_or_else(|| format!("root@{}", node.status.addr));
+    nodes.iter().map(|node| of(node).parse()).collect()
+}
+
+async fn nodes(manager: &Destination) -> anyhow::Result<Vec<Node>> {
+    let ids = server::run(manager, &["skep", "node", "ls", "-q"], &[]).await?;
+    let words = Vec::from_iter(["skep", "node", "inspect"].into_iter().chain(ids.split_whitespace()));
+    parse(server::run(manager, &words, &[]).await?.as_bytes())
+}
+
+/// Running and wanted tasks of all services but jobs.
+async fn running_tasks(manager: &Destination) -> anyhow::Result<BTreeMap<String, (u64, u64)>> {
+    let listed = server::run(manager, &["skep", "service", "ls", "--format", "{{.Name}} {{.Replicas}}"], &[]).await?;
+    let read = |line: &str| {
+        let mut words = line.split([' ', '/']);
+        Some((words.next()?.to_owned(), (words.next()?.parse().ok()?, words.next()?.parse().ok()?)))
+    };
+    Ok(listed.lines().filter(|line| !line.contains("completed")).filter_map(read).collect())
+}

@@ -1,0 +1,44 @@
+//! Commands in a service's tasks and beside them, and the command that clients run for `ssh://`.
+
+use std::io::{Read, Write};
+use std::process::Stdio;
+
+use skep_tests::{Lab, images};
+
+#[test]
+#[ignore = "needs root"]
+fn commands_run_in_a_task_or_in_a_new_one_like_it() {
+    let lab = Lab::up(1, 1, &[]);
+    images::load_busybox(&lab);
+    lab.docker_with_input("m1", "secret create key -", "opens").expect("the secret is created");
+    lab.docker("m1", "network create -d overlay back").expect("the network is created");
+    lab.docker("m1", "service create -d --name db --network back skep/whoami").expect("db is created");
+    let web = "service create -d --name web --network name=back,alias=site --secret key -p 8080:80 --replicas 2 \
+        --constraint node.hostname==w1 -e SLOT={{.Task.Slot}} -e MODE=serve --stop-grace-period 0s busybox:test sleep 600";
+    lab.docker("m1", web).expect("web is created");
+    lab.wait_for_running("m1", "web", 2);
+    lab.wait_for_running("m1", "db", 1);
+    let run = |start: &str, script: &str| {
+        let words = Vec::from_iter(start.split(' ').chain(["sh", "-c", script]));
+        let output = lab.skep_command("m1", words.as_slice()).output().expect("skep runs");
+        let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        (output.status.code(), out, err)
+    };
+    assert_eq!(run("service exec web", "echo $SLOT"), (Some(0), "1\n".into(), String::new()));
+    assert_eq!(run("service exec --slot 2 web", "echo $SLOT; exit 3"), (Some(3), "2\n".into(), String::new()));
+    assert!(run("service exec --node m1 web", "true").2.contains("no such task runs"));
+
+    let script = "cat /run/secrets/key; echo \" $MODE\"; wget -qO /dev/null db && nslookup -type=a site | grep -c ^Name; echo bad >&2; exit 7";
+    assert_eq!(run("service run -e MODE=migrate web", script), (Some(7), "opens migrate\n1\n".into(), "bad\n".into()));
+    assert_eq!(run("service run web", "true"), (Some(0), String::new(), String::new()));
+    assert!(run("service run --entrypoint /none web", "true").2.contains("/none"));
+    assert_eq!(lab.docker("m1", "service ls --format {{.Name}}").expect("they are listed"), "db\nweb\n");
+
+    let mut dial = lab.skep_command("m1", "system dial-stdio");
+    let mut dial = dial.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("skep runs");
+    let mut input = dial.stdin.take().expect("it is a pipe");
+    input.write_all(b"GET /_ping HTTP/1.0\r\n\r\n").expect("it reads");
+    let mut answer = String::new();
+    dial.stdout.take().expect("it is a pipe").read_to_string(&mut answer).expect("it answers");
+    assert!(answer.ends_with("\r\n\r\nOK") && dial.wait().expect("it ends").success(), "{answer}");
+}
