@@ -28,6 +28,8 @@ use crate::protocol::{Answer, FORMAT, Output, PARAMS, Params, SOCKET, Started};
 use prost::Message;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
+use rustix::process::Uid;
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer};
 
 use self::client::{Client, MAX_UNSENT, Role};
 use self::create::{CONSOLE_SOCKET, ChildStreams};
@@ -163,11 +165,13 @@ impl Shim {
 
     fn try_create(&self, empty_mounts: Option<OwnedFd>) -> Result<Process, String> {
         let text = |e: io::Error| format!("preparing the container's streams: {e}");
+        let user = create::read_spec(&self.dir)?["process"]["user"]["uid"].as_u64();
+        let user = Uid::from_raw(user.and_then(|id| id.try_into().ok()).unwrap_or(0));
         let (mut init, streams, console) = if self.params.tty {
             let console = UnixListener::bind(CONSOLE_SOCKET).map_err(text)?;
             (Process::with_terminal(""), ChildStreams::Terminal, Some(console))
         } else {
-            let (init, ends) = Process::with_pipes("", self.params.open_stdin).map_err(text)?;
+            let (init, ends) = Process::with_pipes("", self.params.open_stdin, user).map_err(text)?;
             (init, ChildStreams::Pipes(ends), None)
         };
         let pid = match self.params.runtime.is_empty() {
@@ -179,6 +183,10 @@ impl Shim {
             let terminal = process::receive_terminal(&console).map_err(text)?;
             if self.params.rows > 0 && self.params.columns > 0 {
                 exec::set_size(&terminal, self.params.rows, self.params.columns).map_err(|e| text(e.into()))?;
+            }
+            if !user.is_root() {
+                let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+                process::give(&ioctl_tiocgptpeer(&terminal, flags).map_err(|e| text(e.into()))?, user).map_err(text)?;
             }
             init.set_terminal(terminal).map_err(text)?;
         }

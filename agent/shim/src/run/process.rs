@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, Uid, kill_process_group, pidfd_open, pidfd_send_signal};
 
 /// Limit on buffered input in bytes. Further input waits in the client's socket.
 pub const MAX_INPUT: usize = 64 * 1024;
@@ -43,9 +43,15 @@ pub struct Process {
 /// The process's ends of standard input, output and error.
 pub type ChildEnds = [OwnedFd; 3];
 
+/// Makes `user` the owner of a stream that the shim has created.
+pub fn give(stream: &OwnedFd, user: Uid) -> io::Result<()> {
+    if user.is_root() { Ok(()) } else { Ok(rustix::fs::fchown(stream, Some(user), None)?) }
+}
+
 impl Process {
-    /// Creates a process with pipes instead of a terminal. Without `stdin` it reads `/dev/null`.
-    pub fn with_pipes(exec: &str, stdin: bool) -> io::Result<(Self, ChildEnds)> {
+    /// Creates a process with pipes instead of a terminal. Without `stdin` it reads `/dev/null`. The pipes belong to its
+    /// `user`, who could not open `/dev/stdout` otherwise.
+    pub fn with_pipes(exec: &str, stdin: bool, user: Uid) -> io::Result<(Self, ChildEnds)> {
         let (in_read, in_write) = if stdin {
             let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
             rustix::io::ioctl_fionbio(&write, true)?;
@@ -57,6 +63,9 @@ impl Process {
         let (err_read, err_write) = pipe_with(PipeFlags::CLOEXEC)?;
         for end in [&out_read, &err_read] {
             rustix::io::ioctl_fionbio(end, true)?;
+        }
+        for end in [&out_write, &err_write].into_iter().chain(stdin.then_some(&in_read)) {
+            give(end, user)?;
         }
         let mut process = Self::with_terminal(exec);
         process.stdin = in_write;

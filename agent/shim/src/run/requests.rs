@@ -142,7 +142,8 @@ impl Shim {
         let (mut process, ends) = if exec.tty {
             (Process::with_terminal(&exec.id), None)
         } else {
-            let (process, ends) = Process::with_pipes(&exec.id, exec.stdin).map_err(text)?;
+            let (process, ends) =
+                Process::with_pipes(&exec.id, exec.stdin, rustix::process::Uid::from_raw(exec.uid)).map_err(text)?;
             (process, Some(ends))
         };
         process.kill_on_leave = exec.kill_on_leave;
