@@ -29,6 +29,8 @@ pub enum Error {
     WrongKey { repository: String },
     #[error("the backup target has no repository {repository}: check the name, and that a backup was made")]
     NoRepository { repository: String },
+    #[error("the backup target has lost its repository cluster: mount the target's disk, or add the target again")]
+    Emptied,
     #[error("repository {repository} has no backup {backup}: list its backups and choose one of them")]
     NoBackup { repository: String, backup: String },
     #[error(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skep_proto::model::backup::STATE_REPOSITORY;
 use skep_proto::model::repository::{Backup, Bucket, RepositoryKey, Retention};
 use skep_proto::model::{Labels, Timestamp};
 
@@ -109,6 +110,8 @@ pub(crate) fn run_watched(
         Job::Restore { .. } | Job::Verify { .. } if !session.exists => {
             Err(Error::NoRepository { repository: session.shown() })
         }
+        // Its existence shows that the target is the one that was added.
+        Job::Save(_) if !session.exists && repository.path == STATE_REPOSITORY => Err(Error::Emptied),
         Job::Save(request) => save::save(&session, request, progress).map(Outcome::Saved),
         Job::Restore { backup, into } => restore::restore(&session, backup, into, progress).map(Outcome::Restored),
         Job::List => Ok(Outcome::Listed(session.backups()?.into_iter().map(|(backup, _)| backup).collect())),

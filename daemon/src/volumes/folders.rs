@@ -1,10 +1,10 @@
 //! The backup targets on this node, as other nodes use them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use skep_proto::model::NodeId;
-use skep_proto::model::backup::ServedFolder;
+use skep_proto::model::backup::{STATE_REPOSITORY, ServedFolder};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
@@ -50,7 +50,24 @@ impl Folders {
     }
 }
 
+/// Refuses a folder that lacks the repository which adding the target has created. Backups would otherwise go to the disk
+/// below a mount point.
+///
+/// # Errors
+/// A text for the user.
+pub async fn check_present(root: &Path, repository: &str) -> Result<(), String> {
+    let mark = root.join(STATE_REPOSITORY).join("config");
+    match repository == STATE_REPOSITORY || tokio::fs::try_exists(&mark).await.unwrap_or(true) {
+        true => Ok(()),
+        false => Err(format!("{} is missing: mount the target's disk, or add the target again", mark.display())),
+    }
+}
+
 impl Access {
+    pub async fn check(&self) -> Result<(), Status> {
+        check_present(&self.root, &self.repository).await.map_err(Status::failed_precondition)
+    }
+
     pub fn serve(&self, pipe: &mut Pipe<Answer>) -> Result<(), Status> {
         let served = skep_backup::serve(&self.root, &|repository| repository == self.repository, pipe);
         served.map_err(|error| Status::unavailable(error.to_string()))

@@ -22,8 +22,9 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::{ReaderStream, StreamReader};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
+use super::folders::check_present;
 use super::pipe::QUEUE;
 use crate::node::now;
 use crate::peers::Peers;
@@ -44,6 +45,8 @@ pub enum JobError {
     Job(#[from] skep_backup::Error),
     #[error("cannot reach node {node}, which has the backup target: {reason}")]
     Unreachable { node: String, reason: String },
+    #[error("{0}")]
+    Missing(String),
     #[error("cannot use a folder in /run: {0}")]
     Scratch(#[from] std::io::Error),
     #[error("the backup worker has answered another question")]
@@ -72,6 +75,7 @@ impl Workers {
         let (storage, _relay) = match &access.place {
             Place::Bucket(bucket) => (Storage::S3(bucket.clone()), None),
             Place::Folder(folder) if Some(folder.node) == self.peers.own_id() => {
+                check_present(Path::new(&folder.path), &access.path).await.map_err(JobError::Missing)?;
                 (Storage::Folder(folder.path.clone().into()), None)
             }
             Place::Folder(folder) => {
@@ -100,7 +104,9 @@ impl Workers {
                 .expect("the queue is empty");
             match TransfersClient::new(self.peers.channel(peer)?).store(ReceiverStream::new(stream)).await {
                 Ok(answers) => return Ok((requests, answers.into_inner())),
-                Err(status) if began.elapsed() > PATIENCE => return Err(status.message().to_owned()),
+                Err(status) if began.elapsed() > PATIENCE || status.code() == Code::FailedPrecondition => {
+                    return Err(status.message().to_owned());
+                }
                 Err(_) => sleep(Duration::from_millis(100)).await,
             }
         }

@@ -64,6 +64,7 @@ impl Transfers for Service {
     async fn store(&self, request: Request<Streaming<PullRequest>>) -> Answers {
         let (PullRequest { volume, .. }, requests) = open(request).await?;
         let access = self.copies.folders.admit(&volume, self.caller).ok_or_else(no_order)?;
+        access.check().await?;
         Ok(answer(requests, PullResponse::default(), CancellationToken::new(), move |pipe, _| access.serve(pipe)))
     }
 }

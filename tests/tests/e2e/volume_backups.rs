@@ -64,6 +64,13 @@ fn backups_on_a_node_run_their_hooks_and_restic_reads_them() {
     counter.refused("volume backup data", "has no backup target");
     counter.refused("backup-target add wrong node://m1/proc/backups", "/proc/backups");
     let (folder, password) = add_target(&counter);
+    counter.refused(&format!("backup-target add near node://m1{}2", folder.display()), "is elsewhere");
+    let unmounted = folder.with_file_name("unmounted");
+    std::fs::rename(&folder, &unmounted).unwrap();
+    counter.refused("volume backup data", "mount the target's disk");
+    counter.refused("cluster backup --to near", "mount the target's disk");
+    assert!(!folder.exists());
+    std::fs::rename(unmounted, &folder).unwrap();
     let repository = |volume: &str| folder.join("volumes").join(volume).display().to_string();
     let hook = |label: &str| lab.docker("m1", &["service", "update", "-d", "--label-add", label, "count"]).unwrap();
     hook("skep.backup.after=busybox touch /v/after");

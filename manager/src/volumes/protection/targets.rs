@@ -115,10 +115,23 @@ pub fn describe(
         (Some(known), Some(given)) if given.as_str() != known.password.0 => {
             return Err(invalid("a target of that name has another recovery password: choose another name"));
         }
+        (Some(known), None) if !is_same_place(&known.place, &place) => {
+            return Err(invalid(
+                "a target of that name is elsewhere: choose another name, or give its recovery password to move it",
+            ));
+        }
         (Some(known), _) => known.password.clone(),
         (None, given) => Confidential(given.as_ref().unwrap_or(drawn).as_str().to_owned()),
     };
     Ok(BackupTarget { name: new.name.clone(), place, password })
+}
+
+fn is_same_place(a: &Place, b: &Place) -> bool {
+    match (a, b) {
+        (Place::Bucket(a), Place::Bucket(b)) => (&a.endpoint, &a.name, &a.prefix) == (&b.endpoint, &b.name, &b.prefix),
+        (Place::Folder(a), Place::Folder(b)) => (a.node, &a.path) == (b.node, &b.path),
+        (Place::Bucket(_), Place::Folder(_)) | (Place::Folder(_), Place::Bucket(_)) => false,
+    }
 }
 
 /// The cluster with that target, in place of one of the same name.
