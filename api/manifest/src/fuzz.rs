@@ -3,6 +3,8 @@
 use serde_json::Value;
 
 use crate::compose::interpolate::{Interpolation, Variables};
+use crate::kube::known::Known;
+use crate::kube::objects::read_with;
 use crate::plan::{How, Observed, Wanted, plan};
 use crate::problem::{Problems, SourceLocation};
 use crate::reader::{self, Input, NoDisk, Options};
@@ -21,7 +23,9 @@ pub fn file(bytes: &[u8]) {
 /// Reads a list of objects in JSON, as the planner of the Kubernetes API does.
 pub fn objects(bytes: &[u8]) {
     let Ok(objects) = serde_json::from_slice::<Vec<Value>>(bytes) else { return };
-    crate::kube::objects::read("demo", &objects.iter().collect::<Vec<_>>());
+    for subnet in [None, "10.42.0.0/15".parse().ok()] {
+        read_with("demo", &Vec::from_iter(&objects), Known { subnet, ..Known::default() });
+    }
 }
 
 /// Interpolates a value of a Compose file, and reads the same text as a `.env` file.

@@ -24,6 +24,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "compose", check: skep_manifest::fuzz::file, seeds: seeds::compose },
     Target { name: "interpolation", check: skep_manifest::fuzz::interpolation, seeds: seeds::interpolation },
     Target { name: "manifest", check: skep_manifest::fuzz::file, seeds: seeds::manifest },
+    Target { name: "objects", check: skep_manifest::fuzz::objects, seeds: seeds::objects },
     Target { name: "template", check: skep_proto::template::fuzz, seeds: seeds::template },
     Target { name: "protobuf", check: kubernetes::protobuf, seeds: seeds::protobuf },
     Target { name: "kubernetes-body", check: kubernetes::body, seeds: seeds::body },

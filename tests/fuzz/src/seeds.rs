@@ -38,6 +38,10 @@ pub fn manifest() -> Seeds {
     files("api/manifest/src/kube/testdata", ".yml")
 }
 
+pub fn objects() -> Seeds {
+    texts(&[include_str!("objects.json")])
+}
+
 pub fn interpolation() -> Seeds {
     texts(&["export A=1 # one\nB=\"${A:-${C-x}}\\n$$\n$A\"\nC='$A'\nD=${A:?none}${B:+$B$B}\nE: é\nF\n"])
 }
