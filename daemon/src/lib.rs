@@ -112,7 +112,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         author: None,
     };
     services.image_pins.0.set(backend.clone()).ok().context("the daemon has one backend")?;
-    let (notifying, membership) = (backend.clone(), backend.swarm.clone());
+    let (notifying, of_tokens) = (backend.clone(), backend.clone());
     let docker = docker::router(backend.clone(), host(commit));
     let dashboard = dashboard(backend.clone());
     let router = skep_dashboard::api(dashboard.clone())
@@ -148,8 +148,9 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         addresses.0.watch_addresses(addresses.1).await;
         Ok(())
     });
-    if let Some(listener) = api::open_dashboard(&config.api, membership).await? {
-        servers.spawn(docker::serve(listener, dashboard.tls_router(), stop.clone(), SHUTDOWN_GRACE));
+    if let Some(listener) = api::open_dashboard(&config.api, of_tokens.swarm.clone()).await? {
+        let router = docker::with_tokens(router.clone(), of_tokens, dashboard.tls_router());
+        servers.spawn(docker::serve(listener, router, stop.clone(), SHUTDOWN_GRACE));
     }
     for listener in api::open_read_only(&config.api).await? {
         servers.spawn(docker::serve(listener, docker::read_only(router.clone()), stop.clone(), SHUTDOWN_GRACE));

@@ -3,7 +3,9 @@
 //! Only the routes in [`READABLE`] are served, and their answers have only the fields that `skep_docker_json::visible`
 //! lists.
 
+mod limited;
 mod mask;
+mod tokens;
 
 use axum::Router;
 use axum::body::Body;
@@ -15,6 +17,7 @@ use http::{Method, Uri};
 use tower::ServiceExt;
 
 use self::mask::Mask;
+pub use self::tokens::with_tokens;
 use crate::api_version::split_version;
 use crate::error::ApiError;
 

@@ -38,6 +38,10 @@ impl ApiError {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
+    pub(crate) fn unauthorized(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, message)
+    }
+
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, message)
     }
@@ -200,6 +204,7 @@ impl From<StackError> for ApiError {
         let status = match error {
             StackError::Invalid(_) => StatusCode::BAD_REQUEST,
             StackError::NotFound(_) => StatusCode::NOT_FOUND,
+            StackError::Forbidden(_) => StatusCode::FORBIDDEN,
             StackError::Conflict(_) => StatusCode::CONFLICT,
             StackError::EarlierManagers(_) => StatusCode::SERVICE_UNAVAILABLE,
             StackError::Control(error) => return error.into(),

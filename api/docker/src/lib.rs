@@ -34,7 +34,7 @@ use skep_operations::Backend;
 use skep_proto::model::Clock;
 use tokio_util::task::TaskTracker;
 
-pub use access::read_only;
+pub use access::{read_only, with_tokens};
 pub use listener::{Listener, TlsSettings};
 pub use remote::HttpEngines;
 pub use serve::{bind_unix, give_to_group, serve, serve_connection};

@@ -37,6 +37,10 @@ impl Peer {
         Some(Self { name: address.to_string().into(), is_root: false })
     }
 
+    pub fn token(name: &str) -> Self {
+        Self { name: name.into(), is_root: false }
+    }
+
     /// The author of changes that a request with these headers makes.
     pub fn author(&self, headers: &HeaderMap) -> Arc<str> {
         let named = headers.get(USER_HEADER).and_then(|name| name.to_str().ok()).map(str::trim);

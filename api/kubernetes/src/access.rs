@@ -114,7 +114,7 @@ impl Local {
         let user: String = dns_label(&request.user).chars().take(MAX_NAME).collect();
         let name = format!("kubectl-{}-{}", user.trim_end_matches('-'), random_suffix());
         let expires = (self.backend.clock)().after(Duration::from_secs(request.ttl));
-        let token = create_token(&*control, &name, request.role, Some(expires)).await?;
+        let token = create_token(&*control, &name, (request.role, Vec::new()), Some(expires)).await?;
         self.open(&*control).await?;
         let cluster = control.state().cluster().ok_or(ControlError::NotInSwarm)?;
         Ok(Access {

@@ -97,7 +97,8 @@ impl Api {
         let find = |state: &dyn ClusterState| {
             if !is_token(token) {
                 let (account, claims, task) = Account::of_token(state, token, now)?;
-                let user = Token { name: account.user(), role: Role::Admin, created: now, expires: None };
+                let user =
+                    Token { name: account.user(), role: Role::Admin, created: now, expires: None, stacks: Vec::new() };
                 let credential = Credential::new(&self.backend, state, &[access::RECORD], None);
                 let credential = credential.and(&self.backend, move |state| Account::of_task(state, task).is_some());
                 return claims.aud.iter().any(|one| one == ISSUER).then_some((user, Some(account), credential));
@@ -119,6 +120,7 @@ impl Api {
     }
 
     async fn answer(&self, call: &mut Call, credential: &Credential) -> Result<Response<Body>, Refusal> {
+        call.impersonate()?;
         let path = call.path.clone();
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let aggregated = call
@@ -162,8 +164,9 @@ impl Api {
                 let verb = target.verb(&call.method)?;
                 if let Some(account) = call.account.clone() {
                     let (world, resource) = (World(self.backend.control()?.current_state().await?), target.resource());
-                    let watches = verb == Verb::Get && call.query.is_true("watch");
-                    let only = call.query.text("fieldSelector");
+                    // Reading a parameter consumes it.
+                    let mut query = call.query.clone();
+                    let (watches, only) = (verb == Verb::Get && query.is_true("watch"), query.text("fieldSelector"));
                     account.authorize(&world, &review::of_objects(verb, &target, &resource, (watches, &only)))?;
                 } else {
                     review::authorize(&call.user, verb, &target)?;

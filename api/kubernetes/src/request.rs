@@ -145,6 +145,24 @@ impl Call {
         self.request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
+    /// Follows `kubectl --as`.
+    ///
+    /// # Errors
+    /// Unless an admin names a service account: the request must not run with other rights than it asks for.
+    pub fn impersonate(&mut self) -> Result<(), Refusal> {
+        let headers = self.request.headers();
+        let count = headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).count();
+        if count == 0 {
+            return Ok(());
+        }
+        let is_allowed = count == 1 && self.user.role == Role::Admin && self.account.is_none();
+        let user = headers.get("impersonate-user").and_then(|name| name.to_str().ok()).filter(|_| is_allowed);
+        let refusal =
+            || Refusal::forbidden("only an admin can impersonate, and only system:serviceaccount:NAMESPACE:NAME");
+        self.account = Some(user.and_then(Account::parse).ok_or_else(refusal)?);
+        Ok(())
+    }
+
     /// The form in which the client sees objects.
     pub fn form(&mut self) -> Result<Form, Refusal> {
         let include = options::include(&mut self.query)?;

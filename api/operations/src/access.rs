@@ -20,6 +20,8 @@ pub use credential::Credential;
 const RESOURCE: &str = "tokens.skep";
 /// Begins every token, so that scanners for secrets can find it.
 const PREFIX: &str = "skt_";
+/// Makes the hash match no token for a release that would ignore the limit.
+const LIMITED: &str = "limited:";
 /// Longest name of a token.
 const NAME: usize = 63;
 
@@ -32,6 +34,9 @@ struct Stored {
     /// `None` for a token that does not expire.
     #[serde(default)]
     expires: Option<Timestamp>,
+    /// Not empty for a token that is limited to these. Its `hash` then begins with [`LIMITED`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stacks: Vec<String>,
 }
 
 /// A token without its secret part.
@@ -42,6 +47,9 @@ pub struct Token {
     pub role: Role,
     pub created: Timestamp,
     pub expires: Option<Timestamp>,
+    /// If there are any, it deploys these, and its role does not count.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stacks: Vec<String>,
 }
 
 impl Token {
@@ -58,7 +66,7 @@ impl Token {
 pub async fn create_token(
     control: &dyn ControlPlane,
     name: &str,
-    role: Role,
+    (role, stacks): (Role, Vec<String>),
     expires: Option<Timestamp>,
 ) -> Result<String, ControlError> {
     let is_fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -75,7 +83,7 @@ pub async fn create_token(
     }
     let secret: [u8; 32] = rand::rng().random();
     let token = format!("{PREFIX}{name}_{}", hex::encode(secret));
-    let stored = Stored { hash: hash(&token), role, expires };
+    let stored = Stored { hash: hash(&token, &stacks), role, expires, stacks };
     control.put_document(document(RESOURCE, name, &stored)?).await.map_err(|error| match error {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a token {name} exists already")),
         other => other,
@@ -88,7 +96,13 @@ pub fn tokens(state: &dyn ClusterState) -> Vec<Token> {
     let read = |document: &std::sync::Arc<Document>| {
         let stored: Stored = serde_json::from_slice(&document.content.0).ok()?;
         let name = document.name().to_owned();
-        Some(Token { name, role: stored.role, created: document.meta.created_at, expires: stored.expires })
+        Some(Token {
+            name,
+            role: stored.role,
+            created: document.meta.created_at,
+            expires: stored.expires,
+            stacks: stored.stacks,
+        })
     };
     state.documents(&format!("{RESOURCE}//")).iter().filter_map(read).collect()
 }
@@ -106,15 +120,20 @@ pub fn is_token(text: &str) -> bool {
     text.strip_prefix(PREFIX).is_some_and(|rest| rest.contains('_'))
 }
 
-/// The token with this text, if it is valid at `now`.
+/// The token with this text, if it is valid at `now` and not limited to stacks.
 pub fn find_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> Option<Token> {
+    find_any_token(state, text, now).filter(|token| token.stacks.is_empty())
+}
+
+/// For callers that enforce [`Token::stacks`].
+pub fn find_any_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> Option<Token> {
     let (name, _) = text.strip_prefix(PREFIX)?.split_once('_')?;
     let document = state.document(&Document::path(RESOURCE, "", name))?;
     let stored: Stored = serde_json::from_slice(&document.content.0).ok()?;
     // Comparing hashes needs no constant time: timing reveals nothing about the token.
-    let is_valid = stored.hash == hash(text) && stored.expires.is_none_or(|expires| now < expires);
+    let is_valid = stored.hash == hash(text, &stored.stacks) && stored.expires.is_none_or(|expires| now < expires);
     let (created, expires) = (document.meta.created_at, stored.expires);
-    is_valid.then(|| Token { name: name.to_owned(), role: stored.role, created, expires })
+    is_valid.then(|| Token { name: name.to_owned(), role: stored.role, created, expires, stacks: stored.stacks })
 }
 
 /// A new document with JSON as its content.
@@ -129,8 +148,8 @@ pub fn document(resource: &str, name: &str, content: &impl Serialize) -> Result<
     })
 }
 
-fn hash(text: &str) -> String {
-    hex::encode(Sha256::digest(text))
+fn hash(text: &str, stacks: &[String]) -> String {
+    format!("{}{}", if stacks.is_empty() { "" } else { LIMITED }, hex::encode(Sha256::digest(text)))
 }
 
 #[cfg(test)]
@@ -144,7 +163,8 @@ mod tests {
     fn a_token_is_valid_until_it_expires_and_only_as_a_whole() {
         let mut world = World::new(&["m1"]);
         let text = "skt_ci_abc";
-        let stored = Stored { hash: hash(text), role: Role::Viewer, expires: Some(Timestamp(100)) };
+        let stored =
+            Stored { hash: hash(text, &[]), role: Role::Viewer, expires: Some(Timestamp(100)), stacks: Vec::new() };
         world.documents.push(Arc::new(document(RESOURCE, "ci", &stored).unwrap()));
         let role = |text: &str, now| find_token(&world, text, Timestamp(now)).map(|token| token.role);
         assert_eq!(role(text, 99), Some(Role::Viewer));

@@ -9,6 +9,7 @@ mod conflicts;
 mod decide;
 #[cfg(test)]
 mod fake;
+mod limit;
 mod messages;
 mod observe;
 mod pins;
@@ -21,6 +22,7 @@ mod tests;
 
 use skep_backend::ControlError;
 
+pub use limit::StackLimit;
 pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
 pub use planner::Applies;
 pub use revisions::Revision;
@@ -36,6 +38,8 @@ pub enum StackError {
     Invalid(String),
     #[error("{0}")]
     NotFound(String),
+    #[error("{0}")]
+    Forbidden(String),
     #[error("another apply of the stack {0} came first; nothing was changed: apply again")]
     Conflict(String),
     #[error(

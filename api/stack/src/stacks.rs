@@ -20,7 +20,9 @@ use crate::decide::{self, Decision};
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::revisions::{self, History};
-use crate::{Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, observe};
+use crate::{
+    Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, observe,
+};
 
 /// Services whose images are looked up at a time.
 const PARALLEL_PINS: usize = 16;
@@ -35,6 +37,7 @@ pub struct Stacks {
     workers: Workers,
     /// Looks up images, and names the author.
     backend: Option<Backend>,
+    limit: Option<StackLimit>,
 }
 
 impl Stacks {
@@ -53,7 +56,13 @@ impl Stacks {
         clock: Clock,
         workers: Workers,
     ) -> Self {
-        Self { control, node, clock, workers, backend: None }
+        Self { control, node, clock, workers, backend: None, limit: None }
+    }
+
+    /// Applies are then checked against the limit. Other calls are the caller's to check.
+    #[must_use]
+    pub fn within(self, limit: Option<StackLimit>) -> Self {
+        Self { limit, ..self }
     }
 
     /// Returns the plan, and unless the request or a refusal says otherwise, stores it for the leader.
@@ -61,10 +70,11 @@ impl Stacks {
     /// # Cancel safety
     /// The apply is stored as a whole or not at all.
     pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
-        let stack = request.wanted.name.clone();
+        let (stack, limit) = (request.wanted.name.clone(), self.limit.clone());
         let (mut request, open) = self
             .compute(move |state| {
                 decide::check(&request)?;
+                limit.iter().try_for_each(|limit| limit.check_request(&request, state))?;
                 let open = OpenImages::of(&request.wanted, state);
                 Ok((request, open))
             })
@@ -75,12 +85,17 @@ impl Stacks {
             open.pin(backend, &mut request.wanted, resolve).await;
         }
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
+        let is_limited = self.limit.is_some();
         let (Decision { mut answer, mut targets }, index) = self
             .compute(move |state| {
                 if !request.dry_run {
                     next_number(state, &request.wanted.name, state.index())?;
                 }
-                Ok((decide::decide(&request, state, now)?, state.index()))
+                let decision = decide::decide(&request, state, now)?;
+                if is_limited {
+                    StackLimit::check_targets(&request.wanted.name, &decision.targets, state)?;
+                }
+                Ok((decision, state.index()))
             })
             .await?;
         if targets.is_empty() {

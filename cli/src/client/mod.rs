@@ -52,6 +52,8 @@ pub struct Client {
     endpoint: Endpoint,
     /// Version of the API in paths; `None` for the daemon's own.
     version: Option<String>,
+    /// Marked as sensitive, and so not printed.
+    authorization: Option<HeaderValue>,
 }
 
 impl Client {
@@ -61,7 +63,15 @@ impl Client {
     }
 
     pub fn of(endpoint: Endpoint) -> Self {
-        Self { endpoint, version: Some(API_VERSION.to_owned()) }
+        Self { endpoint, version: Some(API_VERSION.to_owned()), authorization: None }
+    }
+
+    /// # Errors
+    /// When the text cannot be a token.
+    pub fn with_token(self, token: &str) -> anyhow::Result<Self> {
+        let mut value = HeaderValue::from_str(&format!("Bearer {}", token.trim())).context("SKEP_TOKEN is no token")?;
+        value.set_sensitive(true);
+        Ok(Self { authorization: Some(value), ..self })
     }
 
     /// Uses another version of the API, for daemons that are not skep's.
@@ -92,6 +102,9 @@ impl Client {
         // The daemon names the user in the events of the cluster.
         if let Ok(user) = HeaderValue::from_str(&user()) {
             request = request.header("Skep-User", user);
+        }
+        if let Some(value) = &self.authorization {
+            request = request.header(header::AUTHORIZATION, value);
         }
         for (name, value) in headers {
             request = request.header(*name, *value);

@@ -82,8 +82,11 @@ impl Connection {
         match host.split_once("://") {
             Some(("unix", path)) => Ok(Client::new(path)),
             Some(("tcp", _)) => {
+                let token = variable("SKEP_TOKEN");
+                let verifies = tls.as_ref().is_some_and(|files| files.ca.is_some());
+                ensure!(verifies || token.is_none(), "SKEP_TOKEN is sent only with --tlsverify or DOCKER_TLS_VERIFY=1");
                 let tls = tls.map(|files| client_config(&files)).transpose()?.map(Arc::new);
-                Ok(Client::of(Endpoint::tcp(&host, tls)?))
+                token.iter().try_fold(Client::of(Endpoint::tcp(&host, tls)?), |client, token| client.with_token(token))
             }
             Some(("ssh", _)) => Ok(Client::of(Endpoint::ssh(&host, "skep")?)),
             _ => bail!("{host} is not a daemon's address: write unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST"),

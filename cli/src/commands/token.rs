@@ -29,6 +29,9 @@ enum Action {
         /// What it allows: viewer, operator or admin
         #[arg(long, default_value = "viewer")]
         role: Role,
+        /// Instead of a role: it builds and deploys this stack, and sees nothing else; may be repeated
+        #[arg(long, conflicts_with = "role")]
+        stack: Vec<String>,
         /// How long it is valid, such as 12h or 90d [default: until it is removed]
         #[arg(long, value_parser = session_length)]
         valid: Option<Duration>,
@@ -48,9 +51,13 @@ enum Action {
 pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
     let client = client.clone().with_version(None);
     match command.action {
-        Action::Create { name, role, valid } => {
-            let request = NewToken { name, role, valid: valid.map(|valid| valid.as_secs()) };
+        Action::Create { name, role, stack, valid } => {
+            let request = NewToken { name, role, valid: valid.map(|valid| valid.as_secs()), stacks: stack };
             let made: CreatedToken = parse(&client.post("/skep/tokens", &request).await?)?;
+            if made.stacks != request.stacks {
+                client.call(Method::DELETE, &format!("/skep/tokens/{}", encode(&request.name)), None).await?;
+                anyhow::bail!("this manager's release cannot limit tokens to stacks: upgrade it");
+            }
             println!("{}", made.token);
         }
         Action::Ls => {
@@ -60,8 +67,9 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
                 at.map_or_else(|| "after the year 9999".into(), |at| format!("{at:.0}"))
             };
             let mut table = Table::new(&["NAME", "ROLE", "CREATED", "EXPIRES"]);
-            for Token { name, role, created, expires } in tokens {
-                table.row([name, role.to_string(), time(created), expires.map_or_else(|| "never".into(), time)]);
+            for Token { name, role, created, expires, stacks } in tokens {
+                let role = if stacks.is_empty() { role.to_string() } else { format!("stacks:{}", stacks.join(",")) };
+                table.row([name, role, time(created), expires.map_or_else(|| "never".into(), time)]);
             }
             table.print();
         }

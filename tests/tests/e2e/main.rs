@@ -77,6 +77,7 @@ mod secrets;
 mod services;
 mod sharing;
 mod sidecars;
+mod tokens;
 mod updates;
 mod volume_backups;
 mod volume_moves;

@@ -149,8 +149,13 @@ async fn create_token(
     let backend: &Backend = dashboard.observer.backend();
     let now: Timestamp = (backend.clock)();
     let expires = new.valid.map(|seconds| now.after(Duration::from_secs(seconds)));
-    let token = access::create_token(&*backend.control()?, &new.name, new.role, expires).await?;
-    Ok((StatusCode::CREATED, axum::Json(CreatedToken { token })).into_response())
+    if let Some(name) = new.stacks.iter().find(|name| !skep_manifest::reader::is_stack_name(name)) {
+        return Err(
+            skep_backend::ControlError::InvalidArgument(format!("{name:?} is not a valid name of a stack")).into()
+        );
+    }
+    let token = access::create_token(&*backend.control()?, &new.name, (new.role, new.stacks.clone()), expires).await?;
+    Ok((StatusCode::CREATED, axum::Json(CreatedToken { token, stacks: new.stacks })).into_response())
 }
 
 /// `DELETE /skep/tokens/{name}`: removes a token.

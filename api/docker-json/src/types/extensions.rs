@@ -12,12 +12,18 @@ pub struct NewToken {
     /// Seconds; absent for a token that does not expire.
     #[serde(default)]
     pub valid: Option<u64>,
+    /// Limits it to deploying these, whatever its role.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stacks: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct CreatedToken {
     pub token: String,
+    /// An earlier release ignores those of the request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stacks: Vec<String>,
 }
 
 /// `POST /skep/dashboard/links`: the session that a login link creates.

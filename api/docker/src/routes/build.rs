@@ -64,7 +64,10 @@ async fn build(
     // Before anything can fail, since its end closes the session.
     let session = pairs.iter().find(|(key, value)| key == "session" && !value.is_empty()).zip(buildkit);
     let session = session.map(|((_, id), buildkit)| buildkit.session_build(id));
-    let query = BuildQuery::read(pairs)?;
+    let mut query = BuildQuery::read(pairs)?;
+    if request.extensions().get::<skep_stack::StackLimit>().is_some() {
+        query.steps.entitlements.clear();
+    }
     let builder = builder(&local.engine)?;
     if let Some(session) = session {
         return Ok(build_session::build(session, running, query));

@@ -6,11 +6,11 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Path;
 use axum::routing::{delete, get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use http::StatusCode;
 use serde::Deserialize;
 use skep_stack::{
-    Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult, Stacks,
+    Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult, StackLimit, Stacks,
 };
 
 use crate::error::ApiError;
@@ -31,8 +31,8 @@ pub(crate) fn routes() -> Router<App> {
 }
 
 /// `POST /skep/stacks/apply`: returns the plan of a stack, and stores it for the leader (`skep apply`).
-async fn apply(app: App, body: Body) -> Result<Json<Answer>, ApiError> {
-    let stacks = Stacks::new(app.backend)?;
+async fn apply(app: App, limit: Option<Extension<StackLimit>>, body: Body) -> Result<Json<Answer>, ApiError> {
+    let stacks = Stacks::new(app.backend)?.within(limit.map(|limit| limit.0));
     let bytes = extract::read_up_to(body, MAX_REQUEST_BYTES).await?;
     let request: Request =
         serde_json::from_slice(&bytes).map_err(|error| ApiError::bad_request(format!("invalid request: {error}")))?;

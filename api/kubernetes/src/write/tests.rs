@@ -56,7 +56,7 @@ impl Sink for Cluster {
 async fn send(fake: &Fake, role: Role, method: &str, uri: &str, body: &Value) -> Result<(Answer, Vec<Write>), Refusal> {
     let (method, media_type) = method.split_once(' ').unwrap_or((method, "application/json"));
     let request = http::Request::builder().method(method).uri(uri).header("content-type", media_type);
-    let user = Token { name: "test".into(), role, created: Timestamp(0), expires: None };
+    let user = Token { name: "test".into(), role, created: Timestamp(0), expires: None, stacks: Vec::new() };
     let mut call = Call::new(user, request.body(Body::from(body.to_string())).expect("a request"));
     let target = Target::read(&call.path).ok_or_else(|| Refusal::bad("no such path"))?;
     let verb = target.verb(&call.method)?;

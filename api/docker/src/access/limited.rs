@@ -1,0 +1,127 @@
+//! The routes for a token that is limited to stacks. [`StackLimit`] checks what it applies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use serde_json::Value;
+use skep_backend::ControlPlane;
+use skep_backend::state::ClusterState;
+use skep_stack::StackLimit;
+use tower::ServiceExt;
+use url::form_urlencoded;
+
+use crate::api_version::split_version;
+use crate::error::ApiError;
+
+/// Parameters of a build that may have any value. The others must be unset, or are checked.
+const BUILD_OPTIONS: [&str; 12] = [
+    "dockerfile",
+    "target",
+    "platform",
+    "q",
+    "nocache",
+    "pull",
+    "labels",
+    "rm",
+    "forcerm",
+    "shmsize",
+    "memory",
+    "memswap",
+];
+
+fn forbidden(what: &str) -> ApiError {
+    ApiError::forbidden(format!("this token is limited to stacks, and cannot use {what}"))
+}
+
+pub async fn answer(
+    api: Router,
+    control: &dyn ControlPlane,
+    (token, limit): (&str, StackLimit),
+    mut request: Request,
+) -> Result<Response, ApiError> {
+    let (uri, method) = (request.uri().clone(), request.method().clone());
+    let route = split_version(uri.path()).map_or(uri.path(), |(_, rest)| rest);
+    let version = &uri.path()[..uri.path().len() - route.len()];
+    let (mut path, mut query) = (route.to_owned(), uri.query().unwrap_or_default().to_owned());
+    let parts: Vec<&str> = route.split('/').skip(1).collect();
+    // The key of the service's id in the items of a list.
+    let mut listed = None;
+    match (method.as_str(), parts.as_slice()) {
+        ("GET" | "HEAD", ["_ping" | "version"]) | ("POST", ["skep", "stacks", "apply"]) => {}
+        (_, ["skep", "stacks", stack, _, ..]) if limit.has(stack) => {}
+        // Clients ask for the names of the nodes of tasks.
+        ("GET", ["nodes"]) => return Ok(Json([(); 0]).into_response()),
+        ("GET", ["services"]) => listed = Some("ID"),
+        ("GET", ["tasks"]) => listed = Some("ServiceID"),
+        ("GET", [kind @ ("services" | "tasks"), name, rest @ ..]) if matches!(rest, [] | ["logs"]) => {
+            let found = match *kind {
+                "services" => control
+                    .service(name)
+                    .await
+                    .ok()
+                    .map(|found| (found.service.id.to_string(), found.service.spec.annotations.labels.clone())),
+                _ => control
+                    .task(name)
+                    .await
+                    .ok()
+                    .map(|found| (found.task.id.to_string(), found.task.service_labels.clone())),
+            };
+            let own = found.filter(|(_, labels)| limit.covers(labels));
+            let (id, _) =
+                own.ok_or_else(|| ApiError::not_found(format!("{} {name} not found", kind.trim_end_matches('s'))))?;
+            // The name may mean another one a moment later.
+            path = [&["", kind, id.as_str()], rest].concat().join("/");
+        }
+        ("GET", ["distribution", image, "json"])
+            if limit.owns_image(&image.replace("%3A", ":"), &*control.state())
+                && !image.replace("%3A", "").contains('%') => {}
+        ("POST", ["build"]) => query = build_query(&query, token, &limit, &*control.current_state().await?)?,
+        _ => {
+            return Err(forbidden(&format!("{method} {route}: it works with skep apply, and reads services and logs")));
+        }
+    }
+    *request.uri_mut() = format!("{version}{path}?{query}").parse().map_err(|_| forbidden("this address"))?;
+    request.extensions_mut().insert(limit.clone());
+    let response = api.oneshot(request).await.into_response();
+    let Some(key) = listed.filter(|_| response.status().is_success()) else { return Ok(response) };
+    let services = control.state().services().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
+    let own: BTreeSet<String> = services.map(|service| service.id.to_string()).collect();
+    let (mut head, body) = response.into_parts();
+    let body =
+        axum::body::to_bytes(body, usize::MAX).await.map_err(|error| ApiError::bad_gateway(error.to_string()))?;
+    let mut items: Vec<Value> =
+        serde_json::from_slice(&body).map_err(|error| ApiError::bad_gateway(error.to_string()))?;
+    items.retain(|item| item[key].as_str().is_some_and(|id| own.contains(id)));
+    head.headers.remove(http::header::CONTENT_LENGTH);
+    Ok((head, Json(items)).into_response())
+}
+
+/// The query of a build that can change no other stack's images, or the steps that are cached for them.
+fn build_query(query: &str, token: &str, limit: &StackLimit, state: &dyn ClusterState) -> Result<String, ApiError> {
+    let mut kept = form_urlencoded::Serializer::new(String::new());
+    let mut arguments: BTreeMap<String, Option<String>> = BTreeMap::new();
+    for (key, value) in form_urlencoded::parse(query.as_bytes()) {
+        match (&*key, &*value) {
+            (key, _) if BUILD_OPTIONS.contains(&key) => {}
+            (_, "" | "0" | "null" | "[]" | "{}" | "default") => continue,
+            ("networkmode", "none") | ("version", _) => {}
+            ("t", name) if limit.owns_image(name, state) => {}
+            ("t", name) => return Err(forbidden(&format!("the image name {name}: begin it with the stack's and -"))),
+            ("buildargs", text) => {
+                arguments = serde_json::from_str(text).map_err(|error| ApiError::bad_request(error.to_string()))?;
+                continue;
+            }
+            ("session", _) => return Err(forbidden("BuildKit's sessions: set DOCKER_BUILDKIT=0")),
+            (key, _) => return Err(forbidden(&format!("the option {key} of a build"))),
+        }
+        kept.append_pair(&key, &value);
+    }
+    // They change what a step makes, but not its key in the cache.
+    if let Some(name) = arguments.keys().find(|name| name.to_lowercase().ends_with("_proxy")) {
+        return Err(forbidden(&format!("the build argument {name}")));
+    }
+    arguments.insert("BUILDKIT_CACHE_MOUNT_NS".to_owned(), Some(format!("token:{token}")));
+    Ok(kept.append_pair("buildargs", &serde_json::json!(arguments).to_string()).finish())
+}

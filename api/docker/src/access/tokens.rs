@@ -1,0 +1,67 @@
+//! The API for clients with a token, on the dashboard's address.
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::header::AUTHORIZATION;
+use skep_backend::state::ClusterState;
+use skep_operations::Backend;
+use skep_operations::access::{Credential, find_any_token, is_token};
+use skep_proto::model::role::Role;
+use skep_stack::StackLimit;
+use tower::ServiceExt;
+
+use super::{limited, read_only};
+use crate::api_version::split_version;
+use crate::error::ApiError;
+use crate::peer::Peer;
+
+/// Serves `api` as far as a request's token allows, and `pages` at the paths that are not the API's.
+pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
+    let viewers = read_only(api.clone());
+    Router::new().fallback(move |request: Request| {
+        let (routers, backend, pages) = ((api.clone(), viewers.clone()), backend.clone(), pages.clone());
+        async move {
+            let path = request.uri().path();
+            if split_version(path).is_none() && path != "/_ping" && !path.starts_with("/skep/") {
+                return pages.oneshot(request).await.into_response();
+            }
+            answer(routers, &backend, request).await.into_response()
+        }
+    })
+}
+
+async fn answer(
+    (api, viewers): (Router, Router),
+    backend: &Backend,
+    mut request: Request,
+) -> Result<Response, ApiError> {
+    let refusal = || ApiError::unauthorized("this address needs a valid token of `skep token create`, in SKEP_TOKEN");
+    let header = request.headers_mut().remove(AUTHORIZATION);
+    let text = header.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let text = text.filter(|text| is_token(text)).ok_or_else(refusal)?;
+    let find = |state: &dyn ClusterState| {
+        let token = find_any_token(state, text, (backend.clock)())?;
+        Some((Credential::new(backend, state, &[&token.path()], token.expires), token))
+    };
+    let control = backend.control()?;
+    let found = find(&*control.state());
+    let (credential, token) = match found {
+        Some(found) => found,
+        // Another manager may have just created it.
+        None => find(&*control.current_state().await?).ok_or_else(refusal)?,
+    };
+    request.extensions_mut().insert(Peer::token(&token.name));
+    let response = match token.role {
+        _ if !token.stacks.is_empty() => {
+            limited::answer(api, &*control, (&token.name, StackLimit(token.stacks.into())), request).await?
+        }
+        Role::Admin => api.oneshot(request).await.into_response(),
+        Role::Operator | Role::Viewer => viewers.oneshot(request).await.into_response(),
+    };
+    Ok(response.map(|body| match body.size_hint().exact() {
+        Some(_) => body,
+        None => Body::from_stream(credential.limit(body.into_data_stream())),
+    }))
+}

@@ -1,0 +1,276 @@
+//! What a token that is limited to stacks may apply: nothing that reaches a node, or what another stack has.
+//!
+//! Specs are taken apart without `..`, so that a new field needs a decision here.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use serde_json::Value;
+use skep_backend::state::ClusterState;
+use skep_docker_json::requests::{read_network, read_service_spec};
+use skep_manifest::stack::STACK_LABEL;
+use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
+use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
+
+use crate::record::{Object, Target};
+use crate::{Request, StackError, observe, revisions};
+
+/// Any other port may be that of a server on the nodes, whose connections it would take.
+const PORTS: RangeInclusive<u16> = 30000..=32767;
+/// Labels with these prefixes have an effect outside their object.
+const RESERVED: [&str; 4] = ["skep.", "io.skep.", "com.docker.", "traefik."];
+/// Those of them that concern only the stack.
+const HARMLESS: [&str; 16] = [
+    "com.docker.stack.image",
+    "io.skep.empty",
+    "io.skep.stack.file",
+    "skep.autoscale",
+    "skep.backup",
+    "skep.canary",
+    "skep.consistency",
+    "skep.depends-on",
+    "skep.failover",
+    "skep.max-pause",
+    "skep.rebalance",
+    "skep.route",
+    "skep.schedule",
+    "skep.standby",
+    "skep.volume-policy",
+    "skep.volume-writers",
+];
+
+/// The names of the stacks.
+#[derive(Debug, Clone)]
+pub struct StackLimit(pub Arc<[String]>);
+
+/// Says what is forbidden.
+type Verdict = Result<(), String>;
+
+fn unless(is_allowed: bool, what: impl FnOnce() -> String) -> Verdict {
+    if is_allowed { Ok(()) } else { Err(what()) }
+}
+
+impl StackLimit {
+    pub fn has(&self, stack: &str) -> bool {
+        self.0.iter().any(|own| own == stack)
+    }
+
+    /// Whether an object with these labels is in one of the stacks.
+    pub fn covers(&self, labels: &Labels) -> bool {
+        labels.get(STACK_LABEL).is_some_and(|stack| self.has(stack))
+    }
+
+    /// Whether the token may give an image this name: `STACK-…`, or `STACK_…`.
+    pub fn owns_image(&self, name: &str, state: &dyn ClusterState) -> bool {
+        let owns = |stack: &String| Scope::new(stack, state).is_prefixed(name, &['-', '_']);
+        !name.contains('/') && self.0.iter().any(owns)
+    }
+
+    /// All of it is stored as a revision, to which an admin may return.
+    pub(crate) fn check_request(&self, request: &Request, state: &dyn ClusterState) -> Result<(), StackError> {
+        let wanted = &request.wanted;
+        let scope = Scope::new(&wanted.name, state);
+        let check = || {
+            unless(self.has(&wanted.name), || format!("the stack {}", wanted.name))?;
+            let is_compose = wanted.objects.is_empty() && wanted.followers.is_empty();
+            unless(is_compose, || "Kubernetes manifests: use a Compose file".into())?;
+            wanted.external_networks.iter().try_for_each(|name| scope.network_name(name))?;
+            wanted.networks.iter().try_for_each(|(name, body)| scope.network(name, body))?;
+            wanted.files.iter().try_for_each(|file| scope.file_name(file.kind, &file.name))?;
+            wanted.services.values().try_for_each(|spec| scope.service(&read_service_spec(spec.clone())?))
+        };
+        check().map_err(|what| forbidden(&what))
+    }
+
+    /// They may have more than the request: what an admin has changed by hand is kept.
+    pub(crate) fn check_targets(stack: &str, targets: &[Target], state: &dyn ClusterState) -> Result<(), StackError> {
+        let (scope, of_revisions) = (Scope::new(stack, state), revisions::config_prefix(stack));
+        let check = |Target { name, wanted, .. }: &Target| match wanted {
+            Object::Network(body) => scope.network(name, body),
+            Object::File(FileKind::Config, _) if name.starts_with(&of_revisions) => Ok(()),
+            Object::File(kind, content) => scope.file_name(*kind, name).and(scope.own_labels(&content.labels)),
+            Object::Service { spec, .. } => scope.service(&spec.0),
+            // A plan removes only objects with the stack's label.
+            Object::NoService(_) | Object::NoNetwork(_) | Object::NoFile(..) => Ok(()),
+        };
+        targets.iter().try_for_each(check).map_err(|what| forbidden(&what))
+    }
+}
+
+fn forbidden(what: &str) -> StackError {
+    StackError::Forbidden(format!("this token is limited to stacks, and cannot use {what}"))
+}
+
+/// One stack, and what the others have.
+struct Scope<'a> {
+    stack: &'a str,
+    state: &'a dyn ClusterState,
+    /// The other stacks whose names begin with this one's.
+    longer: BTreeSet<String>,
+    foreign_files: BTreeSet<(FileKind, String)>,
+    foreign_networks: BTreeSet<String>,
+    /// Of the routes of all other services.
+    foreign_hosts: BTreeSet<String>,
+}
+
+impl<'a> Scope<'a> {
+    fn new(stack: &'a str, state: &'a dyn ClusterState) -> Self {
+        let (services, networks, files) = (state.services(), state.networks(), observe::files(state));
+        let other = |of: &Annotations| of.labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
+        let of_services = services.iter().map(|service| &service.spec.annotations);
+        let of_networks = networks.iter().map(|network| &network.spec.annotations);
+        let all = of_services.clone().chain(of_networks.clone()).chain(files.iter().map(|file| &file.annotations));
+        let foreign_files = files.iter().filter(|file| other(&file.annotations).is_some());
+        let routes = of_services.filter(|of| !observe::is_of(of, stack)).flat_map(|of| route::of(&of.labels));
+        Self {
+            stack,
+            state,
+            longer: all.filter_map(other).filter(|other| other.starts_with(stack)).collect(),
+            foreign_files: foreign_files.map(|file| (file.kind, file.annotations.name.clone())).collect(),
+            foreign_networks: of_networks.filter(|of| other(of).is_some()).map(|of| of.name.clone()).collect(),
+            foreign_hosts: routes.map(|route| route.host).collect(),
+        }
+    }
+
+    fn is_prefixed(&self, name: &str, separators: &[char]) -> bool {
+        let begins = |stack: &str| name.strip_prefix(stack).is_some_and(|rest| rest.starts_with(separators));
+        begins(self.stack) && !self.longer.iter().any(|other| begins(other))
+    }
+
+    fn name(&self, kind: &str, name: &str, is_foreign: bool) -> Verdict {
+        let is_own = self.is_prefixed(name, &['_']) && !is_foreign;
+        unless(is_own, || format!("the {kind} {name}: it is not one of {}_…", self.stack))
+    }
+
+    fn network_name(&self, name: &str) -> Verdict {
+        self.name("network", name, self.foreign_networks.contains(name))
+    }
+
+    fn file_name(&self, kind: FileKind, name: &str) -> Verdict {
+        self.name(kind.word(), name, self.foreign_files.contains(&(kind, name.to_owned())))
+    }
+
+    fn labels(&self, labels: &Labels) -> Verdict {
+        let begins = |key: &str, prefixes: &[&str]| prefixes.iter().any(|prefix| key.starts_with(prefix));
+        labels.iter().try_for_each(|(key, value)| {
+            let is_own = key == STACK_LABEL && value == self.stack;
+            unless(is_own || begins(key, &HARMLESS) || !begins(&key.to_lowercase(), &RESERVED), || {
+                format!("the label {key}")
+            })
+        })
+    }
+
+    fn own_labels(&self, labels: &Labels) -> Verdict {
+        unless(labels.contains_key(STACK_LABEL), || format!("an object without the label {STACK_LABEL}"))?;
+        self.labels(labels)
+    }
+
+    fn network(&self, name: &str, body: &Value) -> Verdict {
+        let NetworkSpec { annotations, driver, ingress, ipam, ipam_options, ipv6: _, internal: _, attachable: _ } =
+            read_network(name, body.clone())?;
+        [name, &annotations.name].into_iter().try_for_each(|name| self.network_name(name))?;
+        self.own_labels(&annotations.labels)?;
+        let is_plain = driver.name == "overlay" && driver.options.keys().all(|key| key == "encrypted") && !ingress;
+        unless(is_plain, || format!("the network {name}: it may only be an overlay, without options"))?;
+        unless(ipam.is_empty() && ipam_options.is_empty(), || format!("subnets of its choice for the network {name}"))
+    }
+
+    fn service(&self, spec: &ServiceSpec) -> Verdict {
+        let ServiceSpec { annotations: Annotations { name, labels }, task, endpoint, mode: _, update: _, rollback: _ } =
+            spec;
+        self.name("service", name, false)?;
+        let check = || {
+            self.own_labels(labels)?;
+            route::secrets(labels).try_for_each(|secret| self.file_name(FileKind::Secret, secret))?;
+            route::of(labels).iter().try_for_each(|route| self.host(&route.host))?;
+            let mut ports = endpoint.iter().flat_map(|endpoint| &endpoint.ports).filter_map(|port| port.published);
+            ports.try_for_each(|port| {
+                unless(port == 0 || PORTS.contains(&port), || {
+                    format!("the port {port}: take a route, or a port from {PORTS:?}")
+                })
+            })?;
+            self.task(task)
+        };
+        check().map_err(|what| format!("{what} (service {name})"))
+    }
+
+    /// A longer path, or a name below a wildcard, would take requests from another route.
+    fn host(&self, host: &str) -> Verdict {
+        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
+        let is_taken =
+            self.foreign_hosts.contains(host) || (host.contains('.') && self.foreign_hosts.contains(&wildcard));
+        unless(!is_taken, || format!("the host {host}, which has a route of another stack"))?;
+        unless(!host.is_empty() && !host.starts_with('*'), || "a route for several hosts".into())
+    }
+
+    fn task(&self, task: &TaskSpec) -> Verdict {
+        let TaskSpec { containers, resources, networks, log_driver, restart: _, placement: _, force_update: _ } = task;
+        unless(!networks.is_empty(), || "the nodes' default bridge".into())?;
+        for network in networks.iter().filter(|network| network.target != "none") {
+            self.network_name(&network.target)?;
+            unless(network.driver_options.is_empty(), || "driver options of a network".into())?;
+        }
+        let driver = log_driver.as_ref().map_or("", |driver| &driver.name);
+        unless(["", "json-file", "local", "none"].contains(&driver), || format!("the log driver {driver}"))?;
+        // Without a name they would be those of the node's driver.
+        unless(!driver.is_empty() || log_driver.iter().all(|driver| driver.options.is_empty()), || {
+            "log options without a driver".into()
+        })?;
+        unless(resources.reservations.iter().all(|reserved| reserved.generic.is_empty()), || {
+            "generic resources".into()
+        })?;
+        containers.iter().try_for_each(|container| self.container(container))
+    }
+
+    fn container(&self, container: &ContainerSpec) -> Verdict {
+        #[rustfmt::skip]
+        let ContainerSpec {
+            labels, mounts, secrets, configs, sysctls, cap_add, ulimits, privileges, pod, oom_score_adj,
+            name: _, image: _, command: _, args: _, hostname: _, env: _, dir: _, user: _, groups: _, init: _,
+            stop_signal: _, stop_grace: _, tty: _, open_stdin: _, read_only: _, healthcheck: _, hosts: _, dns: _,
+            cap_drop: _, registry_auth: _, swap: _, swappiness: _,
+        } = container;
+        self.labels(labels)?;
+        mounts.iter().try_for_each(|mount| self.mount(mount))?;
+        // The leader finds both by their names.
+        secrets.iter().try_for_each(|used| self.file_name(FileKind::Secret, &used.name))?;
+        configs.iter().try_for_each(|used| self.file_name(FileKind::Config, &used.name))?;
+        unless(cap_add.is_empty(), || "added capabilities".into())?;
+        let plain = privileges.clone().map(|asked| Privileges { no_new_privileges: false, ..asked });
+        unless(plain.is_none_or(|asked| asked == Privileges::default()), || {
+            "privileges, devices or security options".into()
+        })?;
+        unless(pod.iter().all(|pod| pod.details.is_none()), || "the settings of a pod".into())?;
+        sysctls.keys().try_for_each(|key| unless(key.starts_with("net."), || format!("the sysctl {key}")))?;
+        let is_harmless = |name: &str| ["nofile", "nproc", "stack"].contains(&name);
+        ulimits
+            .iter()
+            .try_for_each(|limit| unless(is_harmless(&limit.name), || format!("the ulimit {}", limit.name)))?;
+        unless(*oom_score_adj >= 0, || "a negative oom_score_adj".into())
+    }
+
+    fn mount(&self, mount: &Mount) -> Verdict {
+        if mount.kind == MountKind::Tmpfs {
+            // `dev` would let a device that the container creates be opened, but for the cgroup.
+            return unless(mount.tmpfs.iter().flat_map(|tmpfs| &tmpfs.options).all(|option| option != "dev"), || {
+                "the mount option dev".into()
+            });
+        }
+        unless(mount.kind == MountKind::Volume, || format!("the mount of {}: take a volume", mount.source))?;
+        let VolumeOptions { labels, driver, no_copy: _, subpath: _, scratch: _, pinned: _, gid: _ } =
+            mount.volume.clone().unwrap_or_default();
+        self.labels(&labels)?;
+        let is_plain = driver.is_none_or(|driver| ["", "local"].contains(&&*driver.name) && driver.options.is_empty());
+        unless(is_plain, || "a volume with a driver or its options".into())?;
+        let name = mount.source.replace("{{.Task.Slot}}", "1");
+        if name.is_empty() {
+            return Ok(());
+        }
+        // The services of a removed stack are still named in the record.
+        let is_own_user = |service: &str| self.is_prefixed(service, &['_']);
+        let mut records = self.state.volumes().into_iter().filter(|record| record.name() == name);
+        let is_foreign = records.any(|record| record.users.iter().any(|user| !is_own_user(&user.service)));
+        self.name("volume", &name, is_foreign || name.contains('{'))
+    }
+}

@@ -1,0 +1,163 @@
+//! The Docker API with tokens: a role's, and one that is limited to a stack.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
+
+use std::process::Command;
+
+use skep_tests::{Lab, eventually, images};
+
+const BLOG: &str = "
+services:
+  web: {image: skep/whoami, x-route: 'http://blog.test', secrets: [key], volumes: [data:/data]}
+secrets: {key: {file: Dockerfile}}
+volumes: {data: {}}";
+
+const SHOP: &str = "
+services:
+  web:
+    build: .
+    command: sh -c 'cat /version /run/secrets/key; exec sleep 600'
+    stop_grace_period: 0s
+    secrets: [key]
+    volumes: [data:/data]
+    ports: [30080:80]
+secrets: {key: {file: key}}
+volumes: {data: {}}";
+
+/// Keys of a service, the rest of its file, and a part of the refusal.
+const REFUSED: [(&str, &str, &str); 27] = [
+    ("volumes: ['/:/host']", "", "the mount of /"),
+    ("volumes: [v:/v]", "volumes: {v: {driver_opts: {type: none, o: bind, device: /}}}", "a volume with a driver"),
+    ("volumes: [v:/v]", "volumes: {v: {name: blog_data}}", "the volume blog_data"),
+    ("volumes: [v:/v]", "volumes: {v: {name: shop_old_data}}", "the volume shop_old_data"),
+    ("volumes: [v:/v]", "volumes: {v: {name: 'shop_{{.Service.Name}}'}}", "the volume shop_{{"),
+    ("volumes: [v:/v]", "volumes: {v: {labels: {skep.restore-from: far/blog_data}}}", "skep.restore-from"),
+    ("privileged: true", "", "privileges"),
+    ("devices: [/dev/kmsg]", "", "privileges"),
+    ("security_opt: [seccomp=unconfined]", "", "privileges"),
+    ("cap_add: [SYS_ADMIN]", "", "capabilities"),
+    ("sysctls: {kernel.shmmax: 1}", "", "kernel.shmmax"),
+    ("ulimits: {rtprio: 99}", "", "rtprio"),
+    ("oom_score_adj: -1000", "", "oom_score_adj"),
+    ("logging: {driver: syslog}", "", "log driver"),
+    ("network_mode: host", "", "the network host"),
+    ("networks: [n]", "networks: {n: {name: blog_default, external: true}}", "the network blog_default"),
+    ("networks: [n]", "networks: {n: {ipam: {config: [{subnet: 10.99.0.0/24}]}}}", "subnets"),
+    ("secrets: [s]", "secrets: {s: {name: blog_key, external: true}}", "the secret blog_key"),
+    ("configs: [c]", "configs: {c: {name: blog.revision.1.1, external: true}}", "the config blog.revision"),
+    ("ports: ['22:80']", "", "the port 22"),
+    ("x-route: 'http://blog.test/login'", "", "the host blog.test"),
+    ("x-route: 'http://*.shop.test'", "", "several hosts"),
+    ("deploy: {labels: {skep.route: 'http://shop.test', skep.route.basic-auth: blog_key}}", "", "the secret blog_key"),
+    ("deploy: {labels: {io.skep.guest-of: x}}", "", "io.skep.guest-of"),
+    ("deploy: {labels: {traefik.enable: 'true'}}", "", "traefik.enable"),
+    ("labels: {com.docker.swarm.task.id: x}", "", "com.docker.swarm.task.id"),
+    (
+        "deploy: {resources: {reservations: {generic_resources: [{discrete_resource_spec: {kind: gpu, value: 1}}]}}}",
+        "",
+        "generic",
+    ),
+];
+
+/// What a command prints, also when it fails.
+fn said(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_token_deploys_its_stack_and_reaches_nothing_else() {
+    let lab = Lab::up(1, 0, &["--daemon-arg=--dashboard=0.0.0.0:7443"]);
+    images::load_busybox(&lab);
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+    write("ca.pem", &lab.skep("m1", "swarm ca").unwrap());
+    let with = |program: &str, words: &str, token: &str| {
+        let mut command = Command::new(std::env::var(program).unwrap());
+        command.args(words.split(' ')).env("DOCKER_CONFIG", folder.path()).env_remove("DOCKER_CONTEXT");
+        command.env("DOCKER_HOST", format!("tcp://{}:7443", lab.address("m1"))).current_dir(&folder);
+        command.env("DOCKER_TLS_VERIFY", "1").env("DOCKER_CERT_PATH", folder.path()).env("SKEP_TOKEN", token);
+        said(command.env("DOCKER_CUSTOM_HEADERS", format!("Authorization=Bearer {token}")))
+    };
+    let create = |words: &str| lab.skep("m1", &format!("token create {words}")).unwrap().trim().to_owned();
+    let (admin, viewer, ci) = (create("admin --role admin"), create("viewer"), create("ci --stack shop"));
+    let skep = |token: &str, words: &str| with("SKEP", words, token);
+    let shows = |token: &str, words: &str, expected: &str| {
+        let said = skep(token, words);
+        assert!(said.contains(expected), "{words}: {said}");
+    };
+    write("Dockerfile", "FROM busybox:test\nRUN --mount=type=cache,target=/c echo one >/version");
+    write("key", "opens\n");
+    write("blog.yml", BLOG);
+    write("shop.yml", SHOP);
+    ["blog", "shop_old"].iter().for_each(|stack| {
+        write("other.yml", &BLOG.replace("blog.test", &format!("{}.test", stack.replace('_', "-"))));
+        skep(&admin, &format!("apply -f other.yml --stack {stack}"));
+    });
+    shows(&viewer, "service ls", "blog_web");
+    shows(&viewer, "service rm blog_web", "read-only");
+    shows("skt_ci_0", "service ls", "valid token");
+
+    let logs = |expected: &str| {
+        eventually(expected, || {
+            let logs = skep(&ci, "service logs --raw shop_web");
+            anyhow::ensure!(logs.contains(expected), "{logs}");
+            Ok(())
+        });
+    };
+    let applied = skep(&ci, "apply -f shop.yml --stack shop");
+    assert_eq!(skep(&ci, "service ls --format {{.Name}},{{.Replicas}}"), "shop_web,1/1\n", "{applied}");
+    logs("one\nopens\n");
+    write("Dockerfile", "FROM busybox:test\nRUN echo two >/version");
+    skep(&ci, "apply -f shop.yml --stack shop");
+    logs("two\nopens\n");
+    let rolled_back = skep(&ci, "stack rollback shop");
+    assert_eq!(skep(&admin, "service exec shop_web cat /version"), "one\n", "{rolled_back}");
+    shows(&ci, "stack ps shop", "Running");
+    assert_eq!(with("DOCKER_LATER", "service ls --format {{.Name}}", &ci), "shop_web\n");
+
+    for (keys, rest, refusal) in REFUSED {
+        write("bad.yml", &format!("services:\n  bad:\n    image: busybox:test\n    {keys}\n{rest}"));
+        let said = skep(&ci, "apply -f bad.yml --stack shop");
+        assert!(said.contains("limited to stacks") && said.contains(refusal), "{keys} {rest}: {said}");
+    }
+    write("host", "FROM busybox:test\nRUN --network=host true");
+    shows(&ci, "build -t shop-a -f host .", "network.host is not allowed");
+    for words in [
+        "apply -f blog.yml --stack blog",
+        "stack history blog",
+        "stack export blog",
+        "build -t busybox:test .",
+        "build -t shop_old-web .",
+        "build -t shop-a --network host .",
+        "build -t shop-a --build-arg http_proxy=x .",
+        "run busybox:test true",
+        "service create busybox:test",
+        "service scale shop_web=2",
+        "service exec shop_web true",
+        "ps",
+        "images",
+        "info",
+        "secret ls",
+        "swarm join-token manager",
+        "token create more --role admin",
+        "kubeconfig",
+    ] {
+        shows(&ci, words, "limited to stacks");
+    }
+    let task = lab.docker("m1", "service ps -q blog_web").unwrap();
+    for words in
+        ["service inspect blog_web".into(), "service logs blog_web".into(), format!("service logs {}", task.trim())]
+    {
+        let said = skep(&ci, &words).to_lowercase();
+        assert!(said.contains("not found") || said.contains("no such"), "{words}: {said}");
+    }
+    let metrics = ["-k", "-H", &format!("Authorization: Bearer {ci}"), "https://127.0.0.1:7443/metrics"];
+    assert!(!lab.curl("m1", &metrics).unwrap_or_default().contains("skep_"));
+
+    // Its code would run with what an admin has added.
+    lab.docker("m1", "service update -d --cap-add SYS_ADMIN shop_web").unwrap();
+    shows(&ci, "apply -f shop.yml --stack shop", "capabilities");
+    lab.skep("m1", "token rm ci").unwrap();
+    shows(&ci, "service ls", "valid token");
+}
