@@ -25,6 +25,10 @@ pub trait ClusterState: Send + Sync + 'static {
     fn services(&self) -> Vec<Arc<Service>>;
     fn service(&self, id: ServiceId) -> Option<Arc<Service>>;
     fn service_named(&self, name: &str) -> Option<Arc<Service>>;
+    /// The number of nodes that would get a task of a global service now; 0 if that is not known.
+    fn nodes_for(&self, _: &Service) -> u64 {
+        0
+    }
     /// Running and desired tasks of a service.
     fn task_counts(&self, service: ServiceId) -> TaskCounts;
     /// All tasks, those that have ended included.

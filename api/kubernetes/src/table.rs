@@ -11,6 +11,17 @@ use crate::kinds::Kind;
 /// A column: its title, and whether only `-o wide` shows it.
 type Column = (&'static str, bool);
 
+const BUDGET: [Column; 4] =
+    [("Min Available", false), ("Max Unavailable", false), ("Allowed Disruptions", false), ("Age", false)];
+const CLAIM: [Column; 6] = [
+    ("Status", false),
+    ("Volume", false),
+    ("Capacity", false),
+    ("Access Modes", false),
+    ("StorageClass", false),
+    ("Age", false),
+];
+
 /// Columns between NAME and AGE.
 fn columns(kind: &str) -> &'static [Column] {
     match kind {
@@ -97,14 +108,9 @@ fn columns(kind: &str) -> &'static [Column] {
         "Namespace" => &[("Status", false), ("Age", false)],
         "ConfigMap" => &[("Data", false), ("Age", false)],
         "Secret" => &[("Type", false), ("Data", false), ("Age", false)],
-        "PersistentVolumeClaim" => &[
-            ("Status", false),
-            ("Volume", false),
-            ("Capacity", false),
-            ("Access Modes", false),
-            ("StorageClass", false),
-            ("Age", false),
-        ],
+        "PersistentVolumeClaim" => &CLAIM,
+        "NetworkPolicy" => &[("Pod-Selector", false), ("Age", false)],
+        "PodDisruptionBudget" => &BUDGET,
         "Ingress" => &[("Class", false), ("Hosts", false), ("Address", false), ("Ports", false), ("Age", false)],
         "HorizontalPodAutoscaler" => &gateway::AUTOSCALER,
         "Endpoints" => &[("Endpoints", false), ("Age", false)],
@@ -172,6 +178,11 @@ fn cells(kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
         "Node" => node(object, age),
         "PersistentVolumeClaim" => claim(object, age),
         "EndpointSlice" => slice(object, age),
+        "NetworkPolicy" => vec![json!(pairs(&object["spec"]["podSelector"]["matchLabels"])), age],
+        "PodDisruptionBudget" => {
+            let limit = |key| object["spec"].get(key).cloned().unwrap_or_else(|| json!("N/A"));
+            vec![limit("minAvailable"), limit("maxUnavailable"), status["disruptionsAllowed"].clone(), age]
+        }
         "Namespace" => vec![status["phase"].clone(), age],
         "ConfigMap" => vec![json!(size(&object["data"]) + size(&object["binaryData"])), age],
         "Secret" => vec![object["type"].clone(), json!(size(&object["data"])), age],

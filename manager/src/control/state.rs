@@ -11,6 +11,8 @@ use skep_proto::model::{
 };
 
 use super::secrets::without_data;
+use crate::orchestrator::takes_tasks;
+use crate::scheduler::filter::suits;
 use crate::store::{Changes, Kind, Reference, State, Store, Touched};
 
 /// A version of the store.
@@ -47,6 +49,11 @@ impl ClusterState for View {
 
     fn service_named(&self, name: &str) -> Option<Arc<Service>> {
         self.0.services().named(name).cloned()
+    }
+
+    fn nodes_for(&self, service: &Service) -> u64 {
+        let is_wanted = |node: &&Arc<Node>| takes_tasks(node) && suits(node, &service.spec.task);
+        self.0.nodes().values().filter(is_wanted).count() as u64
     }
 
     fn task_counts(&self, service: ServiceId) -> TaskCounts {

@@ -1,7 +1,7 @@
 //! Replicated services: a number of slots, each with a task.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::model::TaskState;
 use skep_proto::model::kube::order::Order;
@@ -13,14 +13,21 @@ use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
 use super::{Creation, Input, MustMove, Start, desire, members, must_move, rebalance, remove};
 use crate::reconcile::{Env, Plan};
-use crate::store::{Change, Group, Reference};
+use crate::store::{Change, Group, Reference, TaskRow};
 
 /// Plans a replicated service.
 pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan {
     let mut plan = Plan::default();
     let mut judged: BTreeMap<u32, (Verdict, Slot<'_>)> = BTreeMap::new();
     let (mut holds, mut held) = (Holds::new(input), BTreeMap::new());
+    let members = Order::of(&input.service.spec.annotations.labels).members;
+    // A member never runs twice.
+    let mut still_running = BTreeSet::new();
     for (number, slot) in Slot::all(input.state, input.reference) {
+        let may_run = |row: &TaskRow| !row.is_dead() && must_move(input.state, row) != Some(MustMove::Lost);
+        if members.is_some() && slot.tasks().any(|(_, row)| may_run(row)) {
+            still_running.insert(number);
+        }
         let verdict = slot.judge(input.state, env.now);
         let hold = holds.judge(&slot, number, env.now);
         if hold == Hold::None {
@@ -34,8 +41,8 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     }
 
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
-    let (members, highest) =
-        (Order::of(&input.service.spec.annotations.labels).members, u32::try_from(replicas).unwrap_or(u32::MAX));
+    let highest = u32::try_from(replicas).unwrap_or(u32::MAX);
+    let start = |number, otherwise| if still_running.contains(&number) { Start::AfterOthers } else { otherwise };
     let (surplus, waiting) = match members {
         Some(members) => members::surplus(input, members, &judged, highest),
         None => (removal_order(&judged, judged.len().saturating_sub(wanted)), Vec::new()),
@@ -52,7 +59,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
         None => (1..).filter(|number| !judged.contains_key(number)).take(wanted.saturating_sub(judged.len())).collect(),
     };
     for number in missing {
-        let creation = Creation::in_slot(number, Start::Now, Vec::new());
+        let creation = Creation::in_slot(number, start(number, Start::Now), Vec::new());
         plan.groups.push(Group::of(input.create(creation, env)));
     }
 
@@ -70,7 +77,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
             }
             Verdict::Replace { at, restarts } => {
                 replaced += 1;
-                let creation = Creation::in_slot(number, Start::not_before(at, env.now), restarts);
+                let creation = Creation::in_slot(number, start(number, Start::not_before(at, env.now)), restarts);
                 plan.groups.push(slot.replace(input.create(creation, env)));
             }
             Verdict::Occupied(occupant) => occupied.push(OccupiedSlot { number, occupant, slot }),

@@ -23,6 +23,7 @@ record!(PodDetails {
     shares_processes,
     affinity,
     tolerations,
+    stdin_once,
 });
 record!(Variable { name, value, from });
 record!(DataRef { is_secret, name, optional });

@@ -222,7 +222,7 @@ structs! {
     PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull, details }
     PodDetails {
         namespace, account, domain, variables, folders, non_root, host_pid, host_ipc, shares_processes, affinity,
-        tolerations
+        tolerations, stdin_once
     }
     Variable { name, value, from }
     DataRef { is_secret, name, optional }

@@ -200,7 +200,7 @@ pub fn container_config(
             no_shm: spec.mounts.iter().any(|mount| mount.target == SHM),
             ..isolation(unit, &spec, index)
         },
-        stdin_once: false,
+        stdin_once: PodDetails::of(&spec).is_some_and(|pod| pod.stdin_once),
         attach: (false, false, false),
         log: unit.spec.task.log_driver.clone(),
         task: Some(TaskOwner { task: unit.task.id, service: unit.task.spec.service, node }),

@@ -118,7 +118,7 @@ fn prepared(object: &Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.retain(|key, _| ["name", "namespace", "labels", "annotations"].contains(&key.as_str()));
     }
-    // `kubectl run -i` asks for it. Its pod ends with the client, or is removed by --rm.
+    // The plan sets it for pods that can have it.
     for pod in ["/spec", "/spec/template/spec"] {
         let containers = object.pointer_mut(&format!("{pod}/containers")).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten().filter_map(Value::as_object_mut) {

@@ -70,6 +70,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
         }
     }
     for (document, object, mut spec) in sound {
+        close_input_once(&mut spec, object);
         join_host(&mut spec, document, object);
         name_pods(&mut spec, document, object);
         let has_networks = spec.task.networks.iter().all(|used| is_local(&used.target) || exists(&used.target));
@@ -102,6 +103,17 @@ fn is_local(network: &str) -> bool {
 fn is_ending(inputs: &Inputs<'_>) -> bool {
     let record = inputs.record.as_ref().map(|record| crate::view::meta::content(record));
     record.is_some_and(|record| record["metadata"].get("deletionTimestamp").is_some())
+}
+
+/// `stdinOnce`, which `kubectl run -i` asks for.
+fn close_input_once(spec: &mut ServiceSpec, object: &Value) {
+    let pod = object.pointer("/spec/template/spec").unwrap_or(&object["spec"]);
+    for container in &mut spec.task.containers {
+        let mut written = pod["containers"].as_array().into_iter().flatten();
+        if let Some(details) = container.pod.as_mut().and_then(|pod| pod.details.as_mut()) {
+            details.stdin_once = written.any(|one| one["name"] == container.name && one["stdinOnce"] == true);
+        }
+    }
 }
 
 /// An ephemeral container has the network and the host name of its pod.

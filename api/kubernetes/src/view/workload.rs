@@ -86,7 +86,11 @@ impl World {
             show_changes(&mut object, &service);
         }
         let tasks = self.0.tasks_of(service.id);
-        let counts = Counts::of(&service, &tasks, service.iteration());
+        let mut counts = Counts::of(&service, &tasks, service.iteration());
+        if kind.kind == "DaemonSet" && tasks.is_empty() {
+            // Before its tasks exist it would count as ready.
+            counts.desired = self.0.nodes_for(&service);
+        }
         let name = format!("{}-{hash}", document.name());
         object["status"] = json!(status::of(kind.kind, &service, counts, applied.generation, &name));
         let versions = tasks.iter().map(|task| task.meta.version.0);

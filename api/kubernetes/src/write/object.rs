@@ -54,6 +54,12 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     if let Some(live) = live.as_ref().filter(|_| !is_apply) {
         patch::track(live, &mut object, &options.manager)?;
     }
+    // A pod is shown with its node and with defaults. As a change of its spec they would replace it.
+    if let (Some(live), Some(document), "Pod") = (&live, &document, kind.kind)
+        && live["spec"] == object["spec"]
+    {
+        object["spec"] = meta::content(document)["spec"].take();
+    }
     let mut earlier = None;
     match kind.kind {
         "Service" => warnings.extend(service::allocate(world, live.as_ref(), &mut object)?),

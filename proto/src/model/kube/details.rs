@@ -11,7 +11,7 @@ use crate::model::{ContainerSpec, Document, TaskSpec};
 /// Where clients look for the credentials of a pod's service account.
 pub const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Only `variables`, `folders` and `non_root` differ between the containers of a pod.
+/// Only `variables`, `folders`, `non_root` and `stdin_once` differ between the containers of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a field of Kubernetes")]
@@ -33,6 +33,8 @@ pub struct PodDetails {
     /// Its node matches one of these, if there are any.
     pub affinity: Vec<Selector>,
     pub tolerations: Vec<Toleration>,
+    /// Its standard input ends with that of the first client.
+    pub stdin_once: bool,
 }
 
 /// A variable with a value, with one key of `from`, or for each key of `from`.

@@ -22,6 +22,7 @@ fn a_pod_may_do_what_its_roles_allow_and_no_more() {
     let rules = json!([
         {"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list", "watch"]},
         {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]},
+        {"apiGroups": [""], "resources": ["serviceaccounts"], "verbs": ["list"], "resourceNames": ["app"]},
         {"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles", "rolebindings"], "verbs": ["create"]},
     ]);
     let binding = json!({"roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "app:reader"},
@@ -30,6 +31,7 @@ fn a_pod_may_do_what_its_roles_allow_and_no_more() {
         "default",
         &[
             object("v1", "ServiceAccount", "app", json!({})),
+            object("v1", "ServiceAccount", "other", json!({})),
             object(RBAC, "Role", "app:reader", json!({"rules": rules})),
             object(RBAC, "RoleBinding", "app", binding),
             client("bound", "w1", json!({"serviceAccountName": "app"})),
@@ -38,6 +40,12 @@ fn a_pod_may_do_what_its_roles_allow_and_no_more() {
         ],
     );
     cluster.prints("bound", "/k get pods -o name | xargs", "pod/bound pod/plain pod/without");
+    cluster.prints("bound", "/k get sa --field-selector metadata.name=app -o name", "serviceaccount/app");
+    let watch = "/k get --raw '/api/v1/namespaces/default/pods?watch=1&timeoutSeconds=1' | grep -c ADDED";
+    cluster.prints("bound", watch, "3");
+    cluster.shows("get secrets --as system:serviceaccount:default:app", "cannot list resource");
+    cluster.shows("get pods --as system:serviceaccount:default:app", "plain");
+    cluster.shows("get pods --as ann", "only an admin can impersonate");
     let by_name = format!(
         "/k -s https://kubernetes.default.svc --token $(cat {TOKEN}) --certificate-authority $(dirname {TOKEN})/ca.crt"
     );

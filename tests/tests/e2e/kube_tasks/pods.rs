@@ -151,9 +151,14 @@ fn pods_are_debugged_and_run_for_one_command() {
     cluster.shows("debug web --image busybox:test --profile general --target no", "Not found");
     cluster.run("debug web --profile general --copy-to copy -c main -- sleep 600");
     cluster.prints("copy", "pidof sleep", "1");
+    cluster.prints("copy", "touch /mark", "");
+    cluster.run("label pod copy a=b");
+    cluster.shows("get pods -l a=b", "copy");
+    cluster.prints("copy", "sleep 2; ls /mark", "/mark");
     cluster.run("delete pod web copy");
     cluster.shows("get pods", "No resources found");
 
-    cluster.shows("run once --rm -i --restart Never --image busybox:test -- echo done", "done");
+    // Its input is empty, and ends.
+    cluster.shows("run once --rm -i --restart Never --image busybox:test -- wc -c", "deleted");
     cluster.shows("get pods", "No resources found");
 }

@@ -43,6 +43,14 @@ fn members_start_stop_and_change_in_their_order() {
     cluster.run("scale statefulset db --replicas 1");
     cluster.shows("get pods -o jsonpath=[{.items[*].metadata.name}]", "[db-0]");
 
+    let slow = running("trap 'sleep 3; exit' TERM; sleep 600 & wait", json!({"terminationGracePeriodSeconds": 30}));
+    cluster.apply("default", &[workload("StatefulSet", "slow", slow, json!({}))]);
+    cluster.prints("slow-0", "true", "");
+    cluster.run("delete pod slow-0");
+    cluster.prints("slow-0", "true", "");
+    let count = |node| lab.docker(node, "ps -q -f name=default_slow").expect("they are listed").lines().count();
+    assert_eq!(count("m1") + count("w1"), 1, "a member never runs twice");
+
     cluster.run("taint node w1 dedicated=gpu:NoSchedule");
     let tolerating = running(IDLE, json!({"tolerations": [{"key": "dedicated", "operator": "Exists"}]}));
     let terms =
