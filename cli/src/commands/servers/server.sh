@@ -42,7 +42,7 @@ inspect() {
 status() {
   echo "process=$(unit MainPID)"
   echo "programs=$(sum "/proc/$(unit MainPID)/exe") $(sum "$bin/skep-shim")"
-  [ -z "$program" ] || echo "info=$(timeout 30 "$program" info --format json 2>/dev/null | tr -d '\n')"
+  [ -z "$program" ] || printf 'info=%s\n' "$(timeout 30 "$program" info --format json 2>/dev/null | tr -d '\n')"
 }
 
 # NAME SUM: takes a program from standard input, and puts it beside the installed one.
