@@ -6,6 +6,7 @@
 mod containers;
 mod images;
 mod networks;
+mod swarm;
 mod volumes;
 
 use std::path::PathBuf;
@@ -25,6 +26,7 @@ use crate::output::table::Table;
 pub enum From {
     /// Take images, volumes and containers from Docker on this host
     Docker(DockerFlags),
+    Swarm(swarm::SwarmFlags),
 }
 
 /// Take images, volumes and containers from Docker on this host. Containers are created, not started; nothing of Docker's
@@ -58,10 +60,16 @@ enum Work {
 }
 
 pub async fn run(from: From, client: &Client) -> anyhow::Result<()> {
-    let From::Docker(flags) = from;
+    match from {
+        From::Docker(flags) => from_docker(flags, client).await,
+        From::Swarm(flags) => swarm::run(flags, client).await,
+    }
+}
+
+async fn from_docker(flags: DockerFlags, client: &Client) -> anyhow::Result<()> {
     ensure!(client.is_local(), "images and volumes are copied between folders: run this on the host, on skep's socket");
     ensure!(rustix::process::geteuid().is_root(), "files of volumes are copied with their owners: run this as root");
-    let docker = connect(flags.socket.clone()).await?;
+    let docker = connect(Endpoint::Unix(flags.socket.clone())).await?;
     let (theirs, ours): (Value, Value) = (docker.get("/info").await?, client.get("/info").await?);
     ensure!(
         theirs["DockerRootDir"] != ours["DockerRootDir"],
@@ -89,12 +97,12 @@ pub async fn run(from: From, client: &Client) -> anyhow::Result<()> {
 }
 
 /// A client that uses a version of the API that Docker has.
-async fn connect(socket: PathBuf) -> anyhow::Result<Client> {
-    let docker = Client::new(socket.clone()).with_version(None);
+async fn connect(endpoint: Endpoint) -> anyhow::Result<Client> {
+    let docker = Client::of(endpoint.clone()).with_version(None);
     let version: Value = docker
         .get("/version")
         .await
-        .with_context(|| format!("Docker must run: its API on {} says what there is", socket.display()))?;
+        .with_context(|| format!("Docker must run: its API on {endpoint} says what there is"))?;
     let number = |text: &str| text.split_once('.').and_then(|(_, minor)| minor.parse::<u32>().ok()).unwrap_or(0);
     let theirs = version["ApiVersion"].as_str().unwrap_or_default();
     let version = if number(theirs) < number(API_VERSION) { format!("v{theirs}") } else { API_VERSION.to_owned() };
