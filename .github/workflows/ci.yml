@@ -48,7 +48,7 @@ jobs:
       contents: write
     steps:
       - uses: actions/checkout@v4
-      - run: deploy/package release && cd release && sha256sum -- * >SHA256SUMS
+      - run: sudo apt-get install -y rpm && deploy/package release
       - run: gh release create "$GITHUB_REF_NAME" --draft --notes 'See CHANGELOG.md; read its upgrade steps first.' release/*
         env:
           GH_TOKEN: ${{ github.token }}
