@@ -104,6 +104,7 @@ impl Build<'_> {
             cpus,
             memory_nodes,
             entitlements,
+            forbids_downloads: _,
         } = self.request.steps.clone();
         let network = network(&run.network, &default_network, &entitlements)?;
         let is_insecure = run.security == "insecure";

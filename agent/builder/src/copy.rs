@@ -54,6 +54,9 @@ impl Build<'_> {
             };
             inputs.push(Input { root, patterns });
         }
+        if self.request.steps.forbids_downloads && !(urls.is_empty() && repositories.is_empty()) {
+            return Err(errors::invalid("this client's ADD takes no addresses: download with RUN"));
+        }
         for url in &repositories {
             let wanted = Repository { url, commit: &checksum, keeps_git: copy.keep_git_dir };
             let tree = repository::fetch(&self.request.client, &wanted, &self.unique("repository")?).await?;

@@ -263,6 +263,8 @@ pub struct StepOptions {
     pub memory_nodes: String,
     /// What the client allows: `network.host`, `security.insecure`.
     pub entitlements: Vec<String>,
+    /// `ADD` fetches nothing: the daemon would do it from the node's own network.
+    pub forbids_downloads: bool,
 }
 
 /// The result of a build: a root file system and its configuration. The cache keeps it while a clone exists.

@@ -249,6 +249,7 @@ fn steps(given: &mut Attributes) -> Result<StepOptions, BuildError> {
         cpus: given.text("cpusetcpus"),
         memory_nodes: given.text("cpusetmems"),
         entitlements: Vec::new(),
+        forbids_downloads: false,
     })
 }
 

@@ -11,6 +11,7 @@ use skep_backend::state::ClusterState;
 use skep_docker_json::requests::{read_network, read_service_spec};
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
+use skep_proto::model::protection::is_name;
 use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
 
 use crate::record::{Object, Target};
@@ -18,6 +19,7 @@ use crate::{Request, StackError, observe, revisions};
 
 /// Any other port may be that of a server on the nodes, whose connections it would take.
 const PORTS: RangeInclusive<u16> = 30000..=32767;
+const TMPFS_OPTIONS: [&str; 10] = ["exec", "noexec", "nosuid", "nodev", "ro", "rw", "uid", "gid", "mode", "size"];
 /// Labels with these prefixes have an effect outside their object.
 const RESERVED: [&str; 4] = ["skep.", "io.skep.", "com.docker.", "traefik."];
 /// Those of them that concern only the stack.
@@ -252,10 +254,12 @@ impl<'a> Scope<'a> {
 
     fn mount(&self, mount: &Mount) -> Verdict {
         if mount.kind == MountKind::Tmpfs {
-            // `dev` would let a device that the container creates be opened, but for the cgroup.
-            return unless(mount.tmpfs.iter().flat_map(|tmpfs| &tmpfs.options).all(|option| option != "dev"), || {
-                "the mount option dev".into()
-            });
+            let is_plain = |option: &String| {
+                let key = option.split('=').next().unwrap_or_default();
+                TMPFS_OPTIONS.contains(&key) && !option.contains(',')
+            };
+            let mut options = mount.tmpfs.iter().flat_map(|tmpfs| &tmpfs.options);
+            return unless(options.all(is_plain), || format!("options of a tmpfs but {}", TMPFS_OPTIONS.join(", ")));
         }
         unless(mount.kind == MountKind::Volume, || format!("the mount of {}: take a volume", mount.source))?;
         let VolumeOptions { labels, driver, no_copy: _, subpath: _, scratch: _, pinned: _, gid: _ } =
@@ -271,6 +275,6 @@ impl<'a> Scope<'a> {
         let is_own_user = |service: &str| self.is_prefixed(service, &['_']);
         let mut records = self.state.volumes().into_iter().filter(|record| record.name() == name);
         let is_foreign = records.any(|record| record.users.iter().any(|user| !is_own_user(&user.service)));
-        self.name("volume", &name, is_foreign || name.contains('{'))
+        self.name("volume", &name, is_foreign || !is_name(&name))
     }
 }

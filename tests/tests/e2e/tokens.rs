@@ -123,6 +123,8 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     }
     write("host", "FROM busybox:test\nRUN --network=host true");
     shows(&ci, "build -t shop-a -f host .", "network.host is not allowed");
+    write("add", "FROM busybox:test\nADD https://127.0.0.1:7443/ /page");
+    shows(&ci, "build -t shop-a -f add .", "takes no addresses");
     for words in [
         "apply -f blog.yml --stack blog",
         "stack history blog",

@@ -67,6 +67,7 @@ async fn build(
     let mut query = BuildQuery::read(pairs)?;
     if request.extensions().get::<skep_stack::StackLimit>().is_some() {
         query.steps.entitlements.clear();
+        query.steps.forbids_downloads = true;
     }
     let builder = builder(&local.engine)?;
     if let Some(session) = session {

@@ -68,7 +68,7 @@ async fn switch(
     }
     // After an interruption, another service of the group may write to them already.
     let services: Vec<Value> = client.get("/services").await?;
-    let users = services.iter().filter(|service| service["Spec"]["Name"] != RECEIVER);
+    let users = services.iter().filter(|service| plan.done.contains(&text(&service["Spec"]["Name"])));
     let mut copied: BTreeSet<String> =
         users.flat_map(|one| volume_mounts(&one["Spec"])).map(|mount| text(&mount["Source"])).collect();
     for (volume, node) in group.iter().flat_map(|one| &one.found.volumes) {
