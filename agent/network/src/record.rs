@@ -48,7 +48,9 @@ fn replace<T: Serialize>(
     bytes.extend(trailer);
     let temporary = path.with_extension("new");
     // No sync: after a power failure the kernel's part of the state is lost as well, and both are rebuilt.
-    fs::write(&temporary, &bytes).and_then(|()| put_in_place(&temporary)).map_err(failed)?;
+    let written = fs::write(&temporary, &bytes).and_then(|()| put_in_place(&temporary));
+    // A full disk leaves an empty file, which nothing would remove later.
+    written.inspect_err(|_| _ = fs::remove_file(&temporary)).map_err(failed)?;
     Ok(bytes.len())
 }
 
