@@ -7,7 +7,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 /// Messages with secrets. Their `Debug` is implemented in `src/wire.rs`, so that no log can contain the secrets.
-const SECRET_MESSAGES: [&str; 7] = [
+const SECRET_MESSAGES: [&str; 8] = [
+    ".skep.session.Assignments",
     ".skep.session.Values",
     ".skep.objects.Confidential",
     ".skep.objects.RootCa",
@@ -36,6 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         .bytes(".")
         .skip_debug(SECRET_MESSAGES)
+        .codec_path("crate::wire::Codec")
         .include_file("wire.rs")
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())

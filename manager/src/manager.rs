@@ -372,7 +372,7 @@ impl Manager {
         self.raft.leader().borrow().as_ref()?;
         let state = self.store.view();
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-        let managers = state.nodes().values().filter(|n| n.manager.is_some()).count();
+        let managers = state.managers().count();
         Some(ClusterCounts {
             cluster: state.cluster()?.clone(),
             nodes: count(state.nodes().len()),
@@ -402,7 +402,7 @@ impl Manager {
 
     /// Node and address of every manager.
     pub fn managers(&self) -> Vec<(NodeId, SocketAddr)> {
-        self.store.view().nodes().values().filter_map(|n| Some((n.id, n.manager?.address))).collect()
+        self.store.view().managers().filter_map(|n| Some((n.id, n.manager?.address))).collect()
     }
 
     /// Stops the manager. The cluster continues without it.

@@ -139,7 +139,7 @@ impl FakeManagers {
                         index,
                         complete: sent.is_none(),
                         changes: set,
-                        prune_specs: false,
+                        ..Assignments::default()
                     }));
                     sent = Some(inner.tasks.clone());
                 }

@@ -201,7 +201,8 @@ impl Session {
 
     async fn open(&mut self, manager: SocketAddr) -> Result<(Link, Welcome), Ended> {
         let description = self.deps.description.borrow_and_update().clone();
-        let hello = Hello { description, last_index: self.deps.desired.resume_index(), instance: self.deps.instance };
+        let (last_index, positions) = (self.deps.desired.resume_index(), self.deps.desired.positions());
+        let hello = Hello { description, last_index, instance: self.deps.instance, positions };
         let mut link = self.deps.transport.session(manager, hello).await?;
         match link.from_manager.next().await {
             Some(Ok(ManagerMessage::Welcome(welcome))) => Ok((link, welcome)),

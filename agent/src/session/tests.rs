@@ -270,7 +270,7 @@ async fn after_a_missing_spec_the_agent_requests_all_assignments() {
         index,
         complete: false,
         changes: vec![skep_proto::model::session::AssignmentChange::PutTask(orphan)],
-        prune_specs: false,
+        ..Assignments::default()
     };
     world.managers.change(|inner| inner.broadcast.push(ManagerMessage::Assignments(set)));
     world.eventually("second hello", |w| w.hellos().len() >= 2).await;
@@ -374,8 +374,12 @@ async fn the_network_gets_the_latest_view_after_bursts_failures_and_restarts() {
             serves_api: false,
         };
         let index = world.managers.inner().index;
-        let set =
-            Assignments { index, complete: false, changes: vec![AssignmentChange::PutPeer(peer)], prune_specs: false };
+        let set = Assignments {
+            index,
+            complete: false,
+            changes: vec![AssignmentChange::PutPeer(peer)],
+            ..Assignments::default()
+        };
         desired.apply(set).await.unwrap();
     }
     world.eventually("applied", |_| network.0.lock().unwrap().1.last() == Some(&desired.view())).await;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_proto::model::TaskId;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::session::{
-    AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, SpecKey,
+    AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, Position, SpecKey,
 };
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
+use skep_proto::model::{ServiceId, TaskId};
 
 use super::{Loaded, Table, Write};
 use crate::task::step::Goal;
@@ -46,6 +46,8 @@ pub struct AssignmentSet {
     /// Also specs without a task, until the managers allow to prune them.
     pub specs: BTreeMap<SpecKey, Arc<AssignedSpec>>,
     pub view: Arc<NetworkView>,
+    /// The digest of each service's endpoints in `view`. In memory only, so that a new process gets all endpoints.
+    pub positions: BTreeMap<ServiceId, u64>,
     /// Secrets and configs. They are in memory only, and the managers send them again after a restart.
     pub files: Arc<BTreeMap<FileId, Option<FileContent>>>,
     /// In memory only, too; `None` until the managers have sent a complete set.
@@ -71,6 +73,7 @@ impl From<&Loaded> for AssignmentSet {
             tasks,
             specs,
             view,
+            positions: BTreeMap::new(),
             files: Arc::default(),
             volumes: None,
             gateway: None,
@@ -87,7 +90,8 @@ impl AssignmentSet {
         if set.index < self.index {
             return Err(RefusedSet::Behind { found: set.index, seen: self.index });
         }
-        if self.incomplete && !set.complete {
+        let lacks = |kept: &Position| self.positions.get(&kept.service) != Some(&kept.digest);
+        if (self.incomplete && !set.complete) || set.kept.iter().any(lacks) {
             return Err(RefusedSet::Part);
         }
         self.check_specs(&set)?;
@@ -97,6 +101,12 @@ impl AssignmentSet {
         }
         for change in set.changes {
             self.change(change, &mut writes);
+        }
+        for Position { service, digest } in set.positions {
+            match digest {
+                0 => self.positions.remove(&service),
+                _ => self.positions.insert(service, digest),
+            };
         }
         if set.prune_specs {
             writes.extend(self.drop_unused_specs());
@@ -163,12 +173,14 @@ impl AssignmentSet {
                 _ => None,
             })
             .collect();
-        self.view = Arc::new(NetworkView { infra: self.view.infra, ..NetworkView::default() });
+        self.keep_endpoints(&set.kept);
         self.files = Arc::default();
         self.volumes = Some(Arc::default());
         self.gateway = Some(GatewayOrders::default());
         let view = [Table::Peers, Table::Networks, Table::Services, Table::Endpoints, Table::Namespaces];
         writes.extend(view.map(Write::Clear));
+        writes
+            .extend(self.view.peers.values().map(Write::peer).chain(self.view.endpoints.values().map(Write::endpoint)));
         writes.push(Write::Clear(Table::Tasks));
         for (id, entry) in &mut self.tasks {
             entry.gone |= !named.contains(id);
@@ -178,6 +190,19 @@ impl AssignmentSet {
         let used = self.used_specs();
         self.specs.retain(|key, _| used.contains(key));
         writes.extend(self.specs.values().map(|spec| Write::spec(spec)));
+    }
+
+    /// Empties the view, except for the endpoints at these positions and their nodes.
+    fn keep_endpoints(&mut self, kept: &[Position]) {
+        self.positions = kept.iter().map(|position| (position.service, position.digest)).collect();
+        let mut view = NetworkView { infra: self.view.infra, ..NetworkView::default() };
+        for endpoint in self.view.endpoints.values() {
+            if endpoint.service.is_some_and(|service| self.positions.contains_key(&service)) {
+                view.endpoints.insert(endpoint.task, endpoint.clone());
+                view.peers.extend(self.view.peers.get(&endpoint.node).map(|peer| (peer.node, peer.clone())));
+            }
+        }
+        self.view = Arc::new(view);
     }
 
     fn change(&mut self, change: AssignmentChange, writes: &mut Vec<Write>) {

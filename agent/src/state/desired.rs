@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use skep_proto::model::ServiceId;
 use skep_proto::model::TaskId;
 use skep_proto::model::gateway::GatewayOrders;
-use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer};
+use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer, Position};
 use skep_proto::model::traffic::Usage;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
@@ -19,6 +19,9 @@ use crate::executor::TaskUnit;
 use crate::executor::files::Files;
 use crate::reports::Reports;
 use crate::task::step::Goal;
+
+/// Limit of a list in a message. The endpoints of further services are sent again.
+const MAX_POSITIONS: usize = 65_536;
 
 /// Why assignments were not applied. Their session must end.
 #[derive(Debug, thiserror::Error)]
@@ -211,6 +214,13 @@ impl Desired {
     pub fn resume_index(&self) -> u64 {
         let assigned = self.assigned();
         if assigned.incomplete { 0 } else { assigned.index }
+    }
+
+    /// The endpoints that the next session need not send again.
+    pub fn positions(&self) -> Vec<Position> {
+        let assigned = self.assigned();
+        let positions = assigned.positions.iter().filter(|_| !assigned.incomplete).take(MAX_POSITIONS);
+        positions.map(|(&service, &digest)| Position { service, digest }).collect()
     }
 
     /// The next session must request all assignments.

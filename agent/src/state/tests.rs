@@ -4,9 +4,11 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::session::{AssignedFile, AssignmentChange, Assignments, FileContent, FileId, ManagerPeer};
-use skep_proto::model::view::{OverlayNetwork, Peer};
-use skep_proto::model::{NetworkId, NodeId, SecretId, TaskId, TaskState};
+use skep_proto::model::session::{
+    AssignedFile, AssignmentChange, Assignments, FileContent, FileId, ManagerPeer, Position,
+};
+use skep_proto::model::view::{EndpointView, OverlayNetwork, Peer};
+use skep_proto::model::{NetworkId, NodeId, SecretId, ServiceId, TaskId, TaskState};
 
 use super::assignment_set::{AssignmentSet, RefusedSet};
 use super::*;
@@ -14,7 +16,7 @@ use crate::task::step::Goal;
 use crate::test_support::{address, database, report, spec, task};
 
 fn set(index: u64, complete: bool, changes: Vec<AssignmentChange>) -> Assignments {
-    Assignments { index, complete, changes, prune_specs: false }
+    Assignments { index, complete, changes, ..Assignments::default() }
 }
 
 fn put(id: u128) -> AssignmentChange {
@@ -60,6 +62,34 @@ async fn a_restart_finds_the_assignments() {
     for count in 0..=steps.len() {
         let (assigned, restored) = after(steps[..count].to_vec()).await;
         assert_eq!(assigned, restored, "after {count} sets");
+    }
+}
+
+#[tokio::test]
+async fn a_complete_set_keeps_the_endpoints_at_current_positions_and_their_nodes() {
+    let endpoint = |id| {
+        AssignmentChange::PutEndpoint(EndpointView {
+            task: TaskId(id),
+            service: Some(ServiceId(id)),
+            node: NodeId(id),
+            name: "web.1".into(),
+            addresses: Vec::new(),
+            mesh: None,
+            serving: true,
+            is_canary: false,
+        })
+    };
+    let at = |id, digest| Position { service: ServiceId(id), digest };
+    let first = set(3, true, vec![peer(1), peer(2), endpoint(1), endpoint(2)]);
+    let first = Assignments { positions: vec![at(1, 11), at(2, 22)], ..first };
+    let resumed = |kept| Assignments { kept: vec![kept], ..set(4, true, vec![peer(3)]) };
+    let (mut assigned, restored) = after(vec![first, resumed(at(1, 11))]).await;
+    assert_eq!(Vec::from_iter(assigned.view.endpoints.keys().copied()), [TaskId(1)]);
+    assert_eq!(Vec::from_iter(assigned.view.peers.keys().copied()), [NodeId(1), NodeId(3)]);
+    assert_eq!(assigned.positions, [(ServiceId(1), 11)].into());
+    assert_eq!(assigned.view, restored.view);
+    for lacking in [at(1, 12), at(2, 22)] {
+        assert_eq!(assigned.apply(resumed(lacking)), Err(RefusedSet::Part));
     }
 }
 

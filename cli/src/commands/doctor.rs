@@ -66,6 +66,9 @@ fn render(diagnosis: &Diagnosis, verbose: bool, one: bool) -> Vec<String> {
     };
     let plural = if nodes == 1 { "" } else { "s" };
     lines.push(format!("{nodes} node{plural}, {} checks: {found}", all().count()));
+    if diagnosis.unasked > 0 {
+        lines.push(format!("{} more nodes were not asked; each run takes another sample.", diagnosis.unasked));
+    }
     // Only a manager has findings.
     if !diagnosis.whole && !one && diagnosis.findings.is_empty() {
         lines.push(
@@ -94,7 +97,7 @@ mod tests {
         Diagnosis {
             nodes: vec![NodeDiagnosis { id: "1".into(), name: "m1".into(), checks }],
             whole: true,
-            findings: Vec::new(),
+            ..Diagnosis::default()
         }
     }
 

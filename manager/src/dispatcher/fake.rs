@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
+use skep_proto::convert::Assembler;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::network::NetworkSpec;
 use skep_proto::model::service::{Endpoint, EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode, VirtualIp};
@@ -16,6 +17,7 @@ use skep_proto::model::session::{
 };
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::*;
+use skep_proto::wire::session as wire;
 use tokio::sync::{mpsc, watch};
 
 use super::store_api::*;
@@ -85,7 +87,8 @@ impl ClusterView for FakeView {
     }
 }
 
-type Log = Arc<Mutex<Vec<(u64, Touched)>>>;
+/// Each version with its changes.
+type Log = Arc<Mutex<Vec<(Arc<FakeView>, Touched)>>>;
 
 struct FakeWatch {
     log: Log,
@@ -95,19 +98,19 @@ struct FakeWatch {
 
 #[async_trait]
 impl ClusterWatch for FakeWatch {
-    async fn next(&mut self) -> Option<Changes> {
+    async fn next(&mut self) -> Option<(Arc<dyn ClusterView>, Changes)> {
         let seen = self.seen;
         self.published.wait_for(|index| *index > seen).await.ok()?;
-        let mut all = Touched::default();
-        for (index, touched) in self.log.lock().unwrap().iter().filter(|(index, _)| *index > seen) {
-            self.seen = *index;
+        let (mut all, log) = (Touched::default(), self.log.lock().unwrap());
+        for (view, touched) in log.iter().filter(|(view, _)| view.index > seen) {
+            self.seen = view.index;
             all.tasks.extend(&touched.tasks);
             all.services.extend(&touched.services);
             all.networks.extend(&touched.networks);
             all.nodes.extend(&touched.nodes);
             all.cluster |= touched.cluster;
         }
-        Some(Changes::Some(all))
+        Some((log.last()?.0.clone(), Changes::Some(all)))
     }
 }
 
@@ -145,7 +148,7 @@ impl FakeStore {
             let mut state = self.state.lock().unwrap();
             let touched = change(&mut state);
             state.index += 1;
-            self.log.lock().unwrap().push((state.index, touched));
+            self.log.lock().unwrap().push((Arc::new(state.clone()), touched));
             state.index
         };
         self.index.send_replace(index);
@@ -235,10 +238,10 @@ impl ClusterStore for FakeStore {
         Arc::new(self.read())
     }
 
-    fn watch(&self) -> Box<dyn ClusterWatch> {
-        let published = self.index.subscribe();
-        let seen = *published.borrow();
-        Box::new(FakeWatch { log: self.log.clone(), published, seen })
+    fn watch(&self) -> (Arc<dyn ClusterView>, Box<dyn ClusterWatch>) {
+        let view = self.view();
+        let watch = FakeWatch { log: self.log.clone(), published: self.index.subscribe(), seen: view.index() };
+        (view, Box::new(watch))
     }
 
     async fn record_statuses(&self, batch: Vec<StatusUpdate>) -> Result<(), ProposeError> {
@@ -320,9 +323,14 @@ impl Inbound for MemoryInbound {
 
 #[async_trait]
 impl Outbound for MemoryOutbound {
-    async fn send(&mut self, message: ManagerMessage) -> Result<(), TransportError> {
-        self.0.send(message).await.map_err(|_| TransportError::Broken { reason: "gone".into() })
+    async fn send(&mut self, parts: Vec<wire::ManagerMessage>) -> Result<(), TransportError> {
+        self.0.send(assemble(parts)).await.map_err(|_| TransportError::Broken { reason: "gone".into() })
     }
+}
+
+pub(crate) fn assemble(parts: Vec<wire::ManagerMessage>) -> ManagerMessage {
+    let mut assembler = Assembler::default();
+    parts.into_iter().find_map(|part| assembler.push(part).unwrap()).expect("a whole message")
 }
 
 // ---- objects ----

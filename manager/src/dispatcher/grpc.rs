@@ -7,8 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{Stream, StreamExt};
 use skep_identity::Identity;
-use skep_proto::convert::into_messages;
-use skep_proto::model::session::{AgentMessage, ManagerMessage, OpenStream};
+use skep_proto::model::session::{AgentMessage, OpenStream};
 use skep_proto::model::{NodeId, TaskId};
 use skep_proto::wire::dispatch as relay_wire;
 use skep_proto::wire::dispatch::relay_server::{Relay as RelayRpc, RelayServer};
@@ -182,8 +181,8 @@ struct GrpcOutbound(mpsc::Sender<Result<wire::ManagerMessage, Status>>);
 
 #[async_trait]
 impl Outbound for GrpcOutbound {
-    async fn send(&mut self, message: ManagerMessage) -> Result<(), TransportError> {
-        for part in into_messages(&message) {
+    async fn send(&mut self, parts: Vec<wire::ManagerMessage>) -> Result<(), TransportError> {
+        for part in parts {
             let broken = |_| TransportError::Broken { reason: "the call has ended".into() };
             self.0.send(Ok(part)).await.map_err(broken)?;
         }

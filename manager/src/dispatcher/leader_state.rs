@@ -7,17 +7,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use skep_proto::model::session::{Assignments, OpenStream, TaskVitals};
+use skep_proto::model::session::{OpenStream, TaskVitals};
+use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState, TaskId, Timestamp};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::nodes::keys::Keys;
+use super::directory::Directory;
 use super::nodes::liveness::{Deadlines, Return};
 use super::nodes::readiness::Unready;
-use super::nodes::routing::{Released, Routing};
-use super::session::dirty::{ChangeRouter, DirtyCell};
+use super::router::ChangeRouter;
+use super::session::dirty::DirtyCell;
 use super::status::{BATCH, COLLECT_TIME, StatusQueue};
 use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, Touched, TouchedTask,
@@ -26,11 +27,6 @@ use super::{SteadyClock, Timing, chain};
 
 /// Message of a node that missed its heartbeats (Docker's text).
 const HEARTBEAT_FAILURE: &str = "heartbeat failure";
-
-/// Up to this size, changes that every session gets are sent as soon as others.
-const SMALL_CLUSTER: u32 = 10;
-/// The longest time that they are collected, as a multiple of that for other changes: a second.
-const LONGEST_DEBOUNCE: u32 = 200;
 
 /// Checks, within the longest wait, whether a node's next WireGuard key is known to the others.
 const KEY_CHECKS: u32 = 100;
@@ -52,8 +48,8 @@ pub struct LeaderState {
     /// Cancelled when the leadership ends; it ends all sessions.
     pub(super) over: CancellationToken,
     pub(super) router: Mutex<ChangeRouter>,
-    pub(super) routing: Mutex<Routing>,
-    pub(super) keys: Mutex<Keys>,
+    /// The index of the router's directory.
+    pub(super) published: watch::Sender<u64>,
     sessions: Mutex<HashMap<NodeId, Session>>,
     deadlines: Mutex<Deadlines>,
     deadlines_changed: Notify,
@@ -61,7 +57,10 @@ pub struct LeaderState {
     returning: Mutex<Return>,
     queue: Mutex<StatusQueue>,
     queue_changed: Notify,
-    pub(super) unready: Arc<Unready>,
+    unready: Unready,
+    /// Tasks whose readiness has changed since the last directory.
+    probed: Mutex<Vec<TouchedTask>>,
+    probed_changed: Notify,
     pub(super) reports: Arc<crate::autoscale::Reports>,
 }
 
@@ -116,11 +115,12 @@ pub(super) struct Registered {
 impl LeaderState {
     pub(super) fn new(
         store: Arc<dyn ClusterStore>,
+        view: Arc<dyn ClusterView>,
         timing: Timing,
         clock: SteadyClock,
         over: CancellationToken,
     ) -> Self {
-        let view = store.view();
+        let (directory, update) = Directory::new(Arc::clone(&view), FULL_MESH, &Unready::default());
         let heartbeat = view.cluster().map_or(timing.heartbeat, |cluster| cluster.spec.heartbeat_period);
         let awaited = view.nodes().iter().filter(|node| counts_as_alive(node)).map(|node| node.id).collect();
         let until = Instant::now() + timing.grace + timing.patience(heartbeat);
@@ -130,22 +130,23 @@ impl LeaderState {
             timing,
             clock,
             over,
-            router: Mutex::default(),
-            routing: Mutex::default(),
-            keys: Mutex::default(),
+            router: Mutex::new(ChangeRouter::new(directory, update)),
+            published: watch::Sender::new(view.index()),
             sessions: Mutex::default(),
             deadlines: Mutex::default(),
             deadlines_changed: Notify::new(),
             queue: Mutex::default(),
             queue_changed: Notify::new(),
-            unready: Arc::default(),
+            unready: Unready::default(),
+            probed: Mutex::default(),
+            probed_changed: Notify::new(),
             reports: Arc::default(),
         }
     }
 
     /// Runs the work that all sessions share, until the leadership ends.
     ///
-    /// `changes` was made before the first session could begin, so that none is missed.
+    /// `changes` are those after the view of [`Self::new`].
     pub(super) async fn run(&self, changes: Box<dyn ClusterWatch>) {
         let work = async {
             tokio::join!(
@@ -196,7 +197,7 @@ impl LeaderState {
     /// Registers a session; an older session of the node ends.
     pub(super) fn begin(&self, node: NodeId, id: u64, origin: Origin) -> Registered {
         let (sender, streams) = mpsc::channel(64);
-        let (cell, end) = (Arc::new(DirtyCell::default()), self.over.child_token());
+        let end = self.over.child_token();
         let heartbeat = self.heartbeat();
         let session = Session {
             id,
@@ -208,15 +209,15 @@ impl LeaderState {
             last_message: Instant::now(),
             copy: None,
         };
-        if let Some(older) = lock(&self.sessions).insert(node, session) {
+        let mut sessions = lock(&self.sessions);
+        if let Some(older) = sessions.insert(node, session) {
             older.end.cancel();
         }
-        lock(&self.routing).begin(node, id);
-        lock(&self.keys).begin(node, id);
-        lock(&self.router).insert(node, Arc::clone(&cell));
+        // Under the lock, so that of two simultaneous sessions the same one is current in both places.
+        let cell = lock(&self.router).insert((node, id));
+        drop(sessions);
         lock(&self.returning).arrived(node, Instant::now());
         self.extend_deadline(node);
-        cell.mark(|dirty| dirty.all = true);
         Registered { cell, end, streams }
     }
 
@@ -228,47 +229,7 @@ impl LeaderState {
             self.reports.measurements().lose(node, self.wall_clock());
         }
         drop(sessions);
-        let mut router = lock(&self.router);
-        if router.is_current(node, cell) {
-            router.remove(node);
-        }
-    }
-
-    /// The node reports that it has applied the first `sets` sets of its session.
-    pub(super) fn applied(&self, node: NodeId, session: u64, sets: u64, busy: &[TaskId]) {
-        let released = lock(&self.routing).applied(node, session, sets, busy);
-        self.wake(released);
-        let subjects = lock(&self.keys).applied(node, session, sets);
-        if !subjects.is_empty() {
-            let router = lock(&self.router);
-            subjects.into_iter().for_each(|subject| router.mark_node(subject));
-        }
-    }
-
-    /// Records what a set that is about to be sent changes for the node.
-    pub(super) fn record_sent(&self, node: NodeId, session: u64, set: &Assignments) {
-        lock(&self.routing).record_sent(node, session, set);
-        lock(&self.keys).record_sent(node, session, set);
-    }
-
-    /// Stops waiting for the node to withdraw its routes.
-    fn stop_waiting_for(&self, node: NodeId) {
-        lock(&self.keys).lost(node);
-        let released = lock(&self.routing).forget(node);
-        self.wake(released);
-    }
-
-    fn wake(&self, released: Vec<Released>) {
-        if !released.is_empty() {
-            let router = lock(&self.router);
-            released.into_iter().for_each(|(node, handle)| router.mark_own(node, [handle]));
-        }
-    }
-
-    /// Whether a ready node has no session here. Its routes then come from an earlier leader and are unknown.
-    pub(super) fn has_unconnected_nodes(&self) -> bool {
-        let (view, sessions) = (self.store.view(), lock(&self.sessions));
-        view.nodes().iter().any(|node| node.state == NodeState::Ready && !sessions.contains_key(&node.id))
+        lock(&self.router).remove(node, cell);
     }
 
     /// The node has sent a message.
@@ -303,13 +264,6 @@ impl LeaderState {
         self.store.view().cluster().map_or(self.timing.heartbeat, |cluster| cluster.spec.heartbeat_period)
     }
 
-    /// For how long changes that every session gets are collected. Without this, nodes that join together would cost a
-    /// message for each pair of them.
-    pub(super) fn common_debounce(&self) -> Duration {
-        let sessions = u32::try_from(lock(&self.sessions).len()).unwrap_or(u32::MAX);
-        self.timing.debounce * (sessions / SMALL_CLUSTER).clamp(1, LONGEST_DEBOUNCE)
-    }
-
     /// Records the heartbeat period that the node is sent. Until its next heartbeat the longer of the two periods
     /// counts.
     pub(super) fn set_heartbeat(&self, node: NodeId, session: u64, heartbeat: Duration) {
@@ -341,7 +295,8 @@ impl LeaderState {
         }
         let Some(task) = view.task(task) else { return };
         let touched = TouchedTask { handle: task.handle, service: task.service, old_node: None, new_node: task.node };
-        lock(&self.router).route(&Changes::Some(Touched { tasks: vec![touched], ..Touched::default() }));
+        lock(&self.probed).push(touched);
+        self.probed_changed.notify_one();
     }
 
     pub(super) fn drop_vitals(&self, node: NodeId, session: u64, gone: &[TaskId]) {
@@ -368,39 +323,39 @@ impl LeaderState {
         session.streams.try_send(open).map_err(|_| NoSession::Busy(node))
     }
 
-    /// Marks each change on the sessions that it concerns.
-    async fn route(&self, mut changes: Box<dyn ClusterWatch>) {
-        while let Some(changes) = changes.next().await {
-            let nodes_changed = match &changes {
-                Changes::All => true,
-                Changes::Some(touched) => !touched.nodes.is_empty(),
+    /// Publishes a directory for each change.
+    async fn route(&self, mut watch: Box<dyn ClusterWatch>) {
+        let mut directory = Directory::clone(&lock(&self.router).directory());
+        loop {
+            let (view, changes) = tokio::select! {
+                Some(next) = watch.next() => next,
+                () = self.probed_changed.notified() => {
+                    let tasks = std::mem::take(&mut *lock(&self.probed));
+                    (Arc::clone(&directory.view), Changes::Some(Touched { tasks, ..Touched::default() }))
+                }
             };
-            if nodes_changed {
-                self.end_sessions_of_removed_nodes();
-            }
-            lock(&self.router).route(&changes);
+            let nodes = match &changes {
+                Changes::All => self.connected(),
+                Changes::Some(touched) => touched.nodes.clone(),
+            };
+            nodes.into_iter().filter(|node| view.node(*node).is_none()).for_each(|removed| self.dismiss(removed));
+            let update = directory.update(view, &changes, &self.unready);
+            lock(&self.router).publish(directory.clone(), &changes, update);
+            self.published.send_replace(directory.view.index());
         }
     }
 
-    /// Ends the sessions of removed nodes.
-    fn end_sessions_of_removed_nodes(&self) {
-        let view = self.store.view();
-        let mut removed = Vec::new();
-        for (node, session) in lock(&self.sessions).iter() {
-            if view.node(*node).is_none() {
-                session.end.cancel();
-                removed.push(*node);
-            }
+    /// Ends the session of a node, and stops waiting for it to withdraw its routes.
+    fn dismiss(&self, node: NodeId) {
+        if let Some(session) = lock(&self.sessions).get(&node) {
+            session.end.cancel();
         }
-        removed.into_iter().for_each(|node| self.stop_waiting_for(node));
-        lock(&self.keys).retain(|node| view.node(node).is_some());
+        lock(&self.router).forget(node);
     }
 
     /// Whether all nodes that count know `key` as the next key of `node`.
     pub(super) fn is_key_known(&self, view: &dyn ClusterView, node: NodeId, key: &[u8; 32]) -> bool {
-        let nodes = view.nodes();
-        let nodes = nodes.iter().map(|node| &**node);
-        lock(&self.keys).is_known(node, key, nodes, self.clock.now(), self.timing.down_counts)
+        lock(&self.router).keys.is_known(node, key, view, self.clock.now(), self.timing.down_counts)
     }
 
     /// Makes sessions check regularly whether their node's next key is known: that a node has been down long enough not
@@ -408,10 +363,7 @@ impl LeaderState {
     async fn watch_keys(&self) {
         loop {
             sleep(self.timing.down_counts / KEY_CHECKS).await;
-            let view = self.store.view();
-            let changing = |node: &Arc<Node>| node.description.wireguard.as_ref().is_some_and(|own| own.next.is_some());
-            let router = lock(&self.router);
-            view.nodes().iter().filter(|node| changing(node)).for_each(|node| router.mark_node(node.id));
+            lock(&self.router).check_keys();
         }
     }
 
@@ -439,10 +391,7 @@ impl LeaderState {
     }
 
     pub(super) async fn mark_down(&self, node: NodeId, message: &str, has_left: bool) {
-        if let Some(session) = lock(&self.sessions).get(&node) {
-            session.end.cancel();
-        }
-        self.stop_waiting_for(node);
+        self.dismiss(node);
         let Some(own) = self.store.view().node(node).filter(|own| own.state != NodeState::Down) else { return };
         // A node that left no longer takes part in the network; one that is lost may still run its tasks.
         let description = has_left.then(|| NodeDescription { wireguard: None, ..own.description.clone() });

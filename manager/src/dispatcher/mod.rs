@@ -2,25 +2,28 @@
 //!
 //! It works while this manager leads; a manager that does not lead redirects agents to the leader. Sessions exchange
 //! the messages of [`skep_proto::model::session`] over a [`Transport`]; [`grpc`] is one. Pure modules decide what a
-//! node is sent (`session::{assignments, derive, files}`, [`status`], `nodes`); `leader_state` and `session` run them.
+//! node is sent (`directory`, `session::{assignments, derive, files}`, [`status`], `nodes`); `leader_state`, `router`
+//! and `session` run them.
 //!
 //! ```text
-//! store --changes--> router --marks--> dirty keys of a node --wake--> session --differences-----------> agent
-//! store <--batches-- status queue <---------------------------------- session <--reports, heartbeats--- agent
+//! store --changes--> directory --marks--> dirty keys of a node --wake--> session --differences--------> agent
+//! store <--batches-- status queue <------------------------------------- session <--reports, heartbeats-- agent
 //! ```
 //!
 //! Before a task is stopped, it loses its new connections: its node receives the stop when every node that routed to
 //! it has applied the withdrawal (`nodes::{routing, drain}`).
 //!
-//! A change only names a key; its value is read from the latest view. Heartbeats and vitals stay in memory and never
+//! A change only names a key; its value is read from the latest directory. Heartbeats and vitals stay in memory and never
 //! enter Raft.
 
+mod directory;
 #[cfg(test)]
 pub(crate) mod fake;
 pub mod grpc;
 mod leader_state;
 pub mod leadership;
 mod nodes;
+mod router;
 mod session;
 pub mod status;
 pub mod store_adapter;
@@ -38,6 +41,7 @@ use std::time::Duration;
 use crate::autoscale::Reports;
 use skep_identity::Identity;
 use skep_proto::chain;
+use skep_proto::convert::into_messages;
 use skep_proto::model::session::{ManagerMessage, OpenStream, TaskVitals};
 use skep_proto::model::traffic::RouteTraffic;
 use skep_proto::model::{NodeId, ServiceId, TaskId, Timestamp};
@@ -48,6 +52,7 @@ use tokio_util::task::TaskTracker;
 
 pub use leader_state::NoSession;
 pub use leadership::Leadership;
+pub(crate) use session::derive::is_in_mesh;
 pub use session::transport::{Inbound, Outbound, Transport, TransportError};
 pub use store_adapter::StoreAdapter;
 pub use store_api::{ClusterStore, ClusterView};
@@ -173,9 +178,8 @@ impl Dispatcher {
             let continues = match now {
                 Leadership::Leading { term } => {
                     let over = CancellationToken::new();
-                    let changes = self.store.watch();
-                    let state =
-                        LeaderState::new(Arc::clone(&self.store), self.timing, self.clock.clone(), over.clone());
+                    let (store, (view, changes)) = (Arc::clone(&self.store), self.store.watch());
+                    let state = LeaderState::new(store, view, self.timing, self.clock.clone(), over.clone());
                     *self.reports.measurements() = Default::default();
                     let state = Arc::new(state.reporting_to(Arc::clone(&self.reports)));
                     self.leader_state.send_replace(Some(Arc::clone(&state)));
@@ -210,7 +214,9 @@ impl Dispatcher {
     pub async fn serve(&self, peer: Identity, address: IpAddr, mut transport: Transport) {
         let Some(state) = self.leader_state() else {
             let redirect = ManagerMessage::Redirect { to: self.leader_address() };
-            if let Ok(Err(error)) = tokio::time::timeout(self.timing.send, transport.outbound.send(redirect)).await {
+            if let Ok(Err(error)) =
+                tokio::time::timeout(self.timing.send, transport.outbound.send(into_messages(&redirect))).await
+            {
                 tracing::debug!(node.id = %peer.node, error = %chain(&error), "cannot redirect an agent");
             }
             return;

@@ -3,7 +3,8 @@
 //! States that a task usually leaves quickly (accepted, preparing, starting) are held back for a second: a container
 //! start of 20 ms then costs one status, not five.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use skep_proto::model::kube::progress::Progress;
@@ -80,6 +81,8 @@ pub struct StatusQueue {
     ready: BTreeMap<TaskId, StatusUpdate>,
     /// Transient states, and until when they are held back.
     delayed: HashMap<TaskId, (StatusUpdate, Instant)>,
+    /// The times in `delayed` in ascending order, and those of statuses that were replaced since.
+    times: VecDeque<(Instant, TaskId)>,
 }
 
 impl StatusQueue {
@@ -96,6 +99,7 @@ impl StatusQueue {
                 Some((waiting, _)) if waiting.status.state == state => *waiting = update,
                 _ => {
                     self.delayed.insert(task, (update, now + TRANSIENT_DELAY));
+                    self.times.push_back((now + TRANSIENT_DELAY, task));
                 }
             }
         } else {
@@ -117,9 +121,9 @@ impl StatusQueue {
         !self.ready.is_empty()
     }
 
-    /// When the next delayed status is due.
+    /// When a delayed status may be due next.
     pub fn next(&self) -> Option<Instant> {
-        self.delayed.values().map(|(_, due)| *due).min()
+        self.times.front().map(|(due, _)| *due)
     }
 
     /// Takes at most [`BATCH`] statuses.
@@ -139,9 +143,12 @@ impl StatusQueue {
     }
 
     fn release(&mut self, now: Instant) {
-        let due: Vec<TaskId> = self.delayed.iter().filter(|(_, (_, due))| *due <= now).map(|(task, _)| *task).collect();
-        for task in due {
-            if let Some((update, _)) = self.delayed.remove(&task) {
+        let due = self.times.partition_point(|(due, _)| *due <= now);
+        for (_, task) in self.times.drain(..due) {
+            if let Entry::Occupied(delayed) = self.delayed.entry(task)
+                && delayed.get().1 <= now
+            {
+                let (update, _) = delayed.remove();
                 let later = self.ready.get(&task).is_some_and(|w| w.status.state >= update.status.state);
                 if !later {
                     self.ready.insert(task, update);

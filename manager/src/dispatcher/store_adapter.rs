@@ -193,9 +193,9 @@ impl ClusterStore for StoreAdapter {
         self.store.view()
     }
 
-    fn watch(&self) -> Box<dyn ClusterWatch> {
-        let (_, watch) = self.store.view_and_watch();
-        Box::new(Watch(watch))
+    fn watch(&self) -> (Arc<dyn ClusterView>, Box<dyn ClusterWatch>) {
+        let (view, watch) = self.store.view_and_watch();
+        (view, Box::new(Watch(watch)))
     }
 
     async fn record_statuses(&self, batch: Vec<StatusUpdate>) -> Result<(), ProposeError> {
@@ -317,12 +317,13 @@ struct Watch(store::Watch);
 
 #[async_trait]
 impl ClusterWatch for Watch {
-    async fn next(&mut self) -> Option<Changes> {
+    async fn next(&mut self) -> Option<(Arc<dyn ClusterView>, Changes)> {
         let (state, changes) = self.0.next().await?;
-        Some(match changes {
+        let changes = match changes {
             store::Changes::All => Changes::All,
             store::Changes::Some(touched) => Changes::Some(by_id(&state, &touched)),
-        })
+        };
+        Some((state, changes))
     }
 }
 

@@ -166,8 +166,8 @@ pub trait ClusterStore: Send + Sync + 'static {
     /// The latest version.
     fn view(&self) -> Arc<dyn ClusterView>;
 
-    /// Reports every change after this call.
-    fn watch(&self) -> Box<dyn ClusterWatch>;
+    /// The latest version, and a watch that reports every change after it.
+    fn watch(&self) -> (Arc<dyn ClusterView>, Box<dyn ClusterWatch>);
 
     /// Commits statuses. A status that is outdated, or whose task was removed or is assigned to another node, is
     /// dropped without an error.
@@ -185,9 +185,9 @@ pub trait ClusterStore: Send + Sync + 'static {
 
 #[async_trait]
 pub trait ClusterWatch: Send {
-    /// Waits for a change. `None` when the store is gone.
+    /// Waits for a newer version, and returns it with exactly its changes. `None` when the store is gone.
     ///
     /// # Cancel safety
     /// Must be safe.
-    async fn next(&mut self) -> Option<Changes>;
+    async fn next(&mut self) -> Option<(Arc<dyn ClusterView>, Changes)>;
 }

@@ -47,8 +47,10 @@ impl LeaderState {
 
     /// Whether all gateways on nodes that are up have applied the state of that index.
     pub(super) fn gateways_have(&self, index: u64) -> bool {
-        let (view, routing) = (self.store.view(), lock(&self.routing));
-        let lacks = |node: NodeId| routing.applied_index(node) < index && view.gateway_of(node).is_some();
+        let (view, router) = (self.store.view(), lock(&self.router));
+        let lacks = |node: NodeId| {
+            router.routing.progress(node).unwrap_or_default().index < index && view.gateway_of(node).is_some()
+        };
         !view.nodes().iter().any(|node| node.state == NodeState::Ready && lacks(node.id))
     }
 }

@@ -53,7 +53,7 @@ pub fn admit(state: &State, node: &Node, membership: ManagerMembership) -> Resul
         check(state, node)?;
         // The version may rise before this is committed. The record of the earliest manager has then changed, so
         // writing it again makes the group fail.
-        let managers = state.nodes().values().filter(|other| other.manager.is_some());
+        let managers = state.managers();
         let earliest = managers.min_by_key(|other| other.description.cluster_version);
         let may_rise = earliest.filter(|earliest| earliest.description.cluster_version < CLUSTER_VERSION);
         changes.extend(may_rise.map(|earliest| Change::update(&**earliest)));

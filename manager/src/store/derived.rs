@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use imbl::{OrdMap, OrdSet};
 use skep_proto::model::service::Protocol;
-use skep_proto::model::{NetworkId, TaskState};
+use skep_proto::model::{NetworkId, Node, TaskState};
 
 use super::addresses::Addresses;
 use super::refs::{NetworkRef, Reference};
@@ -71,6 +71,10 @@ pub(super) struct Derived {
     pub routes: imbl::OrdSet<(String, String, u32)>,
     /// Networks by VXLAN identifier.
     pub vnis: OrdMap<u32, NetworkId>,
+    /// Nodes in the Raft group.
+    pub managers: OrdSet<u32>,
+    /// The indexes that nodes have.
+    pub node_indexes: OrdSet<u16>,
 }
 
 /// The part of an id that the index contains: long enough that few ids share it, short enough for a million entries.
@@ -143,6 +147,13 @@ impl Derived {
             after.into_iter().flat_map(both).for_each(|(network, address)| self.addresses.insert(network, address));
         }
         self.row(handle, old.map(|p| p.row), new.map(|p| p.row), spec);
+    }
+
+    /// Updates the indexes for a node that was created, changed or deleted.
+    pub(super) fn node(&mut self, handle: u32, old: Option<&Node>, new: Option<&Node>) {
+        let manager = |node: &Node| node.manager.map(|_| handle);
+        move_key(&mut self.managers, old.and_then(manager), new.and_then(manager));
+        move_key(&mut self.node_indexes, old.map(|node| node.index), new.map(|node| node.index));
     }
 
     fn row(&mut self, handle: u32, old: Option<&TaskRow>, new: Option<&TaskRow>, spec: Option<&SharedSpec>) {

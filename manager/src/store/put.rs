@@ -424,6 +424,7 @@ impl State {
         let id = node.id.0;
         self.nodes_index = context.index;
         let (reference, xor) = self.nodes.put(node, object_hash(Kind::Node));
+        self.derived.node(reference.handle(), old.as_deref(), self.nodes.lookup(reference).map(|new| &**new));
         self.digest ^= xor;
         context.touch(Kind::Node, id, reference.handle());
         Ok(())
@@ -438,9 +439,8 @@ impl State {
 
     /// The next free index after the one assigned last, so that a released index is not reused at once. The first is 1.
     fn free_node_index(&self) -> Result<u16, Refusal> {
-        let used: std::collections::BTreeSet<u16> = self.nodes.values().map(|n| n.index).collect();
         let from_cursor = (self.node_index.saturating_add(1)..=u16::MAX).chain(1..=self.node_index);
-        let mut free = from_cursor.filter(|index| !used.contains(index));
+        let mut free = from_cursor.filter(|index| !self.derived.node_indexes.contains(index));
         free.next().ok_or_else(|| Refusal::Invalid { reason: "a cluster has at most 65,535 nodes".into() })
     }
 
@@ -460,6 +460,7 @@ impl State {
                 self.orphan_tasks_of(context, reference);
                 self.nodes_index = context.index;
                 self.remember_removed(NodeId(id), context.at);
+                self.derived.node(reference.handle(), self.nodes.lookup(reference).map(|old| &**old), None);
                 remove_plain(&mut self.nodes, id, &mut self.digest)
             }
             Kind::Cluster => {

@@ -360,6 +360,9 @@ impl State {
     }
 
     fn derive_from_objects(&mut self) {
+        for (reference, node) in self.nodes.iter() {
+            self.derived.node(reference.handle(), None, Some(node));
+        }
         for network in self.networks.values() {
             if let Some(vni) = network.vni {
                 self.derived.vnis.insert(vni, network.id);

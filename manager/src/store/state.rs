@@ -182,8 +182,12 @@ impl State {
 
     /// The version of the rules by which entries are applied: the lowest one that all managers support.
     pub fn cluster_version(&self) -> u32 {
-        let managers = self.nodes.values().filter(|node| node.manager.is_some());
-        managers.map(|node| node.description.cluster_version).min().unwrap_or_default()
+        self.managers().map(|node| node.description.cluster_version).min().unwrap_or_default()
+    }
+
+    /// The nodes in the Raft group.
+    pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> + '_ {
+        self.derived.managers.iter().filter_map(|handle| self.nodes.at(*handle))
     }
 
     pub fn task_count(&self) -> usize {

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use error::{DecodeError, FieldError};
-pub use session::{Assembler, PART_BYTES, into_messages};
+pub use session::{Assembler, PART_BYTES, encode_change, into_messages, into_parts};
 
 use crate::model::gateway::{GatewayReport, GatewayRequest};
 use crate::model::kube::namespace::Namespace;

@@ -3,6 +3,7 @@
 //! The size of an assignment set is unlimited, but that of a message is not: [`into_messages`] splits a set, and
 //! [`Assembler`] joins the parts. A node must accept whatever the managers have accepted and assigned to it.
 
+use bytes::Bytes;
 use prost::Message as _;
 
 use super::DecodeError;
@@ -14,7 +15,7 @@ use crate::model::kube::namespace::Namespace;
 use crate::model::secret::SecretData;
 use crate::model::session::{
     AgentMessage, AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, Hello,
-    ManagerMessage, ManagerPeer, OpenStream, SpecKey, StatusReport, TaskVitals, Welcome,
+    ManagerMessage, ManagerPeer, OpenStream, Position, SpecKey, StatusReport, TaskVitals, Welcome,
 };
 use crate::model::{NodeRole, Timestamp};
 use crate::text::clip;
@@ -24,10 +25,13 @@ use crate::wire::session::assignment_change::Change;
 use crate::wire::session::manager_message::Message as FromManager;
 
 /// Size in bytes at which a part of an assignment set ends. A larger change gets a part of its own; gRPC's limit is 4
-/// MiB.
-pub const PART_BYTES: usize = 1024 * 1024;
+/// MiB. A connection's buffer keeps the size of its largest message, and a manager has thousands of connections.
+pub const PART_BYTES: usize = 4 * 1024;
+/// Positions in one part.
+const PART_POSITIONS: usize = 128;
 
-record!(Hello { description, last_index, instance });
+record!(Hello { description, last_index, instance, positions });
+record!(Position { service, digest });
 record!(StatusReport { task, status, vitals, mesh, unready });
 record!(TaskVitals { pid, container, health });
 record!(Welcome { session, heartbeat, index, data_path_port, mesh_removed, infra });
@@ -184,7 +188,7 @@ message!(FileId);
 /// others in between.
 pub fn into_messages(message: &ManagerMessage) -> Vec<wire::ManagerMessage> {
     let one = match message {
-        ManagerMessage::Assignments(set) => return into_parts(set),
+        ManagerMessage::Assignments(set) => return into_parts(set, Vec::new()),
         ManagerMessage::Welcome(welcome) => FromManager::Welcome(welcome.into()),
         ManagerMessage::Managers(peers) => FromManager::Managers(wire::Managers { peers: peers.to_wire() }),
         ManagerMessage::OpenStream(open) => FromManager::OpenStream(open.into()),
@@ -198,20 +202,39 @@ pub fn into_messages(message: &ManagerMessage) -> Vec<wire::ManagerMessage> {
     vec![wire::ManagerMessage { message: Some(one) }]
 }
 
-fn into_parts(set: &Assignments) -> Vec<wire::ManagerMessage> {
+/// A change as it stands in a set.
+pub fn encode_change(change: &AssignmentChange) -> Bytes {
+    wire::AssignmentChange::from(change).encode_to_vec().into()
+}
+
+fn decode_change(bytes: Bytes) -> Result<AssignmentChange, DecodeError> {
+    let malformed = |source| DecodeError::Malformed { kind: "change of assignments", source };
+    wire::AssignmentChange::decode(bytes).map_err(malformed)?.try_into()
+}
+
+/// The messages of a set that begins with the changes `encoded`, which are from [`encode_change`].
+pub fn into_parts(set: &Assignments, encoded: Vec<Bytes>) -> Vec<wire::ManagerMessage> {
     let Assignments { index, complete, prune_specs, .. } = *set;
-    let part = || wire::Assignments { index, complete, changes: Vec::new(), more: true, prune_specs };
-    let (mut parts, mut current, mut bytes) = (Vec::new(), part(), 0);
-    for change in set.changes.iter().map(wire::AssignmentChange::from) {
-        let len = change.encoded_len();
-        if !current.changes.is_empty() && (bytes + len > PART_BYTES || current.changes.len() == MAX_ITEMS) {
-            parts.push(std::mem::replace(&mut current, part()));
+    let empty = wire::Assignments { index, complete, more: true, prune_specs, ..Default::default() };
+    let (mut parts, mut current, mut bytes) = (Vec::new(), empty.clone(), 0);
+    for change in encoded.into_iter().chain(set.changes.iter().map(encode_change)) {
+        if !current.changes.is_empty() && bytes + change.len() > PART_BYTES {
+            parts.push(std::mem::replace(&mut current, empty.clone()));
             bytes = 0;
         }
-        bytes += len;
+        bytes += change.len();
         current.changes.push(change);
     }
-    parts.push(wire::Assignments { more: false, ..current });
+    let (mut positions, mut kept) = (set.positions.iter().map(Into::into), set.kept.iter().map(Into::into));
+    loop {
+        current.positions = positions.by_ref().take(PART_POSITIONS).collect();
+        current.kept = kept.by_ref().take(PART_POSITIONS).collect();
+        current.more = positions.len() + kept.len() > 0;
+        parts.push(std::mem::replace(&mut current, empty.clone()));
+        if positions.len() + kept.len() == 0 {
+            break;
+        }
+    }
     parts.into_iter().map(|part| wire::ManagerMessage { message: Some(FromManager::Assignments(part)) }).collect()
 }
 
@@ -248,15 +271,18 @@ impl Assembler {
     }
 
     fn join(&mut self, part: wire::Assignments) -> Result<Option<ManagerMessage>, DecodeError> {
-        let changes = Vec::from_wire(part.changes).at("changes")?;
-        let set = match self.pending.take() {
-            None => Assignments { index: part.index, complete: part.complete, changes, prune_specs: part.prune_specs },
-            Some(mut set) if (set.index, set.complete) == (part.index, part.complete) => {
-                set.changes.extend::<Vec<AssignmentChange>>(changes);
-                set
-            }
-            Some(_) => return Err(FieldError::Interrupted.into()),
-        };
+        let wire::Assignments { index, complete, prune_specs, .. } = part;
+        let first = || Assignments { index, complete, prune_specs, ..Assignments::default() };
+        let mut set = self.pending.take().unwrap_or_else(first);
+        if (set.index, set.complete) != (index, complete) {
+            return Err(FieldError::Interrupted.into());
+        }
+        at_most(part.changes.len(), MAX_ITEMS, "items").at("changes")?;
+        for change in part.changes {
+            set.changes.push(decode_change(change).at("changes")?);
+        }
+        set.positions.extend::<Vec<Position>>(Vec::from_wire(part.positions).at("positions")?);
+        set.kept.extend::<Vec<Position>>(Vec::from_wire(part.kept).at("kept")?);
         if part.more {
             self.pending = Some(set);
             return Ok(None);

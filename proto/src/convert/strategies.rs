@@ -308,12 +308,13 @@ structs! {
     Config { id, meta, spec }
     Document { id, meta, path, content }
     ConfigSpec { annotations, data, templating }
-    Hello { description, last_index, instance }
+    Hello { description, last_index, instance, positions }
+    Position { service, digest }
     StatusReport { task, status, vitals, mesh, unready }
     TaskVitals { pid, container, health }
     Welcome { session, heartbeat, index, data_path_port, mesh_removed, infra }
     ManagerPeer { node, address }
-    Assignments { index, complete, changes, prune_specs }
+    Assignments { index, complete, changes, prune_specs, positions, kept }
     SpecKey { service, version }
     AssignedSpec { key, service_name, service_labels, task, ports }
     AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes }

@@ -87,8 +87,11 @@ proptest! {
 }
 
 fn large_set() -> ManagerMessage {
+    use crate::model::session::Position;
     let changes = (0..200_000).map(|id| AssignmentChange::RemoveTask(TaskId(id))).collect();
-    ManagerMessage::Assignments(Assignments { index: 7, complete: true, changes, prune_specs: false })
+    let positions = |count| (0..count).map(|id| Position { service: ServiceId(id), digest: 7 }).collect();
+    let (positions, kept) = (positions(70_000), positions(300));
+    ManagerMessage::Assignments(Assignments { index: 7, complete: true, changes, prune_specs: false, positions, kept })
 }
 
 #[test]
@@ -96,7 +99,7 @@ fn a_large_set_is_split_into_bounded_parts_and_joined() {
     let message = large_set();
     let parts = into_messages(&message);
     assert!(parts.len() > 1);
-    assert!(parts.iter().all(|part| part.encoded_len() <= PART_BYTES * 2));
+    assert!(parts.iter().all(|part| part.encoded_len() <= PART_BYTES * 3));
     assert_eq!(round_trip(&message), message);
 }
 

@@ -57,7 +57,7 @@ impl Check {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Question {
-    /// All nodes, including the recipient. Empty for a node outside a cluster, or if the request does not come from a
+    /// The nodes that are asked, including the recipient and all managers. Empty for a node outside a cluster, or if the request does not come from a
     /// manager.
     pub members: Vec<Member>,
 }
@@ -107,6 +107,8 @@ pub struct Diagnosis {
     pub nodes: Vec<NodeDiagnosis>,
     /// Whether it covers the whole cluster: only a manager can ask other nodes.
     pub whole: bool,
+    /// Nodes of a large cluster that were not asked.
+    pub unasked: usize,
     /// Problems of services, nodes and managers that the cluster's state shows.
     pub findings: Vec<Finding>,
 }

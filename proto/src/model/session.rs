@@ -49,7 +49,7 @@ pub enum AgentMessage {
     Usage(Usage),
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct Hello {
     pub description: NodeDescription,
     /// The highest assignment index that the agent has stored. A manager with a lower index must not serve this agent.
@@ -57,6 +57,17 @@ pub struct Hello {
     /// Random for each run of a daemon, so that a node that reconnects differs from a copy of it; 0 from releases that do
     /// not send it.
     pub instance: u64,
+    /// The endpoints that the agent has from an earlier session.
+    pub positions: Vec<Position>,
+}
+
+/// A version of a service's endpoints and of their nodes. Every manager computes the same digest for the same content, so
+/// a session can resume with any of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    pub service: ServiceId,
+    /// 0 when the node no longer gets the service's endpoints.
+    pub digest: u64,
 }
 
 /// A task's observed state.
@@ -148,6 +159,11 @@ pub struct Assignments {
     pub changes: Vec<AssignmentChange>,
     /// After the changes, the node may drop the specs that none of its tasks refers to: they would be sent again.
     pub prune_specs: bool,
+    /// The positions that the node has after the changes, where they are new.
+    pub positions: Vec<Position>,
+    /// In a complete set: the positions of the hello that are current. The set omits the endpoints of these services and
+    /// their nodes, and the node keeps them.
+    pub kept: Vec<Position>,
 }
 
 /// A change to a node's assignments.

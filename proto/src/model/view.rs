@@ -19,13 +19,16 @@ use super::pod::PortRedirect;
 use super::service::{EndpointMode, PortConfig, VirtualIp};
 use super::{NetworkId, NodeId, ServiceId, TaskId};
 
+/// Up to this number of nodes, each is a peer of every other. In a larger cluster a node has only the peers that it needs.
+pub const FULL_MESH: usize = 128;
+
 /// Everything that a node knows about the cluster's network. Copies share equal parts, so the cost of copying and
 /// comparing views depends on the size of the change and not on that of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkView {
     /// Range of the nodes' own addresses; `None` for the default one, or the one in the node's configuration.
     pub infra: Option<IpNet>,
-    /// All nodes, including this one.
+    /// This node and its peers: see [`FULL_MESH`].
     pub peers: OrdMap<NodeId, Peer>,
     /// Networks of this node's tasks and plain containers, and the ingress network if the operator created one.
     pub networks: OrdMap<NetworkId, OverlayNetwork>,

@@ -15,8 +15,10 @@ use crate::sockets::Sockets;
 
 /// Limit for one step of the test.
 pub const LIMIT: Duration = Duration::from_secs(600);
-/// Time between two looks at the cluster, so that looking costs little.
-const POLL: Duration = Duration::from_millis(100);
+/// Time between two looks at the cluster, or that of the last look if it was longer.
+const POLL: Duration = Duration::from_millis(50);
+/// Clients that create stacks at the same time.
+const CLIENTS: usize = 16;
 const IMAGE: &str = "skep/whoami:latest";
 const PORT: u16 = 2377;
 /// Tasks of a service in a stack, and services in a stack.
@@ -68,7 +70,7 @@ impl Cluster {
     pub fn leader(&self) -> anyhow::Result<String> {
         let mut last = None;
         for manager in self.lab.nodes() {
-            match self.api(&manager).get("/nodes") {
+            match self.api(&manager).get(&format!("/nodes?{}", filter("role", "manager"))) {
                 Ok(nodes) => {
                     let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
                     let leader = nodes.iter().find(|node| node["ManagerStatus"]["Leader"] == true);
@@ -117,8 +119,19 @@ impl Cluster {
     /// # Errors
     /// When one of them is refused.
     pub fn create_stacks(&self, manager: &str, tasks: usize) -> anyhow::Result<()> {
-        let mut api = self.api(manager);
-        for stack in 1..=tasks.div_ceil(REPLICAS * SERVICES) {
+        let stacks = tasks.div_ceil(REPLICAS * SERVICES);
+        std::thread::scope(|scope| {
+            let client = |first| {
+                let api = self.api(manager);
+                scope.spawn(move || Self::create_each(api, (first..=stacks).step_by(CLIENTS)))
+            };
+            let clients: Vec<_> = (1..=CLIENTS).map(client).collect();
+            clients.into_iter().try_for_each(|client| client.join().expect("a client does not panic"))
+        })
+    }
+
+    fn create_each(mut api: Api, stacks: impl Iterator<Item = usize>) -> anyhow::Result<()> {
+        for stack in stacks {
             let labels = json!({"com.docker.stack.namespace": format!("stack{stack}")});
             let network = json!({"Name": format!("stack{stack}_default"), "Driver": "overlay", "Labels": labels});
             let network = api.call("POST", "/networks/create", Some(&network))?["Id"].clone();
@@ -150,6 +163,20 @@ impl Cluster {
             Ok(())
         })?;
         Ok(sum)
+    }
+
+    /// Waits until a service has so many running tasks.
+    ///
+    /// # Errors
+    /// After [`LIMIT`].
+    pub fn wait_for_service(&self, manager: &str, name: &str, count: usize) -> anyhow::Result<()> {
+        let mut api = self.api(manager);
+        wait("its tasks run", || {
+            let tasks = api.get(&format!("/tasks?{}", filter("service", name)))?;
+            let running = tasks.as_array().into_iter().flatten().filter(|task| task["Status"]["State"] == "running");
+            ensure!(running.count() == count, "{name} does not have {count} yet");
+            Ok(())
+        })
     }
 
     /// The tasks that run and are to run, with their nodes.
@@ -194,12 +221,16 @@ impl Cluster {
     }
 }
 
+fn filter(key: &str, value: &str) -> String {
+    format!("filters=%7B%22{key}%22%3A%5B%22{value}%22%5D%7D")
+}
+
 fn spec(name: &str, replicas: usize) -> Value {
     json!({
         "Name": name,
         "TaskTemplate": {
             "ContainerSpec": {"Image": IMAGE},
-            "Resources": {"Reservations": {"NanoCPUs": 100_000_000, "MemoryBytes": 64 << 20}},
+            "Resources": {"Reservations": {"NanoCPUs": 50_000_000, "MemoryBytes": 64 << 20}},
         },
         "Mode": {"Replicated": {"Replicas": replicas}},
         "UpdateConfig": {"Parallelism": 10, "Delay": 0, "Monitor": 0, "Order": "stop-first"},
@@ -213,10 +244,11 @@ fn spec(name: &str, replicas: usize) -> Value {
 pub fn wait(what: &str, mut check: impl FnMut() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
+        let look = Instant::now();
         match check() {
             Ok(()) => return Ok(()),
             Err(error) if began.elapsed() > LIMIT => bail!("not in {} s: {what}: {error:#}", LIMIT.as_secs()),
-            Err(_) => std::thread::sleep(POLL),
+            Err(_) => std::thread::sleep(POLL.max(look.elapsed())),
         }
     }
 }

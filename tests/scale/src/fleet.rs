@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Runtime;
 
+use crate::cluster::wait;
 use crate::node::{Access, SimulatedNode};
 
 /// Nodes that join at the same time. A manager refuses more than 64.
@@ -50,6 +51,23 @@ impl Fleet {
         waited.with_context(|| format!("not every node has a session with {manager} after {limit:?}"))?
     }
 
+    /// Waits until the nodes run so many tasks. Polling the managers' lists instead would keep them busy.
+    ///
+    /// # Errors
+    /// When that takes too long.
+    pub fn wait_for_tasks(&self, count: usize) -> anyhow::Result<()> {
+        wait("the nodes run all tasks", || {
+            let running = self.running();
+            ensure!(running >= count, "{running} of {count}");
+            Ok(())
+        })
+    }
+
+    pub fn running(&self) -> usize {
+        let counts = stream::iter(&self.nodes).then(SimulatedNode::running);
+        self.runtime.block_on(counts.fold(0, async |sum, count| sum + count))
+    }
+
     /// Has so many tasks fail, each on another node.
     pub fn fail_tasks(&self, count: usize) {
         self.runtime.block_on(async {
@@ -62,9 +80,9 @@ impl Fleet {
         });
     }
 
-    /// Ends the first `count` nodes at once, as a power failure does. Returns their names.
+    /// Ends the last `count` nodes at once, as a power failure does. Returns their names.
     pub fn vanish(&mut self, count: usize) -> Vec<String> {
-        let gone: Vec<SimulatedNode> = self.nodes.drain(..count.min(self.nodes.len())).collect();
+        let gone: Vec<SimulatedNode> = self.nodes.split_off(self.nodes.len().saturating_sub(count));
         let names = gone.iter().map(|node| node.name.clone()).collect();
         self.runtime.block_on(futures_util::future::join_all(gone.into_iter().map(SimulatedNode::vanish)));
         names

@@ -4,9 +4,11 @@
 mod cluster;
 mod dashboard;
 mod fleet;
+mod light;
 mod node;
 mod process;
 mod sockets;
+mod stopwatch;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -17,9 +19,8 @@ use skep_tests::docker_program;
 
 use cluster::Cluster;
 use fleet::Fleet;
+use stopwatch::Stopwatch;
 
-/// Tasks of a node.
-const DENSITY: usize = 10;
 /// Service whose tasks are updated, and its published port.
 const UPDATED: &str = "web";
 const UPDATED_PORT: u16 = 8080;
@@ -28,6 +29,8 @@ const UPDATED_PORT: u16 = 8080;
 pub struct Settings {
     pub managers: u16,
     pub nodes: u16,
+    /// Tasks of a node.
+    pub density: usize,
     /// How long processor time is measured.
     pub measured: Duration,
     /// Where pictures of the dashboard are saved.
@@ -49,8 +52,8 @@ impl Report {
         self.rows.push((name, value));
     }
 
-    fn time(&mut self, name: impl Into<String>, began: Instant) {
-        self.row(name, seconds(began.elapsed()));
+    fn time(&mut self, name: impl Into<String>, watch: &Stopwatch) {
+        self.row(name, watch.read());
     }
 }
 
@@ -65,34 +68,35 @@ pub fn run(settings: &Settings) -> anyhow::Result<Report> {
     let leader = cluster.leader()?;
     let nodes = usize::from(settings.nodes);
 
-    let began = Instant::now();
+    let watch = Stopwatch::start(&mut cluster);
     let mut fleet = Fleet::join(&access, settings.nodes)?;
     cluster.wait_for_nodes(&leader, nodes + cluster.lab.nodes().len())?;
-    report.time(format!("{nodes} nodes join and are ready"), began);
+    report.time(format!("{nodes} nodes join and are ready"), &watch);
 
-    let began = Instant::now();
-    cluster.create_stacks(&leader, nodes * DENSITY)?;
+    let watch = Stopwatch::start(&mut cluster);
+    cluster.create_stacks(&leader, nodes * settings.density)?;
+    fleet.wait_for_tasks(nodes * settings.density)?;
     let tasks = cluster.wait_for_tasks(&leader)?;
-    report.time(format!("{tasks} tasks, create to running"), began);
+    report.time(format!("{tasks} tasks, create to running"), &watch);
 
     let replicas = nodes.min(100);
-    let began = Instant::now();
+    let watch = Stopwatch::start(&mut cluster);
     cluster.create(&leader, UPDATED, replicas, Some(UPDATED_PORT))?;
-    cluster.wait_for_tasks(&leader)?;
-    report.time(format!("{replicas} tasks behind a published port, create to running"), began);
+    cluster.wait_for_service(&leader, UPDATED, replicas)?;
+    report.time(format!("{replicas} tasks behind a published port, create to running"), &watch);
 
     idle(&mut report, &mut cluster, &leader, settings.measured);
     requests(&mut report, &cluster, &leader)?;
 
-    let began = Instant::now();
+    let watch = Stopwatch::start(&mut cluster);
     cluster.update(&leader, UPDATED)?;
-    report.time(format!("rolling update of {replicas} tasks, 10 at a time"), began);
+    report.time(format!("rolling update of {replicas} tasks, 10 at a time"), &watch);
 
     if settings.managers > 1 {
-        fail_over(&mut report, &cluster, &fleet, &leader)?;
+        fail_over(&mut report, &mut cluster, &fleet, &leader)?;
     }
     let leader = cluster.leader()?;
-    lose_nodes(&mut report, &cluster, &mut fleet, &leader, nodes / 10)?;
+    lose_nodes(&mut report, &mut cluster, &mut fleet, &leader, nodes / 10)?;
     if let Some(dir) = &settings.pictures {
         dashboard::screenshots(&cluster, &leader, dir)?;
     }
@@ -153,23 +157,23 @@ fn timed(command: &mut Command) -> anyhow::Result<String> {
 }
 
 /// Kills the leader's daemon.
-fn fail_over(report: &mut Report, cluster: &Cluster, fleet: &Fleet, leader: &str) -> anyhow::Result<()> {
+fn fail_over(report: &mut Report, cluster: &mut Cluster, fleet: &Fleet, leader: &str) -> anyhow::Result<()> {
     let before = cluster.tasks(leader)?;
-    let began = Instant::now();
+    let watch = Stopwatch::start(cluster);
     cluster.lab.lab(&["kill", leader])?;
     let mut next = String::new();
     cluster::wait("another manager leads", || {
         next = cluster.leader()?;
         Ok(())
     })?;
-    report.time("leader killed: another one leads", began);
+    report.time("leader killed: another one leads", &watch);
     cluster.create(&next, "after", 1, None)?;
-    cluster.wait_for_tasks(&next)?;
-    report.time("leader killed: a new task runs", began);
+    cluster.wait_for_service(&next, "after", 1)?;
+    report.time("leader killed: a new task runs", &watch);
     fleet.wait_for_sessions(format!("{}:2377", cluster.lab.address(&next)).parse()?, cluster::LIMIT)?;
-    report.time("leader killed: it has a session with every node", began);
+    report.time("leader killed: it has a session with every node", &watch);
     // A new leader gives nodes 11 s to return: then it marks those down that did not.
-    std::thread::sleep(Duration::from_secs(15).saturating_sub(began.elapsed()));
+    std::thread::sleep(Duration::from_secs(15).saturating_sub(watch.began().elapsed()));
     let down = cluster.nodes(&next)?.into_iter().filter(|(name, state)| state != "ready" && name != leader);
     report.problems.extend(down.map(|(name, state)| format!("{name} is {state} after the leader was killed")));
     let after = cluster.tasks(&next)?;
@@ -184,23 +188,17 @@ fn fail_over(report: &mut Report, cluster: &Cluster, fleet: &Fleet, leader: &str
 /// Has nodes disappear at once.
 fn lose_nodes(
     report: &mut Report,
-    cluster: &Cluster,
+    cluster: &mut Cluster,
     fleet: &mut Fleet,
     leader: &str,
     count: usize,
 ) -> anyhow::Result<()> {
-    let before = cluster.tasks(leader)?;
-    let began = Instant::now();
+    let (before, running) = (cluster.tasks(leader)?, fleet.running());
+    let watch = Stopwatch::start(cluster);
     let gone = fleet.vanish(count);
-    cluster::wait("they are down", || {
-        let nodes = cluster.nodes(leader)?;
-        let down = gone.iter().filter(|name| nodes.get(*name).is_some_and(|state| state == "down")).count();
-        ensure!(down == gone.len(), "{down} of {} are", gone.len());
-        Ok(())
-    })?;
-    report.time(format!("{count} nodes vanish: they are down"), began);
+    fleet.wait_for_tasks(running)?;
     cluster.wait_for_tasks(leader)?;
-    report.time(format!("{count} nodes vanish: their tasks run elsewhere"), began);
+    report.time(format!("{count} nodes vanish: their tasks run elsewhere"), &watch);
     let nodes = cluster.nodes(leader)?;
     let down = nodes.values().filter(|state| *state == "down").count();
     if down != gone.len() {

@@ -1,4 +1,4 @@
-//! `skep-scale [NODES [MANAGERS]]`, as root, with `SKEP`, `SKEP_SHIM` and `DOCKER` as `tests/scripts/scale` sets them.
+//! `skep-scale [NODES [MANAGERS [TASKS]]]`, as root, with `SKEP`, `SKEP_SHIM` and `DOCKER` as `tests/scripts/scale` sets them.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,22 +7,23 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use skep_scale::Settings;
 
-/// Each node has a small number that is unique in its cluster, and this process needs memory for each.
-const MOST: u16 = 5000;
+/// The number of mesh addresses.
+const MOST: u16 = 16_000;
 
 fn main() -> anyhow::Result<ExitCode> {
-    let mut numbers = std::env::args()
-        .skip(1)
-        .map(|text| text.parse::<u16>().with_context(|| format!("not a number of nodes: {text}")));
+    let mut numbers =
+        std::env::args().skip(1).map(|text| text.parse::<u16>().with_context(|| format!("not a number: {text}")));
     let nodes = numbers.next().transpose()?.unwrap_or(1000);
     let managers = numbers.next().transpose()?.unwrap_or(3);
+    let density = numbers.next().transpose()?.unwrap_or(10).into();
+    ensure!((1..=250).contains(&density), "from 1 to 250 tasks a node, not {density}");
     ensure!((10..=MOST).contains(&nodes), "from 10 to {MOST} nodes, not {nodes}");
     ensure!((1..=7).contains(&managers), "from 1 to 7 managers, not {managers}");
     let measured =
         std::env::var("SKEP_SCALE_SECONDS").ok().map(|text| text.parse().context("SKEP_SCALE_SECONDS")).transpose()?;
     let measured = Duration::from_secs(measured.unwrap_or(60));
     let pictures = std::env::var_os("SKEP_SCALE_PICTURES").map(PathBuf::from);
-    let report = skep_scale::run(&Settings { managers, nodes, measured, pictures })?;
+    let report = skep_scale::run(&Settings { managers, nodes, density, measured, pictures })?;
     println!("| | {nodes} nodes, {managers} managers |\n|---|---|");
     for (name, value) in &report.rows {
         println!("| {name} | {value} |");

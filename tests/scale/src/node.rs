@@ -18,6 +18,7 @@ use skep_agent::network::{Network, NetworkError};
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
 use skep_agent::session::streams::Http;
+use skep_agent::session::transport::Transport;
 use skep_agent::state;
 use skep_agent::{Agent, AgentDeps};
 use skep_identity::{Connector, JoinRequest, JoinToken, LiveIdentity, NodeKey, Revoked};
@@ -30,6 +31,7 @@ use skep_proto::model::{Availability, NodeDescription};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::light::Light;
 use crate::sockets::Sockets;
 
 /// Time that each step of a task takes: image, sandbox, containers, start.
@@ -37,6 +39,8 @@ const STEP: Duration = Duration::from_millis(10);
 /// Attempts to join: a manager refuses some while many nodes join at once.
 const TRIES: u32 = 100;
 const RETRY: Duration = Duration::from_millis(100);
+/// Nodes that keep their view of the network. The others are light.
+const FULL: u16 = 100;
 const GIB: i64 = 1 << 30;
 
 /// How nodes reach the cluster.
@@ -81,15 +85,18 @@ impl SimulatedNode {
         };
         let live = LiveIdentity::new(credentials, Revoked::default(), clock.clone());
         let node = live.identity().node;
-        let name = format!("n{number:04}");
+        let name = format!("n{number:05}");
         let description =
             NodeDescription { trust: Some(live.current().trust()), ..description(&name, address, node.0) };
         let (described, description) = watch::channel(description);
         let executor = FakeNode::with_mesh(STEP, Some(address.into()));
+        let connector = Arc::new(Connector::new(live, dialer));
+        let transport: Arc<dyn Transport> =
+            if number <= FULL { Arc::new(Grpc::new(connector)) } else { Arc::new(Light(connector)) };
         let deps = AgentDeps {
             executor: executor.clone(),
             network: Arc::new(NoNetwork),
-            transport: Arc::new(Grpc::new(Arc::new(Connector::new(live, dialer)))),
+            transport,
             streams: Arc::new(Http(tower::service_fn(answer))),
             description,
             clock,
@@ -105,6 +112,11 @@ impl SimulatedNode {
     /// The node's session with the managers.
     pub fn session(&self) -> watch::Receiver<SessionStatus> {
         self.agent.status()
+    }
+
+    pub async fn running(&self) -> usize {
+        let tasks = self.executor.tasks().await.unwrap_or_default();
+        tasks.iter().filter(|task| self.executor.is_running(task.0)).count()
     }
 
     /// Has the process of one task end with an error. `false` when none runs.
@@ -139,6 +151,7 @@ fn description(name: &str, address: Ipv4Addr, id: u128) -> NodeDescription {
         data_path: vec![address.into()],
         wireguard: Some(WireGuard { port: 51820, key, next: None }),
         ipv4_only: true,
+        cluster_version: skep_proto::model::kube::VERSION,
         ..NodeDescription::default()
     }
 }

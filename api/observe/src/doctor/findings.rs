@@ -1,6 +1,6 @@
 //! What a manager concludes from the reports of nodes: differences of clocks, and nodes whose state is outdated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use skep_proto::model::TaskState;
 use skep_proto::model::doctor::{Check, Diagnosis, Known, NodeDiagnosis, Outcome};
@@ -59,30 +59,39 @@ impl From<&TaskView> for StoredTask {
     }
 }
 
-/// The store's content before and after a node was asked, so that changes in between do not count as differences.
+/// What the store said both before and after the nodes were asked, so that changes in between do not count as differences.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct StoredState {
-    /// Ids, before.
-    pub nodes: Vec<String>,
-    pub before: Vec<StoredTask>,
-    pub after: Vec<StoredTask>,
+    /// Ids of the nodes that every node has as peers.
+    nodes: Vec<String>,
+    /// Ids of tasks that had not ended before, or are new.
+    alive: HashSet<String>,
+    /// Tasks that were ready at both times, by service.
+    ready: HashMap<String, Vec<StoredTask>>,
+}
+
+impl StoredState {
+    pub(super) fn new(nodes: Vec<String>, before: Vec<StoredTask>, after: Vec<StoredTask>) -> Self {
+        let mut after: HashMap<String, bool> = after.into_iter().map(|task| (task.id, task.is_ready)).collect();
+        let mut state = Self { nodes, ..Self::default() };
+        for task in before {
+            state.alive.extend((!task.has_ended).then(|| task.id.clone()));
+            if after.remove(&task.id) == Some(true) && task.is_ready {
+                state.ready.entry(task.service.clone()).or_default().push(task);
+            }
+        }
+        state.alive.extend(after.into_keys());
+        state
+    }
 }
 
 /// Checks that the tasks to which a node routes names, virtual addresses and ports are those of the store.
 pub(super) fn compare_with_store(known: &Known, store: &StoredState) -> Check {
-    fn ids(tasks: &[StoredTask], which: impl Fn(&&StoredTask) -> bool) -> BTreeSet<&String> {
-        tasks.iter().filter(which).map(|task| &task.id).collect()
-    }
-    let ended = ids(&store.before, |task| task.has_ended);
-    let existing = &ids(&store.before, |_| true) | &ids(&store.after, |_| true);
-    let stale: Vec<&String> = known.serving.iter().filter(|id| ended.contains(id) || !existing.contains(id)).collect();
-    let is_expected = |task: &&StoredTask| {
-        let uses_network = task.networks.iter().any(|id| known.networks.contains(id));
-        task.is_ready && known.services.contains(&task.service) && uses_network
-    };
+    let stale: Vec<&String> = known.serving.iter().filter(|id| !store.alive.contains(*id)).collect();
     let serving: BTreeSet<&String> = known.serving.iter().collect();
-    let expected = &ids(&store.before, is_expected) & &ids(&store.after, is_expected);
-    let missing: Vec<&String> = expected.into_iter().filter(|id| !serving.contains(id)).collect();
+    let ready = known.services.iter().filter_map(|service| store.ready.get(service)).flatten();
+    let expected = ready.filter(|task| task.networks.iter().any(|id| known.networks.contains(id)));
+    let missing: Vec<&String> = expected.map(|task| &task.id).filter(|id| !serving.contains(id)).collect();
     let unknown_nodes = store.nodes.iter().filter(|id| !known.nodes.contains(id)).count();
     let mut differences = Vec::new();
     for (tasks, difference) in
@@ -176,7 +185,7 @@ mod tests {
     #[test]
     fn ended_and_missing_tasks_are_named() {
         let store =
-            |before: Vec<StoredTask>, after: Vec<StoredTask>| StoredState { nodes: vec!["n1".into()], before, after };
+            |before: Vec<StoredTask>, after: Vec<StoredTask>| StoredState::new(vec!["n1".into()], before, after);
         let steady = |tasks: Vec<StoredTask>| store(tasks.clone(), tasks);
         assert_eq!(compare_with_store(&known(&["a"]), &steady(vec![task("a", true)])).outcome, Outcome::Ok);
         assert!(compare_with_store(&known(&["a"]), &steady(vec![task("a", false)])).seen.contains("ended tasks: a"));

@@ -8,6 +8,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use skep_proto::model::doctor::{Check, Diagnosis, Member, NodeDiagnosis, Outcome, Question, Report};
 use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::view::FULL_MESH;
+use skep_proto::model::{NodeId, NodeState};
 
 use self::findings::{
     StoredState, StoredTask, compare_clocks, compare_with_store, merge_checks_of_down_nodes, unreachable,
@@ -28,7 +30,7 @@ struct Answer {
     received: u64,
 }
 
-/// Collects the findings of all nodes, or of one (by id, unique prefix or host name). A node that is not a manager,
+/// Collects the findings of all nodes (of a sample in a large cluster), or of one (by id, unique prefix or host name). A node that is not a manager,
 /// or has no leader, reports only its own.
 ///
 /// # Errors
@@ -47,11 +49,15 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
         }
         nodes => nodes?,
     };
-    let question = Question { members: nodes.iter().map(member).collect() };
-    let asked = match only {
-        Some(reference) => vec![control.node(reference).await?],
-        None => nodes,
+    let total = nodes.len();
+    let (members, asked) = match only {
+        Some(reference) => (nodes.iter().map(member).collect(), vec![control.node(reference).await?]),
+        None => {
+            let asked = sample(nodes, (backend.clock)().0);
+            (asked.iter().map(member).collect(), asked)
+        }
     };
+    let question = Question { members };
     let own = backend.node();
     let own_name = question.members.iter().find(|m| Some(&m.id) == own.map(|id| id.to_string()).as_ref());
     let own_name = own_name.map_or("this manager", |member| member.name.as_str());
@@ -62,8 +68,9 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
         answers.push(answer);
     }
     drop(asking);
-    let nodes = question.members.iter().map(|member| member.id.clone()).collect();
-    let store = StoredState { nodes, before, after: stored_tasks(&*control).await? };
+    let peers = question.members.iter().filter(|member| total <= FULL_MESH || member.manager.is_some());
+    let store =
+        StoredState::new(peers.map(|member| member.id.clone()).collect(), before, stored_tasks(&*control).await?);
     let findings = asked.iter().zip(answers).map(|(status, answer)| NodeDiagnosis {
         id: status.node.id.to_string(),
         name: status.node.description.hostname.clone(),
@@ -79,7 +86,8 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
             }
         },
     });
-    let mut diagnosis = Diagnosis { nodes: findings.collect(), whole: only.is_none(), findings: Vec::new() };
+    let unasked = if only.is_none() { total - asked.len() } else { 0 };
+    let mut diagnosis = Diagnosis { nodes: findings.collect(), whole: only.is_none(), unasked, findings: Vec::new() };
     if only.is_none() {
         diagnosis.findings = current_findings(backend).await?;
         let Diagnosis { nodes, findings, .. } = &mut diagnosis;
@@ -87,6 +95,20 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
     }
     merge_checks_of_down_nodes(&mut diagnosis);
     Ok(diagnosis)
+}
+
+/// All nodes of a small cluster. Of a large one, the managers and a part of the ready workers, which `seed` chooses. The
+/// findings name the nodes that are down or report a problem.
+fn sample(mut nodes: Vec<NodeStatus>, seed: u64) -> Vec<NodeStatus> {
+    if nodes.len() > FULL_MESH {
+        // Ids are random, so neighbours in their order are a random sample.
+        let start = nodes[usize::try_from(seed).unwrap_or_default() % nodes.len()].node.id;
+        let after_start = |id: NodeId| id.0.wrapping_sub(start.0);
+        nodes.retain(|status| status.manager.is_some() || status.node.state == NodeState::Ready);
+        nodes.sort_by_key(|status| (status.manager.is_none(), after_start(status.node.id)));
+        nodes.truncate(FULL_MESH);
+    }
+    nodes
 }
 
 /// Whether the checks have just found the same, or name a node that does not answer. They say more than the finding.
@@ -120,7 +142,7 @@ async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
         let advice = "remove the cause; the manager starts again by itself";
         node.checks.insert(0, Check::failed("manager", format!("it has stopped: {reason}"), advice));
     }
-    Ok(Diagnosis { nodes: vec![node], whole: status.node.is_none(), findings: Vec::new() })
+    Ok(Diagnosis { nodes: vec![node], whole: status.node.is_none(), ..Diagnosis::default() })
 }
 
 async fn ask(backend: &Backend, status: &NodeStatus, question: &Question) -> Result<Answer, RemoteError> {

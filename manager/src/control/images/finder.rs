@@ -1,6 +1,6 @@
 //! Finds the nodes that have an image, and permits others to read it there.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -73,8 +73,17 @@ pub struct Found {
 
 impl Found {
     /// What the node `to` needs to fetch the image from the others. `fetching` are nodes that need it, too.
-    pub fn offer(&self, to: NodeId, fetching: impl IntoIterator<Item = NodeId>) -> OfferedImage {
-        let peer = |node: &NodeId| Some(ImagePeer { node: node.to_string(), address: *self.addresses.get(node)? });
+    /// `reachable` limits the others; without any, a manager forwards the image.
+    pub fn offer(
+        &self,
+        to: NodeId,
+        fetching: impl IntoIterator<Item = NodeId>,
+        reachable: Option<&BTreeSet<NodeId>>,
+    ) -> OfferedImage {
+        let peer = |node: &NodeId| {
+            let address = *self.addresses.get(node).filter(|_| reachable.is_none_or(|nodes| nodes.contains(node)))?;
+            Some(ImagePeer { node: node.to_string(), address })
+        };
         let mut rng = rand::rng();
         let mut peers =
             self.holders.iter().filter(|node| **node != to).filter_map(peer).choose_multiple(&mut rng, PEERS);
@@ -100,7 +109,7 @@ impl Finder {
     ) -> Option<Found> {
         let (deadline, puller) = (Instant::now() + PULL, may_pull.then_some(node));
         let architecture = |node: &Node| go_architecture(&node.description.platform.architecture).to_owned();
-        let wanted = state.nodes().values().find(|other| other.id == node).map(|node| architecture(node))?;
+        let wanted = state.nodes().get(node).map(|node| architecture(node))?;
         let entry = {
             let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let is_recent =

@@ -2,20 +2,23 @@
 
 mod finder;
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use skep_backend::control::ControlError;
 use skep_identity::Identity;
-use skep_proto::model::NodeId;
 use skep_proto::model::image_transfer::OfferedImage;
+use skep_proto::model::view::FULL_MESH;
+use skep_proto::model::{NodeId, ServiceId, Task};
 use skep_proto::wire::images as wire;
 use skep_proto::wire::images::images_server::{Images, ImagesServer};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::Control;
+use crate::dispatcher::is_in_mesh;
 use crate::store::State;
 use crate::volumes::orders;
 
@@ -56,10 +59,29 @@ impl Control {
                 let text = format!("no node has the image {reference}: build, load or pull it on one of them first");
                 ControlError::InvalidArgument(text)
             })?;
-            offers.push(found.offer(*node, nodes.iter().copied()));
+            offers.push(found.offer(*node, nodes.iter().copied(), neighbours(&state, *node, reference).as_ref()));
         }
         Ok(offers)
     }
+}
+
+/// In a large cluster, peers of a worker that may have the image: the managers, and the nodes that run the same service
+/// on a network or behind a published port. `None` if all nodes are its peers.
+fn neighbours(state: &State, node: NodeId, reference: &str) -> Option<BTreeSet<NodeId>> {
+    let mut nodes: BTreeSet<NodeId> = state.managers().map(|manager| manager.id).collect();
+    if state.nodes().len() <= FULL_MESH || nodes.contains(&node) {
+        return None;
+    }
+    let is_linked = |id: &ServiceId| {
+        state.services().get(*id).is_some_and(|service| is_in_mesh(service) || !service.spec.task.networks.is_empty())
+    };
+    let tasks = state.tasks_on_node(node).into_iter().filter(|task| uses(task, reference));
+    for service in BTreeSet::from_iter(tasks.filter_map(|task| task.service).filter(is_linked)) {
+        let rows = state.services().reference(service).into_iter().flat_map(|service| state.rows_of_service(service));
+        let live = rows.filter(|(_, row)| !row.is_dead());
+        nodes.extend(live.filter_map(|(_, row)| Some(state.nodes().lookup(row.node?)?.id)));
+    }
+    Some(nodes)
 }
 
 /// The nodes with a task that has the image and is not over.
@@ -68,9 +90,11 @@ fn nodes_in_need(state: &State, reference: &str) -> Vec<NodeId> {
 }
 
 fn needs(state: &State, node: NodeId, reference: &str) -> bool {
-    state.tasks_on_node(node).iter().any(|task| {
-        !task.status.state.is_terminal() && task.spec.containers.iter().any(|container| container.image == reference)
-    })
+    state.tasks_on_node(node).iter().any(|task| uses(task, reference))
+}
+
+fn uses(task: &Task, reference: &str) -> bool {
+    !task.status.state.is_terminal() && task.spec.containers.iter().any(|container| container.image == reference)
 }
 
 impl Inner {
@@ -122,7 +146,14 @@ impl Images for ImageService {
         let node = caller(&request)?;
         let wire::FindRequest { reference, shares_pulls } = request.get_ref();
         let (found, state) = self.0.find_for(node, reference, *shares_pulls).await?;
-        let offered = found.offer(node, nodes_in_need(&state, reference));
+        let neighbours = neighbours(&state, node, reference);
+        let fetching = match &neighbours {
+            Some(nodes) => {
+                nodes.iter().copied().filter(|node| needs(&state, *node, reference)).take(FULL_MESH).collect()
+            }
+            None => nodes_in_need(&state, reference),
+        };
+        let offered = found.offer(node, fetching, neighbours.as_ref());
         let peers = offered.peers.iter();
         let peers = peers.map(|peer| wire::Peer { node: peer.node.clone(), address: peer.address.to_string() });
         let OfferedImage { index, ticket, .. } = &offered;

@@ -1,119 +1,185 @@
-//! Which nodes route new connections to which tasks, as far as the leader knows. Pure.
+//! Which nodes subscribe to what, and how far they have applied it, as far as the leader knows. Pure.
 //!
-//! A task that is to stop first disappears from names, virtual addresses and published ports on all nodes. The stop
-//! is sent when the last node that routed to it has reported that it applied the removal. A node counts as routing to a
-//! task from the moment that the task is sent to it as serving, whether it has applied that or not. It still counts
-//! after its session has ended, because its rules stay in force.
+//! A task that is to stop first disappears from names, virtual addresses and published ports. Its withdrawal gets a
+//! serial number, and waits for the nodes that subscribe to its service. The stop is sent when the last of them has
+//! applied a later step of its session. A node counts as a subscriber until it has applied the set that ends the
+//! subscription, also after its session has ended, because its rules stay in force.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
-use skep_proto::model::session::{AssignmentChange, Assignments};
-use skep_proto::model::{NodeId, TaskId};
+use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId};
 
-/// Which nodes route to which tasks.
+use crate::dispatcher::directory::Owner;
+
+/// Something whose changes a node is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Topic {
+    /// A service with its endpoints, or the endpoints of plain containers.
+    Endpoints(Owner),
+    /// A network, and the services on it.
+    Network(NetworkId),
+    /// The records of all nodes.
+    Nodes,
+    /// The records of all services.
+    Services,
+}
+
 #[derive(Debug, Default)]
 pub struct Routing {
     nodes: HashMap<NodeId, NodeRoutes>,
-    /// Number of nodes that route to a task; absent for none.
-    count: HashMap<TaskId, u32>,
-    /// Tasks whose stop is held back, with their node and position.
-    waiting: HashMap<TaskId, (NodeId, u32)>,
+    subscribers: HashMap<Topic, BTreeSet<NodeId>>,
+    /// Ready nodes that have not subscribed here. Their routes come from an earlier leader, and may lead to any task.
+    unknown: HashSet<NodeId>,
+    /// The next serial number.
+    serial: u64,
+    /// The tasks of each withdrawal, and for how many nodes it waits.
+    withdrawals: HashMap<u64, (Vec<TaskId>, usize)>,
+    /// For how many withdrawals and gateways a task waits; absent for none.
+    holds: HashMap<TaskId, u32>,
+    /// Tasks whose stop is held back.
+    waiting: BTreeMap<TaskId, Released>,
 }
 
-/// What one node was sent in its session.
 #[derive(Debug, Default)]
 struct NodeRoutes {
     session: u64,
-    /// Sets that were sent.
+    /// Sets that were sent in the session, and that the node has applied.
     sets: u64,
-    /// Tasks that it routes to.
-    tasks: HashSet<TaskId>,
-    /// Tasks that it no longer routes to after it has applied the set with that number.
-    withdrawn: BTreeMap<u64, Vec<TaskId>>,
-    /// Withdrawn tasks on which its gateway still has requests. It counts as routing to them.
+    applied_sets: u64,
+    topics: BTreeSet<Topic>,
+    /// Topics that it has until it has applied the set with that number.
+    leaving: BTreeMap<Topic, u64>,
+    /// Withdrawals that wait for it, in ascending order.
+    owed: VecDeque<u64>,
+    /// Steps of its session that it has not applied, each with the number of sets that were sent until then.
+    steps: VecDeque<(u64, Progress)>,
+    applied: Progress,
+    /// Withdrawn tasks on which its gateway still has requests.
     busy: Vec<TaskId>,
-    /// The index of each set that it has not applied yet, and of the last one that it has.
-    indexes: BTreeMap<u64, u64>,
-    applied_index: u64,
+}
+
+/// How much a step of a session contains.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Everything with a lower serial number.
+    pub serial: u64,
+    /// The index of the last set.
+    pub index: u64,
 }
 
 /// A task whose stop may now be sent: its node and its position.
 pub type Released = (NodeId, u32);
 
+impl Topic {
+    pub fn of_service(id: ServiceId) -> Self {
+        Self::Endpoints(Some(id))
+    }
+
+    pub fn owner(self) -> Option<Owner> {
+        if let Self::Endpoints(owner) = self { Some(owner) } else { None }
+    }
+}
+
 impl Routing {
+    pub fn new(ready: HashSet<NodeId>) -> Self {
+        Self { unknown: ready, ..Self::default() }
+    }
+
     /// A session begins. The node's former routes stay in force until it has applied the first set, which is complete.
     pub fn begin(&mut self, node: NodeId, session: u64) {
         let routes = self.nodes.entry(node).or_default();
-        let before: Vec<TaskId> = routes
-            .withdrawn
-            .split_off(&0)
-            .into_values()
-            .flatten()
-            .chain(routes.tasks.drain())
-            .chain(routes.busy.drain(..))
-            .collect();
-        *routes = NodeRoutes { session, ..NodeRoutes::default() };
-        if !before.is_empty() {
-            routes.withdrawn.insert(1, before);
+        let topics = std::mem::take(&mut routes.topics).into_iter().chain(routes.leaving.keys().copied());
+        routes.leaving = topics.map(|topic| (topic, 1)).collect();
+        (routes.session, routes.sets, routes.applied_sets) = (session, 0, 0);
+        routes.steps.clear();
+    }
+
+    /// Changes the node's topics with its next set. `draining` are tasks that an earlier leader may have sent it as
+    /// serving.
+    pub fn subscribe(
+        &mut self,
+        (node, session): (NodeId, u64),
+        (added, removed): (&[Topic], &[Topic]),
+        draining: Vec<TaskId>,
+    ) -> Vec<Released> {
+        let Some(routes) = self.nodes.get_mut(&node).filter(|routes| routes.session == session) else {
+            return Vec::new();
+        };
+        for topic in added {
+            routes.topics.insert(*topic);
+            routes.leaving.remove(topic);
+            self.subscribers.entry(*topic).or_default().insert(node);
         }
+        for topic in removed {
+            routes.topics.remove(topic);
+            routes.leaving.insert(*topic, routes.sets + 1);
+        }
+        self.withdraw_from(&[node], draining);
+        self.learn(node)
+    }
+
+    pub fn subscribers(&self, topic: Topic) -> impl ExactSizeIterator<Item = NodeId> + '_ {
+        self.subscribers.get(&topic).map(BTreeSet::iter).unwrap_or_default().copied()
+    }
+
+    /// The tasks must get no new connections.
+    pub fn withdraw(&mut self, owner: Owner, tasks: Vec<TaskId>) {
+        if !tasks.is_empty() {
+            self.withdraw_from(&Vec::from_iter(self.subscribers(Topic::Endpoints(owner))), tasks);
+        }
+    }
+
+    /// A step that begins now contains everything with a lower number.
+    pub fn serial(&self) -> u64 {
+        self.serial
+    }
+
+    /// Numbers a change that has just been published.
+    pub fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial - 1
+    }
+
+    /// Records a step that began at `serial`. `index` is that of its set, which is about to be sent, if it has one.
+    pub fn record_step(&mut self, (node, session): (NodeId, u64), serial: u64, index: Option<u64>) -> Vec<Released> {
+        let Some(routes) = self.nodes.get_mut(&node).filter(|routes| routes.session == session) else {
+            return Vec::new();
+        };
+        routes.sets += u64::from(index.is_some());
+        match routes.steps.back_mut().filter(|(sets, _)| *sets == routes.sets) {
+            Some((_, last)) => last.serial = serial,
+            None => routes.steps.push_back((routes.sets, Progress { serial, index: index.unwrap_or_default() })),
+        }
+        self.advance(node)
+    }
+
+    /// The node has applied the first `sets` sets.
+    pub fn applied(&mut self, (node, session): (NodeId, u64), sets: u64, busy: Vec<TaskId>) -> Vec<Released> {
+        let Some(routes) = self.nodes.get_mut(&node).filter(|routes| routes.session == session) else {
+            return Vec::new();
+        };
+        routes.applied_sets = sets.min(routes.sets);
+        busy.iter().for_each(|task| *self.holds.entry(*task).or_default() += 1);
+        let idle = std::mem::replace(&mut routes.busy, busy);
+        let mut released = self.advance(node);
+        released.extend(self.release(idle));
+        released
     }
 
     /// The node is lost or was removed: no task waits for it any longer.
     pub fn forget(&mut self, node: NodeId) -> Vec<Released> {
-        let Some(routes) = self.nodes.remove(&node) else { return Vec::new() };
-        let all: Vec<TaskId> =
-            routes.tasks.into_iter().chain(routes.withdrawn.into_values().flatten()).chain(routes.busy).collect();
-        self.release(all)
-    }
-
-    /// Records a set that is about to be sent.
-    pub fn record_sent(&mut self, node: NodeId, session: u64, set: &Assignments) {
-        let Some(routes) = self.nodes.get_mut(&node).filter(|routes| routes.session == session) else { return };
-        routes.sets += 1;
-        routes.indexes.insert(routes.sets, set.index);
-        let mut withdrawn = Vec::new();
-        for change in &set.changes {
-            match change {
-                AssignmentChange::PutEndpoint(endpoint) => {
-                    let is_known = routes.tasks.contains(&endpoint.task);
-                    let is_routed = endpoint.serving || endpoint.is_canary;
-                    // An earlier leader may have sent the task as serving: the first set, which is complete, withdraws
-                    // it.
-                    if !is_known && (is_routed || set.complete) {
-                        *self.count.entry(endpoint.task).or_default() += 1;
-                        routes.tasks.insert(endpoint.task);
-                    }
-                    if !is_routed {
-                        withdrawn.extend(routes.tasks.take(&endpoint.task));
-                    }
-                }
-                AssignmentChange::RemoveEndpoint(task) => withdrawn.extend(routes.tasks.take(task)),
-                _ => {}
-            }
+        let mut released = self.learn(node);
+        if let Some(routes) = self.nodes.remove(&node) {
+            routes.topics.into_iter().chain(routes.leaving.into_keys()).for_each(|topic| self.unsubscribe(node, topic));
+            released.extend(self.settle(routes.owed));
+            released.extend(self.release(routes.busy));
         }
-        if !withdrawn.is_empty() {
-            routes.withdrawn.entry(routes.sets).or_default().extend(withdrawn);
-        }
+        released
     }
 
-    /// The node has applied the first `sets` sets.
-    pub fn applied(&mut self, node: NodeId, session: u64, sets: u64, busy: &[TaskId]) -> Vec<Released> {
-        let Some(routes) = self.nodes.get_mut(&node).filter(|routes| routes.session == session) else {
-            return Vec::new();
-        };
-        let later = routes.withdrawn.split_off(&sets.saturating_add(1));
-        let done = std::mem::replace(&mut routes.withdrawn, later);
-        let applied = routes.indexes.extract_if(..=sets, |_, _| true).map(|(_, index)| index);
-        routes.applied_index = applied.fold(routes.applied_index, u64::max);
-        let (all, busy) =
-            (done.into_values().flatten().chain(routes.busy.drain(..)), HashSet::<&TaskId>::from_iter(busy));
-        let (held, idle) = all.partition(|task| busy.contains(task));
-        routes.busy = held;
-        self.release(idle)
-    }
-
-    pub fn applied_index(&self, node: NodeId) -> u64 {
-        self.nodes.get(&node).map_or(0, |routes| routes.applied_index)
+    /// What the node has applied; `None` before its first set from this leader.
+    pub fn progress(&self, node: NodeId) -> Option<Progress> {
+        self.nodes.get(&node).map(|routes| routes.applied).filter(|applied| *applied != Progress::default())
     }
 
     /// Whether a gateway has reported requests on the task.
@@ -121,22 +187,75 @@ impl Routing {
         self.nodes.values().any(|routes| routes.busy.contains(&task))
     }
 
-    /// Whether a node routes to the task. If so, the position is returned as released when the last one has stopped.
+    /// Whether a node may route to the task. If so, the position is returned as released when the last one has stopped.
     pub fn wait(&mut self, task: TaskId, node: NodeId, handle: u32) -> bool {
-        let is_routed = self.count.contains_key(&task);
+        let is_routed = self.holds.contains_key(&task) || !self.unknown.is_empty();
         if is_routed {
             self.waiting.insert(task, (node, handle));
         }
         is_routed
     }
 
+    fn withdraw_from(&mut self, nodes: &[NodeId], tasks: Vec<TaskId>) {
+        if nodes.is_empty() || tasks.is_empty() {
+            return;
+        }
+        let serial = self.next_serial();
+        for node in nodes {
+            self.nodes.get_mut(node).expect("subscribers have routes").owed.push_back(serial);
+        }
+        tasks.iter().for_each(|task| *self.holds.entry(*task).or_default() += 1);
+        self.withdrawals.insert(serial, (tasks, nodes.len()));
+    }
+
+    /// The node's routes are known, or no longer count.
+    fn learn(&mut self, node: NodeId) -> Vec<Released> {
+        if !(self.unknown.remove(&node) && self.unknown.is_empty()) {
+            return Vec::new();
+        }
+        self.waiting.extract_if(.., |task, _| !self.holds.contains_key(task)).map(|(_, task)| task).collect()
+    }
+
+    /// Completes the steps whose sets the node has applied.
+    fn advance(&mut self, node: NodeId) -> Vec<Released> {
+        let Some(routes) = self.nodes.get_mut(&node) else { return Vec::new() };
+        let done = routes.steps.partition_point(|(sets, _)| *sets <= routes.applied_sets);
+        for (_, step) in routes.steps.drain(..done) {
+            routes.applied = Progress { serial: step.serial, index: step.index.max(routes.applied.index) };
+        }
+        let left = Vec::from_iter(routes.leaving.extract_if(.., |_, set| *set <= routes.applied_sets));
+        let done = routes.owed.partition_point(|serial| *serial < routes.applied.serial);
+        let settled = Vec::from_iter(routes.owed.drain(..done));
+        left.into_iter().for_each(|(topic, _)| self.unsubscribe(node, topic));
+        self.settle(settled)
+    }
+
+    fn unsubscribe(&mut self, node: NodeId, topic: Topic) {
+        if self.subscribers.get_mut(&topic).is_some_and(|nodes| nodes.remove(&node) && nodes.is_empty()) {
+            self.subscribers.remove(&topic);
+        }
+    }
+
+    /// These withdrawals wait for one node less.
+    fn settle(&mut self, serials: impl IntoIterator<Item = u64>) -> Vec<Released> {
+        let mut tasks = Vec::new();
+        for serial in serials {
+            let Some((_, nodes)) = self.withdrawals.get_mut(&serial) else { continue };
+            *nodes -= 1;
+            if *nodes == 0 {
+                tasks.extend(self.withdrawals.remove(&serial).into_iter().flat_map(|(tasks, _)| tasks));
+            }
+        }
+        self.release(tasks)
+    }
+
     fn release(&mut self, tasks: Vec<TaskId>) -> Vec<Released> {
         let mut released = Vec::new();
         for task in tasks {
-            let Some(count) = self.count.get_mut(&task) else { continue };
-            *count -= 1;
-            if *count == 0 {
-                self.count.remove(&task);
+            let Some(holds) = self.holds.get_mut(&task) else { continue };
+            *holds -= 1;
+            if *holds == 0 {
+                self.holds.remove(&task);
                 released.extend(self.waiting.remove(&task));
             }
         }
@@ -145,104 +264,4 @@ impl Routing {
 }
 
 #[cfg(test)]
-mod tests {
-    use skep_proto::model::view::EndpointView;
-
-    use super::*;
-
-    const T: TaskId = TaskId(7);
-    const A: NodeId = NodeId(1);
-    const B: NodeId = NodeId(2);
-
-    fn put(serving: bool) -> Assignments {
-        let endpoint = EndpointView {
-            task: T,
-            service: None,
-            node: A,
-            name: "web.1".into(),
-            addresses: Vec::new(),
-            mesh: None,
-            serving,
-            is_canary: false,
-        };
-        Assignments {
-            index: 1,
-            complete: false,
-            changes: vec![AssignmentChange::PutEndpoint(endpoint)],
-            prune_specs: false,
-        }
-    }
-
-    fn routed_by_two_nodes() -> Routing {
-        let mut routing = Routing::default();
-        for node in [A, B] {
-            routing.begin(node, 1);
-            routing.record_sent(node, 1, &put(true));
-            routing.applied(node, 1, 1, &[]);
-        }
-        routing
-    }
-
-    #[test]
-    fn a_task_is_released_when_the_last_node_has_applied_its_withdrawal() {
-        let mut routing = routed_by_two_nodes();
-        assert!(routing.wait(T, A, 3));
-        routing.record_sent(A, 1, &put(false));
-        assert_eq!(routing.applied(A, 1, 2, &[]), []);
-        // The second node has not been sent the withdrawal; an acknowledgement of an earlier set does not count.
-        assert!(routing.wait(T, A, 3));
-        routing.record_sent(B, 1, &put(false));
-        assert_eq!(routing.applied(B, 1, 1, &[]), []);
-        assert_eq!(routing.applied(B, 1, 2, &[]), [(A, 3)]);
-        assert!(!routing.wait(T, A, 3));
-    }
-
-    #[test]
-    fn a_node_whose_session_ended_is_waited_for_until_it_is_back_or_lost() {
-        let mut routing = routed_by_two_nodes();
-        routing.record_sent(A, 1, &put(false));
-        routing.applied(A, 1, 2, &[]);
-        assert!(routing.wait(T, A, 3));
-        routing.begin(B, 2);
-        assert_eq!(routing.applied(B, 1, 9, &[]), [], "an older session does not count");
-        routing.record_sent(B, 2, &put(false));
-        assert_eq!(routing.applied(B, 2, 1, &[]), [(A, 3)]);
-
-        let mut routing = routed_by_two_nodes();
-        routing.record_sent(A, 1, &put(false));
-        routing.applied(A, 1, 2, &[]);
-        assert!(routing.wait(T, A, 3));
-        assert_eq!(routing.forget(B), [(A, 3)]);
-        assert_eq!(routing.forget(B), []);
-    }
-
-    #[test]
-    fn routes_from_an_earlier_leader_hold_until_the_first_set_is_applied() {
-        let mut routing = Routing::default();
-        routing.begin(A, 1);
-        routing.record_sent(A, 1, &Assignments { complete: true, ..put(false) });
-        assert!(routing.wait(T, A, 3));
-        assert_eq!(routing.applied(A, 1, 1, &[]), [(A, 3)]);
-    }
-
-    #[test]
-    fn a_task_that_no_node_routes_to_does_not_wait() {
-        let mut routing = Routing::default();
-        routing.begin(A, 1);
-        routing.record_sent(A, 1, &put(false));
-        assert!(!routing.wait(T, A, 3));
-    }
-
-    #[test]
-    fn a_task_sent_again_in_a_new_session_counts_once() {
-        let mut routing = routed_by_two_nodes();
-        routing.begin(A, 2);
-        routing.record_sent(A, 2, &put(true));
-        assert_eq!(routing.applied(A, 2, 1, &[]), []);
-        routing.record_sent(A, 2, &put(false));
-        routing.applied(A, 2, 2, &[]);
-        routing.record_sent(B, 1, &put(false));
-        assert!(routing.wait(T, A, 3));
-        assert_eq!(routing.applied(B, 1, 2, &[]), [(A, 3)]);
-    }
-}
+mod tests;

@@ -5,25 +5,29 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use prost::Message as _;
-use skep_proto::model::session::{AssignmentChange, Assignments, SpecKey};
+use bytes::Bytes;
+use skep_proto::convert::encode_change;
+use skep_proto::model::session::{AssignmentChange, Assignments, Position, SpecKey};
 use skep_proto::model::transfer::VolumeOrders;
-use skep_proto::model::{NetworkId, NodeId, NodeState, ServiceId, TaskId, TaskState};
-use skep_proto::wire::session as wire;
+use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId, TaskState};
 
 use super::derive;
 use super::dirty::DirtyKeys;
+use super::endpoints::{SentEndpoints, SharedChanges, Wanted};
 use super::files::{self, Files, SentFiles};
 use super::gateway::SentGateway;
 use super::namespaces::SentNamespaces;
 use super::pod_data::{Needs, SentData};
-use crate::dispatcher::nodes::readiness::Unready;
+use super::subscriptions::{SubscriptionChanges, Subscriptions};
+use crate::dispatcher::directory::Directory;
+use crate::dispatcher::nodes::routing::Topic;
 use crate::dispatcher::store_api::{ClusterView, TaskFacts};
 
 /// By how many a node's specs may outnumber its tasks. Pruning reads all of them, so it is not done for each update.
 const SPARE_SPECS: usize = 16;
 
-/// The assignments of one session: a digest for each key that was sent, so that only differences are sent.
+/// The assignments of one session, so that only differences are sent. It has a digest of what is made for this node
+/// alone, and refers to the directory for the rest.
 #[derive(Debug)]
 pub struct AssignmentSet {
     node: NodeId,
@@ -38,38 +42,29 @@ pub struct AssignmentSet {
     spec_of: HashMap<u32, SpecKey>,
     networks: BTreeMap<NetworkId, u64>,
     services: BTreeMap<ServiceId, u64>,
-    /// Services whose tasks the session watches: those sent, and those being removed while their tasks still drain.
-    subscribed: BTreeSet<ServiceId>,
-    /// Endpoints by position: tasks of other nodes, and the node's own ones as other nodes see them.
-    endpoints: BTreeMap<u32, (TaskId, u64)>,
-    peers: BTreeMap<NodeId, u64>,
-    /// Nodes that were down when their tasks were last compared.
-    down: BTreeSet<NodeId>,
-    /// Networks that each own task uses, by position.
-    used: HashMap<u32, Vec<NetworkId>>,
+    subscriptions: Subscriptions,
+    endpoints: SentEndpoints,
     files: SentFiles,
     pod_data: SentData,
     namespaces: SentNamespaces,
     volumes: VolumeOrders,
+    /// `volumes` was not sent yet.
+    has_new_volumes: bool,
     gateway: SentGateway,
     /// Own tasks that the node was sent as running, by position.
     live: HashMap<u32, TaskId>,
-    /// Tasks of all nodes that accept no new connections.
-    unready: Arc<Unready>,
 }
 
-/// Services whose tasks a session starts or stops to watch.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Subscriptions {
-    pub added: Vec<ServiceId>,
-    pub removed: Vec<ServiceId>,
-    /// The node's networks changed, or every key is checked.
-    networks_changed: bool,
+/// A set, which begins with changes that are encoded already.
+#[derive(Debug, PartialEq)]
+pub struct Outgoing {
+    pub encoded: Vec<Bytes>,
+    pub set: Assignments,
 }
 
 impl AssignmentSet {
-    /// A session of `node` that has sent nothing yet.
-    pub fn new(node: NodeId) -> Self {
+    /// A session of `node` that has sent nothing yet. `positions` are those of its hello.
+    pub fn new(node: NodeId, positions: &[Position]) -> Self {
         Self {
             node,
             hasher: RandomState::new(),
@@ -80,95 +75,66 @@ impl AssignmentSet {
             spec_of: HashMap::new(),
             networks: BTreeMap::new(),
             services: BTreeMap::new(),
-            subscribed: BTreeSet::new(),
-            endpoints: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            down: BTreeSet::new(),
-            used: HashMap::new(),
+            subscriptions: Subscriptions::default(),
+            endpoints: SentEndpoints::resuming(positions),
             files: SentFiles::default(),
             pod_data: SentData::default(),
             namespaces: SentNamespaces::default(),
             volumes: VolumeOrders::default(),
+            has_new_volumes: false,
             gateway: SentGateway::default(),
             live: HashMap::new(),
-            unready: Arc::default(),
         }
     }
 
-    /// Uses the readiness that nodes report of their tasks.
-    pub fn with_readiness(self, unready: Arc<Unready>) -> Self {
-        Self { unready, ..self }
+    /// First half of a step: determines what the node must watch. The caller subscribes to that before the next
+    /// directory is published, so that no change is missed.
+    pub fn update_subscriptions(&mut self, directory: &Directory, dirty: &DirtyKeys) -> SubscriptionChanges {
+        self.update_volumes(&*directory.view, dirty);
+        let copies_volumes = self.copies_volumes();
+        self.subscriptions.update(self.node, directory, dirty, copies_volumes)
     }
 
-    /// First half of a step: determines the services that the node must watch. The caller subscribes to them **before**
-    /// it takes the view of [`Self::diff`], so that no change is missed in between.
-    pub fn update_subscriptions(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys) -> Subscriptions {
-        let before = self.own_networks();
-        self.update_used_networks(view, dirty);
-        let networks = self.own_networks();
-        let mut subscriptions =
-            Subscriptions { networks_changed: dirty.all || before != networks, ..Subscriptions::default() };
-        let mut compare = |id: ServiceId, visible: bool| match (visible, self.subscribed.contains(&id)) {
-            (true, false) => subscriptions.added.push(id),
-            (false, true) => subscriptions.removed.push(id),
-            (true, true) | (false, false) => {}
-        };
-        if dirty.all || before != networks {
-            let all = view.services();
-            let visible: BTreeSet<ServiceId> =
-                all.iter().filter(|s| derive::is_visible(s, &networks)).map(|s| s.id).collect();
-            visible.iter().for_each(|id| compare(*id, true));
-            self.subscribed.iter().filter(|id| !visible.contains(id)).for_each(|id| compare(*id, false));
-        } else {
-            for id in &dirty.services {
-                compare(*id, view.service(*id).is_some_and(|s| derive::is_visible(&s, &networks)));
-            }
-        }
-        self.subscribed.extend(&subscriptions.added);
-        subscriptions.removed.iter().for_each(|id| {
-            self.subscribed.remove(id);
-        });
-        subscriptions
-    }
-
-    /// Second half: what to send. `None` when nothing differs from what was sent.
+    /// Second half, with the same directory: what to send. `None` when nothing differs from what was sent.
     ///
     /// `drains` says whether a node still routes to a task, given by id and position. It is asked for running tasks
     /// that are to stop. While it returns true, the stop is held back; the position is marked when that changes.
     pub fn diff(
         &mut self,
-        view: &dyn ClusterView,
+        directory: &Directory,
         dirty: &DirtyKeys,
-        subscriptions: &Subscriptions,
+        changes: &SubscriptionChanges,
         drains: &mut dyn FnMut(TaskId, u32) -> bool,
-    ) -> Option<Assignments> {
-        let mut out = Vec::new();
-        // The networks of the first half: a change since then comes with its own mark.
-        let networks = self.own_networks();
-
-        self.diff_peers(view, dirty, &mut out);
-        self.diff_networks(view, dirty, &networks, &mut out);
-        if dirty.pod_documents || subscriptions.networks_changed || dirty.nodes.contains(&self.node) {
-            self.namespaces.diff(view, self.node, &networks, &mut out);
+    ) -> Option<Outgoing> {
+        let (view, mut out) = (&*directory.view, Vec::new());
+        let SharedChanges { encoded, positions, kept } = self.diff_endpoints(directory, dirty, changes);
+        if changes.networks_changed || !dirty.networks.is_empty() {
+            self.diff_networks(view, dirty, &mut out);
         }
-        let services = self.diff_services(view, dirty, subscriptions, &networks, &mut out);
-        self.diff_endpoints(view, dirty, subscriptions, &networks, &services, &mut out);
-        self.diff_tasks(view, dirty, &networks, drains, &mut out);
+        if dirty.pod_documents || changes.networks_changed || dirty.nodes.contains(&self.node) {
+            self.namespaces.diff(view, self.node, &self.subscriptions.networks, &mut out);
+        }
+        self.diff_services(directory, dirty, changes, &mut out);
+        self.diff_tasks(view, dirty, drains, &mut out);
         self.files.diff(view, &mut out);
         if dirty.all || dirty.pod_documents || dirty.cluster {
             self.pod_data.touch();
         }
         self.pod_data.diff(view, &mut out);
-        self.diff_volumes(view, dirty, &mut out);
-        out.extend(self.gateway.diff(view, self.node, dirty).into_iter().map(AssignmentChange::Gateway));
+        if std::mem::take(&mut self.has_new_volumes) {
+            out.push(AssignmentChange::SetVolumes(Box::new(self.volumes.clone())));
+        }
+        out.extend(self.gateway.diff(directory, self.node, dirty).into_iter().map(AssignmentChange::Gateway));
 
         let complete = !self.begun;
-        if out.is_empty() && !complete {
+        if out.is_empty() && encoded.is_empty() && !complete {
             return None;
         }
         self.begun = true;
         self.index = self.index.max(view.index());
-        Some(Assignments { index: self.index, complete, changes: out, prune_specs: self.prune_specs() })
+        let prune_specs = self.prune_specs();
+        let set = Assignments { index: self.index, complete, changes: out, prune_specs, positions, kept };
+        Some(Outgoing { encoded, set })
     }
 
     /// Forgets the specs that no task of the node refers to, if there are many. Returns whether it did.
@@ -189,71 +155,31 @@ impl AssignmentSet {
         (!out.is_empty()).then_some(Assignments { index: self.index, changes: out, ..Assignments::default() })
     }
 
-    /// Networks of the node's own tasks.
-    fn own_networks(&self) -> BTreeSet<NetworkId> {
-        self.used.values().flatten().copied().collect()
-    }
-
-    fn update_used_networks(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys) {
-        let (node, used) = (self.node, &mut self.used);
-        let update = |used: &mut HashMap<u32, Vec<NetworkId>>, handle: u32, task: Option<&TaskFacts>| {
-            let networks: Vec<NetworkId> = task.into_iter().flat_map(|t| derive::networks_used(t, node)).collect();
-            if networks.is_empty() {
-                used.remove(&handle);
-            } else {
-                used.insert(handle, networks);
-            }
-        };
-        if dirty.all {
-            let tasks = view.tasks_on_node(node);
-            let gone: Vec<u32> = {
-                let now: HashSet<u32> = tasks.iter().map(|t| t.handle).collect();
-                used.keys().filter(|handle| !now.contains(handle)).copied().collect()
-            };
-            gone.into_iter().for_each(|handle| update(used, handle, None));
-            tasks.iter().for_each(|task| update(used, task.handle, Some(task)));
-        } else {
-            dirty.own.iter().for_each(|handle| update(used, *handle, view.task_at(*handle).as_ref()));
-        }
-    }
-
-    fn diff_peers(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
-        let (keys, nodes) = if dirty.all {
-            let nodes: BTreeMap<NodeId, _> = view.nodes().into_iter().map(|node| (node.id, node)).collect();
-            (nodes.keys().chain(self.peers.keys()).copied().collect(), nodes)
-        } else {
-            let nodes = dirty.nodes.iter().filter_map(|id| Some((*id, view.node(*id)?))).collect();
-            (dirty.nodes.clone(), nodes)
-        };
-        for id in keys {
-            let put = nodes.get(&id).and_then(|node| derive::peer(node)).map(AssignmentChange::PutPeer);
-            send(&self.hasher, &mut self.peers, id, put, || AssignmentChange::RemovePeer(id), out);
-        }
-    }
-
     /// They also depend on the node's release, on backup targets, on the images of services, and on other nodes.
-    fn diff_volumes(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
-        let has_others = !(self.volumes.folders.is_empty() && self.volumes.standbys.is_empty());
-        let others_changed = has_others && !(dirty.nodes.is_empty() && dirty.services.is_empty());
-        if !(dirty.all || dirty.volumes || dirty.cluster || dirty.nodes.contains(&self.node) || others_changed) {
-            return;
-        }
-        let volumes = view.volumes_of(self.node);
-        if volumes != self.volumes {
-            self.volumes.clone_from(&volumes);
-            out.push(AssignmentChange::SetVolumes(Box::new(volumes)));
+    fn update_volumes(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys) {
+        let others_changed = self.copies_volumes() && !(dirty.nodes.is_empty() && dirty.services.is_empty());
+        if dirty.all || dirty.volumes || dirty.cluster || dirty.nodes.contains(&self.node) || others_changed {
+            let volumes = view.volumes_of(self.node);
+            self.has_new_volumes |= volumes != self.volumes;
+            self.volumes = volumes;
         }
     }
 
-    fn diff_networks(
-        &mut self,
-        view: &dyn ClusterView,
-        dirty: &DirtyKeys,
-        networks: &BTreeSet<NetworkId>,
-        out: &mut Vec<AssignmentChange>,
-    ) {
+    fn copies_volumes(&self) -> bool {
+        !(self.volumes.folders.is_empty() && self.volumes.standbys.is_empty()) || self.partners().next().is_some()
+    }
+
+    /// The nodes with which it copies volumes.
+    fn partners(&self) -> impl Iterator<Item = NodeId> {
+        let moves = self.volumes.volumes.iter().filter_map(|volume| volume.peer);
+        let owners = self.volumes.standbys.iter().filter_map(|standby| standby.owner);
+        let standbys = self.volumes.primaries.iter().flat_map(|primary| &primary.standbys).map(|one| one.peer);
+        moves.chain(owners).chain(standbys).map(|peer| peer.node)
+    }
+
+    fn diff_networks(&mut self, view: &dyn ClusterView, dirty: &DirtyKeys, out: &mut Vec<AssignmentChange>) {
         // Every node needs the routing mesh.
-        let ingress = view.ingress();
+        let (ingress, networks) = (view.ingress(), &self.subscriptions.networks);
         let is_wanted = |id: &NetworkId| networks.contains(id) || ingress == Some(*id);
         let keys: BTreeSet<NetworkId> = networks
             .iter()
@@ -273,84 +199,53 @@ impl AssignmentSet {
         }
     }
 
-    /// Returns the services whose tasks must all be checked.
     fn diff_services(
         &mut self,
-        view: &dyn ClusterView,
+        directory: &Directory,
         dirty: &DirtyKeys,
-        subscriptions: &Subscriptions,
-        networks: &BTreeSet<NetworkId>,
+        changes: &SubscriptionChanges,
         out: &mut Vec<AssignmentChange>,
-    ) -> BTreeSet<ServiceId> {
-        let mut keys: BTreeSet<ServiceId> = subscriptions.added.iter().chain(&subscriptions.removed).copied().collect();
-        keys.extend(dirty.services.iter().filter(|id| self.subscribed.contains(id)));
-        if subscriptions.networks_changed {
-            keys.extend(&self.subscribed);
+    ) {
+        let Subscriptions { networks, services, .. } = &self.subscriptions;
+        let topics = || changes.added.iter().chain(&changes.removed);
+        let mut keys: BTreeSet<ServiceId> = topics().filter_map(|topic| topic.owner()?).collect();
+        keys.extend(dirty.services.intersection(services));
+        if dirty.all {
+            keys.extend(services);
         }
-        for id in &keys {
-            // A service that became visible after the first half comes with its own mark. One that is being removed is
-            // not sent: its name and ports may already belong to another service.
-            let service = view.service(*id).filter(|s| self.subscribed.contains(id) && !s.pending_delete);
+        for topic in topics() {
+            if let Topic::Network(id) = topic {
+                keys.extend(directory.services_on(*id).filter(|service| services.contains(service)));
+            }
+        }
+        for id in keys {
+            // One that is being removed is not sent: its name and ports may already belong to another service.
+            let service = directory.view.service(id).filter(|s| services.contains(&id) && !s.pending_delete);
             let put = service.map(|s| AssignmentChange::PutService(derive::service_view(&s, networks)));
-            send(&self.hasher, &mut self.services, *id, put, || AssignmentChange::RemoveService(*id), out);
+            send(&self.hasher, &mut self.services, id, put, || AssignmentChange::RemoveService(id), out);
         }
-        keys
     }
 
     fn diff_endpoints(
         &mut self,
-        view: &dyn ClusterView,
+        directory: &Directory,
         dirty: &DirtyKeys,
-        subscriptions: &Subscriptions,
-        networks: &BTreeSet<NetworkId>,
-        services: &BTreeSet<ServiceId>,
-        out: &mut Vec<AssignmentChange>,
-    ) {
-        let mut tasks: BTreeMap<u32, Option<TaskFacts>> = BTreeMap::new();
-        for service in services {
-            tasks.extend(view.tasks_of_service(*service).into_iter().map(|task| (task.handle, Some(task))));
-        }
-        if subscriptions.networks_changed {
-            tasks.extend(view.tasks_without_service().into_iter().map(|task| (task.handle, Some(task))));
-        }
-        let is_down = |id: &NodeId| view.node(*id).is_some_and(|node| node.state == NodeState::Down);
+        changes: &SubscriptionChanges,
+    ) -> SharedChanges {
+        let Subscriptions { networks, services, is_hub, .. } = &self.subscriptions;
+        let mut changed = dirty.endpoints.clone();
+        changed.extend(changes.added.iter().chain(&changes.removed).filter_map(|topic| topic.owner()));
         if dirty.all {
-            self.down = self.peers.keys().copied().filter(is_down).collect();
+            changed.extend(services.iter().copied().map(Some).chain([None]));
         }
-        for node in &dirty.nodes {
-            let has_changed = if is_down(node) { self.down.insert(*node) } else { self.down.remove(node) };
-            if has_changed {
-                tasks.extend(view.tasks_on_node(*node).into_iter().map(|task| (task.handle, Some(task))));
-            }
-        }
-        // A task of a service that is no longer watched may have been removed without a mark.
-        let check_all = subscriptions.networks_changed || !subscriptions.removed.is_empty();
-        let again: Vec<u32> = self.endpoints.keys().filter(|_| check_all).copied().collect();
-        for handle in again.iter().chain(&dirty.endpoints).chain(&dirty.own) {
-            tasks.entry(*handle).or_insert_with(|| view.task_at(*handle));
-        }
-        for (handle, task) in tasks {
-            let view_of = |task: &TaskFacts| {
-                let by_mesh = match task.service {
-                    Some(id) if !self.subscribed.contains(&id) => return None,
-                    Some(id) => view.service(id).is_some_and(|s| derive::is_in_mesh(&s)),
-                    None => false,
-                };
-                let mut endpoint = derive::endpoint(view, task, networks, by_mesh)?;
-                endpoint.serving &= !self.unready.has(task.id);
-                derive::set_aside_canary(view, task, &mut endpoint);
-                Some(endpoint)
-            };
-            let put = task.as_ref().and_then(view_of).map(|e| (e.task, AssignmentChange::PutEndpoint(e)));
-            send_at(&self.hasher, &mut self.endpoints, handle, put, AssignmentChange::RemoveEndpoint, out);
-        }
+        let partners = self.partners().chain([self.node]).collect();
+        self.endpoints.diff(directory, &Wanted { networks, services, is_hub: *is_hub, partners }, changed)
     }
 
     fn diff_tasks(
         &mut self,
         view: &dyn ClusterView,
         dirty: &DirtyKeys,
-        networks: &BTreeSet<NetworkId>,
         drains: &mut dyn FnMut(TaskId, u32) -> bool,
         out: &mut Vec<AssignmentChange>,
     ) {
@@ -364,11 +259,6 @@ impl AssignmentSet {
             tasks.extend(dirty.own.iter().map(|handle| (*handle, view.task_at(*handle))));
         }
         for (handle, task) in tasks {
-            let lacks_network =
-                |task: &TaskFacts| derive::networks_used(task, self.node).any(|network| !networks.contains(&network));
-            if task.as_ref().is_some_and(lacks_network) {
-                continue; // It changed after the first half; the next step sends it with its network.
-            }
             let mut put = task.as_ref().and_then(|task| derive::assigned(view, task, self.node));
             let was_running = self.live.remove(&handle);
             if let (Some(assigned), Some(task)) = (&mut put, &task) {
@@ -456,5 +346,5 @@ fn send_at(
 }
 
 fn digest(hasher: &RandomState, change: &AssignmentChange) -> u64 {
-    hasher.hash_one(wire::AssignmentChange::from(change).encode_to_vec())
+    hasher.hash_one(encode_change(change))
 }

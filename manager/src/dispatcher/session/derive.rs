@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::model::kube;
 use skep_proto::model::service::{EndpointSpec, PublishMode};
-use skep_proto::model::session::{AssignedTask, ManagerPeer, SpecKey};
+use skep_proto::model::session::{AssignedTask, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Peer, ServiceView};
 use skep_proto::model::{Network, NetworkId, Node, NodeId, NodeState, Service, ServiceMode, TaskState};
@@ -54,22 +54,16 @@ pub fn may_drain(view: &dyn ClusterView, task: &TaskFacts) -> bool {
     task.state == TaskState::Running && task.desired > TaskState::Running && service_stays()
 }
 
-/// Networks that a task needs on its node.
-pub fn networks_used(task: &TaskFacts, node: NodeId) -> impl Iterator<Item = NetworkId> + '_ {
-    let uses = task.node == Some(node) && task.state >= TaskState::Assigned && !task.state.is_terminal();
-    task.attachments.iter().filter(move |_| uses).map(|attachment| attachment.network)
+/// Whether the task needs its networks on `node`.
+pub fn is_placed(task: &TaskFacts, node: NodeId) -> bool {
+    task.node == Some(node) && task.state >= TaskState::Assigned && !task.state.is_terminal()
 }
 
 /// What other nodes are sent of a task: from its assignment, so that it is reachable while it starts, until its end, so
 /// that its connections can drain. It receives new connections only while it runs and is not to stop.
 ///
-/// `networks` are those of the receiving node. A task on none of them is sent only when `by_mesh`.
-pub fn endpoint(
-    view: &dyn ClusterView,
-    task: &TaskFacts,
-    networks: &BTreeSet<NetworkId>,
-    by_mesh: bool,
-) -> Option<EndpointView> {
+/// A task without an address on a network is sent only when `by_mesh`.
+pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Option<EndpointView> {
     let node = task.node?;
     if task.state < TaskState::Assigned || task.state.is_terminal() {
         return None;
@@ -77,7 +71,6 @@ pub fn endpoint(
     let addresses: Vec<EndpointAddress> = task
         .attachments
         .iter()
-        .filter(|attachment| networks.contains(&attachment.network))
         .flat_map(|attachment| {
             attachment.addresses.iter().map(|address| EndpointAddress {
                 network: attachment.network,
@@ -123,7 +116,7 @@ fn is_spare(view: &dyn ClusterView, task: &TaskFacts) -> bool {
 /// Names of a single task on a network: the aliases of its service that contain the slot.
 fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
     let Some(service) = task.service.and_then(|id| view.service(id)) else { return Vec::new() };
-    // Most services have none, and this runs for each task and node: ids are read only where one is.
+    // Most services have none, and this runs for each task: ids are read only where one is.
     let with_template = service.spec.task.networks.iter().filter(|spec| spec.aliases.iter().any(|a| is_template(a)));
     let attachments = with_template.filter(|spec| spec.target.parse() == Ok(network));
     let mut templates = attachments.flat_map(|spec| &spec.aliases).filter(|alias| is_template(alias)).peekable();
@@ -217,12 +210,4 @@ pub fn peer(node: &Node) -> Option<Peer> {
         node.manager.is_some() && node.state != NodeState::Down && node.description.cluster_version >= kube::VERSION;
     let peer = Peer { node: node.id, index: node.index, data_path, wireguard, ipv4_only, serves_api };
     (!peer.data_path.is_empty()).then_some(peer)
-}
-
-/// The managers of the cluster, ordered by node.
-pub fn managers(nodes: &[Arc<Node>]) -> Vec<ManagerPeer> {
-    let mut managers: Vec<ManagerPeer> =
-        nodes.iter().filter_map(|node| Some(ManagerPeer { node: node.id, address: node.manager?.address })).collect();
-    managers.sort_by_key(|manager| manager.node);
-    managers
 }

@@ -11,6 +11,7 @@ use skep_proto::model::{DocumentId, NodeId, Service, ServiceId};
 use skep_proto::wire::gateway as wire;
 
 use super::dirty::DirtyKeys;
+use crate::dispatcher::directory::Directory;
 use crate::dispatcher::store_api::ClusterView;
 use crate::gateway::orders;
 use crate::store::GATEWAY_VERSION;
@@ -26,7 +27,8 @@ pub struct SentGateway {
 }
 
 impl SentGateway {
-    pub fn diff(&mut self, view: &dyn ClusterView, node: NodeId, dirty: &DirtyKeys) -> Vec<GatewayChange> {
+    pub fn diff(&mut self, directory: &Directory, node: NodeId, dirty: &DirtyKeys) -> Vec<GatewayChange> {
+        let view = &*directory.view;
         // With the upgrade of the last manager, routes that were stored earlier take effect.
         let may_differ = dirty.all || dirty.cluster || !(dirty.nodes.is_empty() && dirty.services.is_empty());
         let is_able = || view.node(node).is_some_and(|node| node.description.cluster_version >= GATEWAY_VERSION);
@@ -44,9 +46,7 @@ impl SentGateway {
         }
         let (mut services, mut certificates) = (dirty.services.clone(), dirty.certificates.clone());
         if is_whole {
-            services.extend(
-                view.services().iter().map(|service| &service.id).chain(self.services.keys()).chain(&self.measured),
-            );
+            services.extend(directory.common.iter().chain(self.services.keys()).chain(&self.measured));
             certificates.extend(view.certificates().iter().chain(self.certificates.keys()));
         }
         for id in services {

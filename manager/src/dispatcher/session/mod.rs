@@ -3,29 +3,34 @@
 pub(super) mod assignments;
 pub(super) mod derive;
 pub(super) mod dirty;
+mod endpoints;
 mod files;
 mod gateway;
 mod namespaces;
 mod pod_data;
+pub(super) mod subscriptions;
 pub(super) mod transport;
 mod writer;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dirty::DirtyCell;
+use assignments::AssignmentSet;
+use dirty::{Delay, DirtyCell};
 use skep_identity::Identity;
 use skep_proto::chain;
+use skep_proto::convert::into_messages;
 use skep_proto::model::node::NodeProblem;
-use skep_proto::model::session::{AgentMessage, Hello, ManagerMessage, OpenStream, StatusReport, Welcome};
+use skep_proto::model::session::{AgentMessage, ManagerMessage, OpenStream, StatusReport, Welcome};
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState};
+use skep_proto::wire::session as wire;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use transport::{Inbound, Outbound, Transport, TransportError};
 use writer::Writer;
 
-use super::leader_state::{LeaderState, Origin, Registered, sleep_until_or_never};
-use super::nodes::{keys, observed};
+use super::leader_state::{LeaderState, Origin, Registered, lock, sleep_until_or_never};
+use super::nodes::observed;
 use super::store_api::NodeChange;
 use super::{Leadership, status};
 
@@ -82,8 +87,7 @@ impl AgentSession {
             Some(node) => node,
             None => return Ended::Unknown,
         };
-        let view = self.leader.store.view();
-        if hello.last_index > view.index() {
+        if hello.last_index > *self.leader.published.borrow() {
             let _ = send(&self.leader, &mut *outbound, ManagerMessage::Redirect { to: None }).await;
             return Ended::Behind;
         }
@@ -100,8 +104,9 @@ impl AgentSession {
         let recheck = Notify::new();
         let ended = {
             let read = self.read(&mut *inbound, described, observe);
-            let write = self.write(&mut *outbound, &cell, &mut streams, node.index, &recheck);
-            let describe = self.describe(&hello, descriptions, observed, &recheck);
+            let assignments = Box::new(AssignmentSet::new(node.id, &hello.positions));
+            let write = self.write(&mut *outbound, &cell, &mut streams, (node.index, assignments), &recheck);
+            let describe = self.describe(hello.description, descriptions, observed, &recheck);
             tokio::select! {
                 // First, so that an ended session does not mark its node ready again.
                 biased;
@@ -133,14 +138,15 @@ impl AgentSession {
         self.leader.holder(node.id, origin).await
     }
 
-    /// The node's record. The record of a node that has just joined may not have been applied here yet.
+    /// The node's record, once the directory has it and everything that the store has now. The record of a node that
+    /// has just joined may not have been applied here yet.
     async fn wait_for_node(&self) -> Option<Arc<Node>> {
+        let (mut published, index) = (self.leader.published.subscribe(), self.leader.store.view().index());
         let find = async {
-            let mut changes = self.leader.store.watch();
+            published.wait_for(|published| *published >= index).await.ok()?;
             loop {
-                let view = self.leader.store.view();
-                let node = view.node(self.peer.node);
-                if node.is_some() || changes.next().await.is_none() {
+                let node = lock(&self.leader.router).directory().view.node(self.peer.node);
+                if node.is_some() || published.changed().await.is_err() {
                     return node;
                 }
             }
@@ -168,7 +174,9 @@ impl AgentSession {
                         observe.send_replace(found);
                     }
                 }
-                AgentMessage::Applied { sets, busy } => self.leader.applied(self.peer.node, self.id, sets, &busy),
+                AgentMessage::Applied { sets, busy } => {
+                    lock(&self.leader.router).applied((self.peer.node, self.id), sets, busy);
+                }
                 AgentMessage::Usage(usage) => self.leader.receive_usage(self.peer.node, &usage),
                 AgentMessage::Statuses(reports) => self.receive_statuses(reports),
                 AgentMessage::Describe(description) => {
@@ -206,12 +214,11 @@ impl AgentSession {
     /// observed here.
     async fn describe(
         &self,
-        hello: &Hello,
+        mut description: NodeDescription,
         mut descriptions: mpsc::Receiver<NodeDescription>,
         mut observed: watch::Receiver<Vec<NodeProblem>>,
         recheck: &Notify,
     ) -> Ended {
-        let mut description = hello.description.clone();
         self.refuse_foreign_key(&mut description);
         loop {
             let mut recorded = description.clone();
@@ -233,8 +240,8 @@ impl AgentSession {
     /// Removes a WireGuard key that belongs to another node: a node may announce its own key only.
     fn refuse_foreign_key(&self, description: &mut NodeDescription) {
         let Some(announced) = &description.wireguard else { return };
-        let nodes = self.leader.store.view().nodes();
-        if keys::is_taken(self.peer.node, announced, nodes.iter().map(|node| &**node)) {
+        let directory = lock(&self.leader.router).directory();
+        if directory.peers.is_taken(self.peer.node, announced) {
             tracing::warn!(node.id = %self.peer.node, "ignored a WireGuard key that belongs to another node");
             description.wireguard = None;
         }
@@ -272,19 +279,19 @@ impl AgentSession {
         outbound: &mut dyn Outbound,
         cell: &Arc<DirtyCell>,
         streams: &mut mpsc::Receiver<OpenStream>,
-        index: u16,
+        (index, assignments): (u16, Box<AssignmentSet>),
         recheck: &Notify,
     ) -> Ended {
         let welcome = self.welcome(index);
         if let Err(ended) = send(&self.leader, outbound, ManagerMessage::Welcome(welcome.clone())).await {
             return ended;
         }
-        let mut writer = Writer::new(self, welcome, recheck);
+        let mut writer = Writer::new(self, assignments, welcome, recheck);
         loop {
             let result = tokio::select! {
                 biased;
                 Some(open) = streams.recv() => send(&self.leader, outbound, ManagerMessage::OpenStream(open)).await,
-                () = cell.wait(writer.common_due) => writer.send_changes(outbound, cell).await,
+                () = cell.wait(writer.last_step, self.leader.timing.debounce) => writer.send_changes(outbound, cell).await,
                 () = sleep_until_or_never(writer.draining.next()) => {
                     let expired = writer.draining.take_expired(Instant::now(), |task| self.time_for_requests(task));
                     if !expired.is_empty() {
@@ -293,7 +300,7 @@ impl AgentSession {
                             "tasks are stopped although a node may still route to them: it did not answer in time"
                         );
                     }
-                    cell.mark(|dirty| dirty.own.extend(expired));
+                    cell.mark(Delay::SHORTEST, |dirty| dirty.own.extend(expired));
                     Ok(())
                 }
             };
@@ -307,7 +314,7 @@ impl AgentSession {
 impl AgentSession {
     /// How much longer than for a silent node a task waits for the requests that a gateway has on it.
     fn time_for_requests(&self, task: skep_proto::model::TaskId) -> std::time::Duration {
-        let (view, is_busy) = (self.leader.store.view(), super::leader_state::lock(&self.leader.routing).is_busy(task));
+        let (view, is_busy) = (self.leader.store.view(), lock(&self.leader.router).routing.is_busy(task));
         let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
         let routes =
             service.into_iter().flat_map(|service| skep_proto::model::route::of(&service.spec.annotations.labels));
@@ -326,9 +333,17 @@ impl AgentSession {
     }
 }
 
-/// Sends a message within the time limit: an agent that receives nothing counts as disconnected.
 async fn send(leader: &LeaderState, outbound: &mut dyn Outbound, message: ManagerMessage) -> Result<(), Ended> {
-    match timeout(leader.timing.send, outbound.send(message)).await {
+    send_parts(leader, outbound, into_messages(&message)).await
+}
+
+/// Sends a message within the time limit: an agent that receives nothing counts as disconnected.
+async fn send_parts(
+    leader: &LeaderState,
+    outbound: &mut dyn Outbound,
+    parts: Vec<wire::ManagerMessage>,
+) -> Result<(), Ended> {
+    match timeout(leader.timing.send, outbound.send(parts)).await {
         Ok(result) => result.map_err(Ended::from),
         Err(_) => Err(Ended::Stuck),
     }

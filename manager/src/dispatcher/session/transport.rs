@@ -2,7 +2,8 @@
 
 use async_trait::async_trait;
 use skep_proto::convert::DecodeError;
-use skep_proto::model::session::{AgentMessage, ManagerMessage};
+use skep_proto::model::session::AgentMessage;
+use skep_proto::wire::session as wire;
 
 /// Messages from an agent.
 #[async_trait]
@@ -20,11 +21,11 @@ pub trait Inbound: Send {
 /// Messages to an agent.
 #[async_trait]
 pub trait Outbound: Send {
-    /// Sends a message. Waits while the agent is slow.
+    /// Sends the parts of a message. Waits while the agent is slow.
     ///
     /// # Errors
     /// When the connection is broken.
-    async fn send(&mut self, message: ManagerMessage) -> Result<(), TransportError>;
+    async fn send(&mut self, parts: Vec<wire::ManagerMessage>) -> Result<(), TransportError>;
 }
 
 pub struct Transport {

@@ -2,25 +2,28 @@
 
 use std::sync::Arc;
 
+use skep_proto::convert::into_parts;
 use skep_proto::model::node::NodeTrust;
 use skep_proto::model::session::{AssignmentChange, ManagerMessage, ManagerPeer, Welcome};
 use skep_proto::model::{Cluster, Node, NodeId, NodeRole, TaskId, Version};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::assignments::AssignmentSet;
+use super::assignments::{AssignmentSet, Outgoing};
 use super::dirty::{DirtyCell, DirtyKeys};
 use super::transport::Outbound;
-use super::{AgentSession, Ended, derive, send};
+use super::{AgentSession, Ended, send, send_parts};
 use crate::ca::trust;
+use crate::dispatcher::directory::Directory;
 use crate::dispatcher::leader_state::lock;
 use crate::dispatcher::nodes::drain::Draining;
+use crate::dispatcher::router::Step;
 use crate::dispatcher::store_api::ClusterView;
 
 /// The sending half of a session: what was sent, and what it is compared with.
 pub(super) struct Writer<'a> {
     session: &'a AgentSession,
-    assignments: AssignmentSet,
+    assignments: Box<AssignmentSet>,
     managers: Vec<ManagerPeer>,
     role: NodeRole,
     welcome: Welcome,
@@ -30,10 +33,8 @@ pub(super) struct Writer<'a> {
     pub(super) draining: Draining,
     /// The node's next WireGuard key, once the node was notified that all others know it.
     key_known: Option<[u8; 32]>,
-    /// When changes were last sent to the node.
-    last_sent: Instant,
-    /// Until when changes that every session gets are collected.
-    pub(super) common_due: Instant,
+    /// When changes were last compared.
+    pub(super) last_step: Instant,
 }
 
 /// The roots that the node should trust, and the issuer that its certificate should have.
@@ -67,8 +68,12 @@ impl Trust {
 
 impl<'a> Writer<'a> {
     /// A writer that has sent `welcome` and nothing else.
-    pub(super) fn new(session: &'a AgentSession, welcome: Welcome, recheck: &'a Notify) -> Self {
-        let assignments = AssignmentSet::new(session.peer.node).with_readiness(Arc::clone(&session.leader.unready));
+    pub(super) fn new(
+        session: &'a AgentSession,
+        assignments: Box<AssignmentSet>,
+        welcome: Welcome,
+        recheck: &'a Notify,
+    ) -> Self {
         Self {
             session,
             assignments,
@@ -79,8 +84,7 @@ impl<'a> Writer<'a> {
             recheck,
             draining: Draining::default(),
             key_known: None,
-            last_sent: Instant::now(),
-            common_due: Instant::now(),
+            last_step: Instant::now(),
         }
     }
 
@@ -90,15 +94,11 @@ impl<'a> Writer<'a> {
         cell: &Arc<DirtyCell>,
     ) -> Result<(), Ended> {
         let (leader, node) = (&self.session.leader, self.session.peer.node);
-        // A burst of changes becomes one message; a change after a pause is sent at once.
-        sleep_until(self.last_sent + leader.timing.debounce).await;
-        self.last_sent = Instant::now();
-        self.common_due = self.last_sent + leader.common_debounce();
-        let dirty = cell.take();
-        let subscriptions = self.assignments.update_subscriptions(&*leader.store.view(), &dirty);
-        lock(&leader.router).subscribe(node, &subscriptions.added, &subscriptions.removed);
-        let view = leader.store.view();
-        self.send_changed_nodes(outbound, &*view, &dirty).await?;
+        let session = (node, self.session.id);
+        self.last_step = Instant::now();
+        let Step { directory, dirty, subscriptions, serial } =
+            lock(&leader.router).begin_step(session, cell, &mut self.assignments);
+        self.send_changed_nodes(outbound, &directory, &dirty).await?;
         if dirty.cluster {
             let welcome = self.session.welcome(self.welcome.index);
             if welcome != self.welcome {
@@ -107,46 +107,44 @@ impl<'a> Writer<'a> {
             }
         }
         let limit = Instant::now() + leader.timing.drain;
-        let mut has_unconnected_nodes = None;
         let mut drains = |task, handle| {
-            self.draining.must_wait(task, handle, limit, || {
-                let is_routed = lock(&leader.routing).wait(task, node, handle);
-                is_routed || *has_unconnected_nodes.get_or_insert_with(|| leader.has_unconnected_nodes())
-            })
+            self.draining.must_wait(task, handle, limit, || lock(&leader.router).routing.wait(task, node, handle))
         };
-        if let Some(set) = self.assignments.diff(&*view, &dirty, &subscriptions, &mut drains) {
-            let gone: Vec<TaskId> = set
-                .changes
-                .iter()
-                .filter_map(|change| if let AssignmentChange::RemoveTask(id) = change { Some(*id) } else { None })
-                .collect();
+        let outgoing = self.assignments.diff(&directory, &dirty, &subscriptions, &mut drains);
+        lock(&leader.router).record_step(session, serial, outgoing.as_ref().map(|outgoing| outgoing.set.index));
+        let Some(Outgoing { encoded, set }) = outgoing else { return Ok(()) };
+        let gone: Vec<TaskId> = set
+            .changes
+            .iter()
+            .filter_map(|change| if let AssignmentChange::RemoveTask(id) = change { Some(*id) } else { None })
+            .collect();
+        if !gone.is_empty() {
             leader.drop_vitals(node, self.session.id, &gone);
-            leader.record_sent(node, self.session.id, &set);
-            send(leader, outbound, ManagerMessage::Assignments(set)).await?;
-            while let Some(files) = self.assignments.remaining_files(&*view) {
-                // Agents count every set.
-                leader.record_sent(node, self.session.id, &files);
-                send(leader, outbound, ManagerMessage::Assignments(files)).await?;
-            }
+        }
+        send_parts(leader, outbound, into_parts(&set, encoded)).await?;
+        while let Some(files) = self.assignments.remaining_files(&*directory.view) {
+            // Agents count every set.
+            lock(&leader.router).record_step(session, serial, Some(files.index));
+            send(leader, outbound, ManagerMessage::Assignments(files)).await?;
         }
         Ok(())
     }
 
-    /// Sends what follows from records of nodes, apart from the assignments. Each session does this whenever any node
-    /// changes, so it reads the records of all nodes only when a manager changes.
+    /// Sends what follows from records of nodes, apart from the assignments.
     async fn send_changed_nodes(
         &mut self,
         outbound: &mut dyn Outbound,
-        view: &dyn ClusterView,
+        directory: &Directory,
         dirty: &DirtyKeys,
     ) -> Result<(), Ended> {
+        let view = &*directory.view;
         let is_manager = |id: &NodeId| {
             self.managers.iter().any(|manager| manager.node == *id)
                 || view.node(*id).is_some_and(|node| node.manager.is_some())
         };
         let has_manager_changed = dirty.all || dirty.nodes.iter().any(is_manager);
         if has_manager_changed {
-            self.send_managers(outbound, view).await?;
+            self.send_managers(outbound, directory.peers.managers()).await?;
         }
         let has_changed = dirty.all || dirty.nodes.contains(&self.session.peer.node);
         if has_changed || dirty.cluster {
@@ -162,8 +160,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    async fn send_managers(&mut self, outbound: &mut dyn Outbound, view: &dyn ClusterView) -> Result<(), Ended> {
-        let managers = derive::managers(&view.nodes());
+    async fn send_managers(&mut self, outbound: &mut dyn Outbound, managers: Vec<ManagerPeer>) -> Result<(), Ended> {
         if managers != self.managers {
             self.managers.clone_from(&managers);
             send(&self.session.leader, outbound, ManagerMessage::Managers(managers)).await?;

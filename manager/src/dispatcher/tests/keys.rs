@@ -22,7 +22,7 @@ async fn world() -> (World, FakeAgent) {
     store.put_node(Node { state: NodeState::Down, description: down, meta, ..node(2) });
     let world = World::with(store).await;
     let agent = world.connect(1, NodeRole::Worker);
-    agent.send(AgentMessage::Hello(Hello { description: changing, last_index: 0, instance: 0 })).await;
+    agent.send(AgentMessage::Hello(Hello { description: changing, ..Hello::default() })).await;
     (world, agent)
 }
 

@@ -19,6 +19,8 @@ mod assignments;
 mod files;
 mod grpc;
 mod keys;
+mod large;
+mod model;
 mod nodes;
 mod properties;
 mod sessions;
@@ -91,7 +93,7 @@ impl Drop for World {
 }
 
 fn hello(node: u128) -> AgentMessage {
-    AgentMessage::Hello(Hello { description: description(node), last_index: 0, instance: 0 })
+    AgentMessage::Hello(Hello { description: description(node), ..Hello::default() })
 }
 
 fn status(task: u32, state: TaskState) -> StatusReport {
@@ -118,13 +120,25 @@ struct AgentState {
     specs: BTreeMap<SpecKey, Arc<AssignedSpec>>,
     view: NetworkView,
     files: BTreeMap<FileId, Option<FileContent>>,
+    positions: BTreeMap<ServiceId, u64>,
 }
 
 impl AgentState {
     fn apply(&mut self, set: &Assignments) {
         if set.complete {
-            *self = Self { specs: std::mem::take(&mut self.specs), ..Self::default() };
+            let before = std::mem::take(self);
+            self.specs = before.specs;
+            for Position { service, digest } in &set.kept {
+                assert_eq!(before.positions.get(service), Some(digest));
+                self.positions.insert(*service, *digest);
+                for endpoint in before.view.endpoints.values().filter(|endpoint| endpoint.service == Some(*service)) {
+                    self.view.endpoints.insert(endpoint.task, endpoint.clone());
+                    self.view.peers.extend(before.view.peers.get(&endpoint.node).map(|peer| (peer.node, peer.clone())));
+                }
+            }
         }
+        self.positions.extend(set.positions.iter().map(|position| (position.service, position.digest)));
+        self.positions.retain(|_, digest| *digest != 0);
         for change in set.changes.clone() {
             match change {
                 AssignmentChange::PutSpec(spec) => drop(self.specs.insert(spec.key, spec)),

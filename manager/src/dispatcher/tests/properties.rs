@@ -1,12 +1,13 @@
 //! After any changes, an agent has the same state as one with a new session.
 
-use proptest::prelude::*;
-use skep_proto::model::session::Assignments;
+use std::collections::BTreeSet;
 
+use proptest::prelude::*;
+use skep_proto::model::view::EndpointView;
+
+use super::model::LeaderModel;
 use super::*;
-use crate::dispatcher::session::assignments::AssignmentSet;
-use crate::dispatcher::session::dirty::{ChangeRouter, DirtyCell, DirtyKeys};
-use crate::dispatcher::store_api::{Changes, ClusterWatch};
+use crate::dispatcher::session::derive;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -38,12 +39,20 @@ enum Step {
     PutNode {
         id: u128,
         known: bool,
+        is_down: bool,
+        ipv4_only: bool,
     },
     RemoveNode(u128),
-    /// Changes are sent to the node.
+    /// The leader publishes the changes.
+    Route {
+        is_behind: bool,
+    },
+    /// The published changes are sent to the node.
     Send,
-    /// Changes are sent to the node, while three more changes occur between the two halves.
-    Lag,
+    /// The node resumes its session, with the same leader or a new one.
+    Resume {
+        has_new_leader: bool,
+    },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -58,7 +67,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let networks =
         || proptest::collection::btree_set(0u128..3, 0..3).prop_map(|set| set.into_iter().collect::<Vec<_>>());
     let step = prop_oneof![
-        6 => (0u32..6, 0u128..3, 1u128..3, networks(), states, desired).prop_map(
+        6 => (0u32..6, 0u128..3, prop_oneof![Just(1), 2u128..6], networks(), states, desired).prop_map(
             |(handle, service, on, networks, state, desired)| Step::PutTask { handle, service, on, networks, state, desired }
         ),
         1 => (0u32..6, 1u128..3, 0u128..3).prop_map(|(handle, on, network)| Step::PlainContainer { handle, on, network }),
@@ -67,12 +76,13 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => (0u128..3).prop_map(Step::GoingService),
         1 => (0u128..3).prop_map(Step::RemoveService),
         1 => (0u128..3, any::<bool>()).prop_map(|(id, allocated)| Step::PutNetwork { id, allocated }),
-        1 => (1u128..4, any::<bool>()).prop_map(|(id, known)| Step::PutNode { id, known }),
-        1 => (2u128..4).prop_map(Step::RemoveNode),
+        2 => (1u128..6, any::<[bool; 3]>()).prop_map(|(id, [known, is_down, ipv4_only])| Step::PutNode { id, known, is_down, ipv4_only }),
+        1 => (2u128..6).prop_map(Step::RemoveNode),
         4 => Just(Step::Send),
-        1 => Just(Step::Lag),
+        4 => proptest::bool::weighted(0.1).prop_map(|is_behind| Step::Route { is_behind }),
+        1 => any::<bool>().prop_map(|has_new_leader| Step::Resume { has_new_leader }),
     ];
-    proptest::collection::vec(step, 1..40)
+    proptest::collection::vec(step, 1..60)
 }
 
 fn apply(store: &FakeStore, step: &Step) {
@@ -89,6 +99,7 @@ fn apply(store: &FakeStore, step: &Step) {
             });
             facts.node = (state >= TaskState::Assigned).then_some(NodeId(on));
             (facts.state, facts.desired) = (state, desired);
+            facts.mesh = (state == TaskState::Running).then(|| address(handle.into()));
             if !store.read().services.contains_key(&facts.service.unwrap()) {
                 return; // Tasks are deleted before their service.
             }
@@ -119,117 +130,66 @@ fn apply(store: &FakeStore, step: &Step) {
             let vni = network(id).vni.filter(|_| allocated);
             store.put_network(Network { vni, ..network(id) });
         }
-        Step::PutNode { id, known } => {
-            let description = if known { description(id) } else { NodeDescription::default() };
-            store.put_node(Node { description, ..node(id) });
+        Step::PutNode { id, known, is_down, ipv4_only } => {
+            let description = NodeDescription { ipv4_only, ..if known { description(id) } else { Default::default() } };
+            let state = if is_down { NodeState::Down } else { NodeState::Ready };
+            store.put_node(Node { description, state, ..node(id) });
         }
         Step::RemoveNode(id) => store.remove_node(NodeId(id)),
-        Step::Send | Step::Lag => {}
+        Step::Route { .. } | Step::Send | Step::Resume { .. } => {}
     }
 }
 
-/// The session of node 1, without tasks and timers.
-struct SessionModel {
-    store: Arc<FakeStore>,
-    router: ChangeRouter,
-    watch: Box<dyn ClusterWatch>,
-    cell: Arc<DirtyCell>,
-    assignments: AssignmentSet,
-    state: AgentState,
-}
-
-impl SessionModel {
-    fn new(store: &Arc<FakeStore>) -> Self {
-        let (cell, watch) = (Arc::new(DirtyCell::default()), store.watch());
-        cell.mark(|dirty| dirty.all = true);
-        let mut router = ChangeRouter::default();
-        router.insert(N1, cell.clone());
-        Self {
-            store: store.clone(),
-            router,
-            watch,
-            cell,
-            assignments: AssignmentSet::new(N1),
-            state: AgentState::default(),
-        }
-    }
-
-    fn route(&mut self) {
-        if let Some(changes) = futures_util::FutureExt::now_or_never(self.watch.next()) {
-            self.router.route(&changes.expect("the store is there"));
-        }
-    }
-
-    fn send(&mut self, between: impl FnOnce()) -> Option<Assignments> {
-        let dirty = self.cell.take();
-        let subscriptions = self.assignments.update_subscriptions(&self.store.read(), &dirty);
-        between();
-        self.router.subscribe(N1, &subscriptions.added, &subscriptions.removed);
-        let set = self.assignments.diff(&self.store.read(), &dirty, &subscriptions, &mut |_, _| false);
-        set.iter().for_each(|set| self.state.apply(set));
-        set
-    }
-}
-
-fn fresh(store: &FakeStore) -> AgentState {
-    let mut assignments = AssignmentSet::new(N1);
-    let dirty = DirtyKeys { all: true, ..DirtyKeys::default() };
-    let view = store.read();
-    let subscriptions = assignments.update_subscriptions(&view, &dirty);
-    let mut state = AgentState::default();
-    state.apply(
-        &assignments.diff(&view, &dirty, &subscriptions, &mut |_, _| false).expect("the first set is always sent"),
-    );
-    state
-}
-
-#[test]
-fn a_task_deleted_while_its_service_is_unsubscribed_is_removed() {
-    let store = FakeStore::new();
-    store.put_service(service(1, &[], Some(8080)));
-    let mesh = Some("100.64.2.5".parse().unwrap());
-    store.put_task(TaskFacts { mesh, state: TaskState::Running, ..task(1, 1, 2, &[]) });
-    let mut session = SessionModel::new(&store);
-    session.send(|| {});
-    assert_eq!(session.state.view.endpoints.len(), 1);
-    store.put_service(service(1, &[], None));
-    session.route();
-    session.send(|| store.remove_task(1));
-    session.route();
-    session.send(|| {});
-    assert_eq!(session.state.view, fresh(&store).view);
+/// The endpoints that node 1 needs, by the rules alone: without a directory or a session.
+fn expected_endpoints(view: &FakeView) -> BTreeMap<TaskId, EndpointView> {
+    let own = view.tasks.values().filter(|task| derive::is_placed(task, N1));
+    let networks: BTreeSet<NetworkId> = own.flat_map(|task| &task.attachments).map(|own| own.network).collect();
+    let expected = |task: &TaskFacts| {
+        let service = task.service.map(|id| &view.services[&id]);
+        let mut endpoint = derive::endpoint(view, task, service.is_some_and(|service| derive::is_in_mesh(service)))?;
+        endpoint.addresses.retain(|own| networks.contains(&own.network));
+        let is_visible = service.is_none_or(|service| derive::is_visible(service, &networks));
+        (is_visible && (endpoint.mesh.is_some() || !endpoint.addresses.is_empty())).then_some((task.id, endpoint))
+    };
+    view.tasks.values().filter_map(expected).collect()
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 1024, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_sum_of_all_differences_equals_the_state_of_a_new_session(steps in steps()) {
+    fn the_sum_of_all_differences_equals_the_state_of_a_new_session(steps in steps(), full_mesh in 0usize..7) {
         let store = FakeStore::new();
-        store.put_node(node(1));
-        let mut session = SessionModel::new(&store);
-        let mut steps = steps.iter();
-        while let Some(step) = steps.next() {
+        // Node 0 is the anchor.
+        (0..6).for_each(|id| store.put_node(node(id)));
+        (0..3).for_each(|id| store.put_service(service(id, &[id], None)));
+        let mut leader = LeaderModel::new(&store, full_mesh);
+        let mut session = leader.connect(1, AgentState::default());
+        for step in &steps {
             apply(&store, step);
-            match step {
-                Step::Send => { session.route(); session.send(|| {}); }
-                // The store changes between the two views of a step.
-                Step::Lag => { session.route(); session.send(|| steps.by_ref().take(3).for_each(|step| apply(&store, step))); }
+            match *step {
+                Step::Route { is_behind } => leader.route(is_behind),
+                Step::Send => drop(leader.step(&mut session)),
+                Step::Resume { has_new_leader } => {
+                    if has_new_leader {
+                        leader = LeaderModel::new(&store, full_mesh);
+                    }
+                    session = leader.connect(1, session.state);
+                }
                 _ => {}
             }
         }
-        for _ in 0..4 {
-            session.route();
-            session.send(|| {});
+        leader.route(false);
+        leader.step(&mut session);
+        let (state, fresh) = (&session.state, LeaderModel::fresh(&store, full_mesh, 1));
+        prop_assert_eq!((&state.tasks, &state.view, &state.files), (&fresh.tasks, &fresh.view, &fresh.files));
+        prop_assert_eq!(BTreeMap::from_iter(state.view.endpoints.clone()), expected_endpoints(&store.read()));
+        for node in state.view.endpoints.values().filter_map(|endpoint| store.read().node(endpoint.node)) {
+            prop_assert_eq!(state.view.peers.get(&node.id).cloned(), derive::peer(&node));
         }
-        let mut expected = fresh(&store);
-        expected.specs = session.state.specs.clone(); // Unused specs are kept until they are pruned.
-        prop_assert_eq!(&session.state, &expected);
-        // Nothing is left to send.
-        session.route();
-        prop_assert_eq!(session.send(|| {}), None);
         // After the reader was too far behind, every key is checked and nothing is sent twice.
-        session.router.route(&Changes::All);
-        prop_assert_eq!(session.send(|| {}), None);
+        store.change_cluster(|_| ());
+        leader.route(true);
+        prop_assert_eq!(leader.step(&mut session), None);
     }
 }

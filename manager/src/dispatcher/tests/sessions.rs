@@ -68,7 +68,7 @@ async fn an_agent_with_a_newer_state_is_redirected() {
     let w = World::new().await;
     let mut agent = w.connect(1, NodeRole::Worker);
     let last_index = w.store.read().index + 1;
-    agent.send(AgentMessage::Hello(Hello { description: description(1), last_index, instance: 0 })).await;
+    agent.send(AgentMessage::Hello(Hello { description: description(1), last_index, ..Hello::default() })).await;
     assert_eq!(agent.next().await, Some(ManagerMessage::Redirect { to: None }));
     assert_eq!(agent.next().await, None);
 }
@@ -157,7 +157,7 @@ async fn a_copy_of_a_node_is_refused_and_reported_while_the_original_sends() {
     let copy = async || {
         let agent = w.connect(1, NodeRole::Worker);
         let description = NodeDescription { data_path: vec![address(9)], ..description(1) };
-        agent.send(AgentMessage::Hello(Hello { description, last_index: 0, instance: 9 })).await;
+        agent.send(AgentMessage::Hello(Hello { description, instance: 9, ..Hello::default() })).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         agent
     };

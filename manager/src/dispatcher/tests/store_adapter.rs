@@ -163,7 +163,7 @@ async fn a_node_without_heartbeats_is_down_in_the_store_and_keeps_its_descriptio
     let (dispatcher, _leadership) = world(&log).await;
     let mut one = connect(&dispatcher, 1);
     let bigger = NodeDescription { memory: 1 << 30, ..description(1) };
-    one.send(AgentMessage::Hello(Hello { description: bigger.clone(), last_index: 0, instance: 0 })).await;
+    one.send(AgentMessage::Hello(Hello { description: bigger.clone(), ..Hello::default() })).await;
     let record = || log.store.view().nodes().get(N1).cloned().unwrap();
     eventually(|| record().description == bigger).await;
     while one.next().await.is_some() {}

@@ -118,7 +118,7 @@ fn folders(state: &State, node: NodeId) -> Vec<ServedFolder> {
 }
 
 fn clients(state: &State, target: &str) -> Vec<FolderClient> {
-    let managers = state.nodes().values().filter(|node| node.manager.is_some());
+    let managers = state.managers();
     let mut clients: Vec<_> = managers.map(|node| FolderClient { node: node.id, repository: String::new() }).collect();
     for record in state.volumes().values() {
         if record.backup_run.as_ref().is_some_and(|run| run.target == target) {

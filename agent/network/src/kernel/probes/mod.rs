@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use skep_proto::model::NodeId;
 use skep_proto::model::doctor::{Check, Known};
-use skep_proto::model::view::Peer;
+use skep_proto::model::view::{FULL_MESH, Peer};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::dns::Answers;
@@ -71,8 +71,15 @@ impl NodeNetwork {
             let state = self.inner.state();
             (state.view.clone(), state.identity.node)
         };
-        let others: Vec<Peer> = view.peers.values().filter(|peer| Some(peer.node) != own).cloned().collect();
+        let mut others: Vec<Peer> = view.peers.values().filter(|peer| Some(peer.node) != own).cloned().collect();
         let mut checks = Vec::new();
+        if others.len() > FULL_MESH {
+            checks.push(Check::ok("peers", format!("{FULL_MESH} of {} are checked", others.len())));
+            // Each node begins with its successor, so that the samples differ.
+            let smaller = others.partition_point(|peer| Some(peer.node) < own);
+            others.rotate_left(smaller);
+            others.truncate(FULL_MESH);
+        }
         for peers in others.chunks(MAX_PINGED_PEERS) {
             let (inner, tunnel) = (self.inner.clone(), tunnel.clone());
             let peers: Vec<(Peer, String)> = peers.iter().map(|peer| (peer.clone(), name(peer.node))).collect();

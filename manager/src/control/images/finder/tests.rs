@@ -106,7 +106,7 @@ fn a_node_is_offered_those_with_the_image_first_and_never_itself() {
         // Node 9 is older and has none.
         addresses: ids(&[1, 2, 3, 4, 5]).into_iter().map(address).collect(),
     };
-    let offered = found.offer(NodeId(3), ids(&[2, 3, 4]));
+    let offered = found.offer(NodeId(3), ids(&[2, 3, 4]), None);
     let mut peers: Vec<u16> = offered.peers.iter().map(|peer| peer.address.port()).collect();
     assert_eq!(peers.pop(), Some(4));
     peers.sort_unstable();

@@ -1,0 +1,183 @@
+//! What many nodes are sent, derived and encoded once for each change of the store. Pure.
+//!
+//! A [`Directory`] never changes once it is published, and shares its unchanged parts with the one before. A session
+//! refers to the parts that it has sent, and finds its differences by comparing the two versions.
+
+mod endpoints;
+mod peers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use skep_proto::model::autoscale::Autoscale;
+use skep_proto::model::{NetworkId, NodeId, NodeState, ServiceId, TaskId, TaskState};
+
+pub use endpoints::{Endpoints, SharedEndpoint};
+pub use peers::{Key, PeerMap, Peers, SharedPeer};
+
+use super::nodes::readiness::Unready;
+use super::session::derive;
+use super::store_api::{Changes, ClusterView, Touched};
+
+/// The service that endpoints belong to; `None` for those of plain containers.
+pub type Owner = Option<ServiceId>;
+
+#[derive(Clone)]
+pub struct Directory {
+    /// The version of the store that everything here is derived from.
+    pub view: Arc<dyn ClusterView>,
+    pub peers: Peers,
+    /// Owners without endpoints are absent.
+    endpoints: OrdMap<Owner, Arc<Endpoints>>,
+    /// Running tasks that are to stop.
+    draining: OrdSet<(Owner, TaskId)>,
+    services_by_network: OrdSet<(NetworkId, ServiceId)>,
+    /// Services that every node routes to.
+    pub in_mesh: OrdSet<ServiceId>,
+    /// Those, and the services whose usage nodes measure.
+    pub common: OrdSet<ServiceId>,
+}
+
+/// How a directory differs from the one before.
+#[derive(Debug, Default)]
+pub struct Update {
+    /// Owners whose endpoints changed, with their tasks that must get no new connections.
+    pub endpoints: BTreeMap<Owner, Vec<TaskId>>,
+    /// The networks of changed services.
+    pub services_by_network: BTreeMap<NetworkId, Vec<ServiceId>>,
+    /// Changed services that concern every node, or did.
+    pub common_services: Vec<ServiceId>,
+    /// Changed nodes that concern every node, or did.
+    pub common_nodes: Vec<NodeId>,
+    /// Nodes whose next WireGuard key changed.
+    pub next_keys: Vec<(NodeId, Option<Key>)>,
+}
+
+impl Directory {
+    /// Up to `full_mesh` nodes, each is a peer of every other.
+    pub fn new(view: Arc<dyn ClusterView>, full_mesh: usize, unready: &Unready) -> (Self, Update) {
+        let mut directory = Self {
+            view: Arc::clone(&view),
+            peers: Peers::new(full_mesh),
+            endpoints: OrdMap::new(),
+            draining: OrdSet::new(),
+            services_by_network: OrdSet::new(),
+            in_mesh: OrdSet::new(),
+            common: OrdSet::new(),
+        };
+        let update = directory.update(view, &Changes::All, unready);
+        (directory, update)
+    }
+
+    /// Advances to `view`. `changes` are all those since the present view.
+    pub fn update(&mut self, view: Arc<dyn ClusterView>, changes: &Changes, unready: &Unready) -> Update {
+        let before = std::mem::replace(&mut self.view, Arc::clone(&view));
+        let (mut update, mut tasks) = (Update::default(), BTreeSet::<(Owner, u32)>::new());
+        let everything;
+        let touched = match changes {
+            Changes::Some(touched) => touched,
+            Changes::All => {
+                everything = all_objects([&*before, &*view]);
+                tasks.extend(view.tasks_without_service().iter().map(|task| (None, task.handle)));
+                tasks.extend(self.handles(None));
+                &everything
+            }
+        };
+        let nodes = BTreeSet::from_iter(touched.nodes.iter().copied());
+        let is_down = |view: &dyn ClusterView, id| view.node(id).is_some_and(|node| node.state == NodeState::Down);
+        let changed = self.peers.update([&*before, &*view], &nodes, touched.cluster, &mut update);
+        for id in nodes.into_iter().filter(|id| changed.contains(id) || is_down(&*before, *id) != is_down(&*view, *id))
+        {
+            tasks.extend(view.tasks_on_node(id).iter().map(|task| (task.service, task.handle)));
+        }
+        for id in BTreeSet::from_iter(touched.services.iter().copied()) {
+            self.update_service(&*before, id, &mut update);
+            tasks.extend(view.tasks_of_service(id).iter().map(|task| (Some(id), task.handle)));
+            tasks.extend(self.handles(Some(id)));
+        }
+        let placed = touched.tasks.iter().filter(|task| task.old_node.or(task.new_node).is_some());
+        tasks.extend(placed.map(|task| (task.service, task.handle)));
+        for (owner, handle) in tasks {
+            self.update_endpoint(owner, handle, unready, &mut update);
+        }
+        update
+    }
+
+    pub fn endpoints(&self, owner: Owner) -> Option<&Arc<Endpoints>> {
+        self.endpoints.get(&owner)
+    }
+
+    pub fn draining(&self, owner: Owner) -> impl Iterator<Item = TaskId> + '_ {
+        self.draining.range((owner, TaskId(0))..=(owner, TaskId(u128::MAX))).map(|(_, task)| *task)
+    }
+
+    /// The services that a node with these networks resolves or publishes.
+    pub fn visible(&self, networks: &BTreeSet<NetworkId>) -> BTreeSet<ServiceId> {
+        networks.iter().flat_map(|id| self.services_on(*id)).chain(self.in_mesh.iter().copied()).collect()
+    }
+
+    pub fn services_on(&self, network: NetworkId) -> impl Iterator<Item = ServiceId> + '_ {
+        let range = (network, ServiceId(0))..=(network, ServiceId(u128::MAX));
+        self.services_by_network.range(range).map(|(_, service)| *service)
+    }
+
+    fn handles(&self, owner: Owner) -> impl Iterator<Item = (Owner, u32)> + '_ {
+        self.endpoints(owner).into_iter().flat_map(|all| all.by_handle.keys()).map(move |handle| (owner, *handle))
+    }
+
+    fn update_service(&mut self, before: &dyn ClusterView, id: ServiceId, update: &mut Update) {
+        for network in before.service(id).iter().flat_map(|old| derive::networks_of(old)) {
+            self.services_by_network.remove(&(network, id));
+        }
+        self.in_mesh.remove(&id);
+        let was_common = self.common.remove(&id).is_some();
+        if let Some(service) = self.view.service(id) {
+            for network in BTreeSet::from_iter(derive::networks_of(&service)) {
+                self.services_by_network.insert((network, id));
+                update.services_by_network.entry(network).or_default().push(id);
+            }
+            let is_in_mesh = derive::is_in_mesh(&service);
+            self.in_mesh.extend(is_in_mesh.then_some(id));
+            self.common.extend((is_in_mesh || Autoscale::of(&service.spec).is_some()).then_some(id));
+        }
+        update.common_services.extend((was_common || self.common.contains(&id)).then_some(id));
+    }
+
+    fn update_endpoint(&mut self, owner: Owner, handle: u32, unready: &Unready, update: &mut Update) {
+        let view = &*self.view;
+        let task = view.task_at(handle).filter(|task| task.service == owner);
+        let new = task.as_ref().and_then(|task| {
+            let mut endpoint = derive::endpoint(view, task, owner.is_some_and(|id| self.in_mesh.contains(&id)))?;
+            endpoint.serving &= !unready.has(task.id);
+            derive::set_aside_canary(view, task, &mut endpoint);
+            Some((self.peers.all.get(&endpoint.node).cloned(), endpoint))
+        });
+        let old = self.endpoints(owner).and_then(|all| all.by_handle.get(&handle)).cloned();
+        if let Some(old) = &old {
+            self.draining.remove(&(owner, old.view.task));
+        }
+        let drains = task.filter(|task| task.state == TaskState::Running && task.desired > TaskState::Running);
+        self.draining.extend(drains.filter(|_| new.is_some()).map(|task| (owner, task.id)));
+        if old.as_ref().map(|old| (&old.peer, &old.view)) == new.as_ref().map(|(peer, view)| (peer, view)) {
+            return;
+        }
+        let new = new.map(|(peer, view)| Arc::new(SharedEndpoint::new(view, peer)));
+        let routed = |endpoint: &Option<Arc<SharedEndpoint>>| endpoint.as_ref().and_then(|one| one.routed_task());
+        update.endpoints.entry(owner).or_default().extend(routed(&old).filter(|task| routed(&new) != Some(*task)));
+        let all = Arc::make_mut(self.endpoints.entry(owner).or_default());
+        all.set(handle, new);
+        if all.by_handle.is_empty() {
+            self.endpoints.remove(&owner);
+        }
+    }
+}
+
+fn all_objects(views: [&dyn ClusterView; 2]) -> Touched {
+    Touched {
+        nodes: views.iter().flat_map(|view| view.nodes()).map(|node| node.id).collect(),
+        services: views.iter().flat_map(|view| view.services()).map(|service| service.id).collect(),
+        cluster: true,
+        ..Touched::default()
+    }
+}

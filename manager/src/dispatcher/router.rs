@@ -1,0 +1,208 @@
+//! Publishes each directory, and marks its changes on the sessions that they concern.
+//!
+//! One lock covers publishing and the beginning of a session's step. So a step has exactly the marks of its directory,
+//! and its subscriptions are in force for the next one.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use skep_proto::model::{NodeId, NodeState, TaskId};
+
+use super::directory::{Directory, Key, Update};
+use super::nodes::keys::Keys;
+use super::nodes::routing::{Released, Routing, Topic};
+use super::session::assignments::AssignmentSet;
+use super::session::dirty::{Delay, DirtyCell, DirtyKeys};
+use super::session::subscriptions::SubscriptionChanges;
+use super::store_api::{Changes, Touched};
+
+/// A node, and the number of its session.
+pub type SessionId = (NodeId, u64);
+
+pub struct ChangeRouter {
+    directory: Arc<Directory>,
+    cells: HashMap<NodeId, Arc<DirtyCell>>,
+    pub routing: Routing,
+    pub keys: Keys,
+}
+
+/// What a session compares with what it has sent.
+pub struct Step {
+    pub directory: Arc<Directory>,
+    pub dirty: DirtyKeys,
+    pub subscriptions: SubscriptionChanges,
+    /// See [`Routing::serial`].
+    pub serial: u64,
+}
+
+impl ChangeRouter {
+    pub fn new(directory: Directory, update: Update) -> Self {
+        let nodes = directory.view.nodes();
+        let routing = Routing::new(nodes.iter().filter(|node| node.state == NodeState::Ready).map(|n| n.id).collect());
+        let mut router = Self { directory: Arc::new(directory), cells: HashMap::new(), routing, keys: Keys::default() };
+        update.next_keys.into_iter().for_each(|(subject, next)| router.announce(subject, next));
+        router
+    }
+
+    pub fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.directory)
+    }
+
+    /// Adds a session; it replaces an older one of the node.
+    pub fn insert(&mut self, (node, session): SessionId) -> Arc<DirtyCell> {
+        let cell = Arc::new(DirtyCell::default());
+        cell.mark(Delay::SHORTEST, |dirty| dirty.all = true);
+        self.routing.begin(node, session);
+        self.cells.insert(node, Arc::clone(&cell));
+        cell
+    }
+
+    /// Removes a session, unless a newer one has replaced it.
+    pub fn remove(&mut self, node: NodeId, cell: &Arc<DirtyCell>) {
+        if self.cells.get(&node).is_some_and(|current| Arc::ptr_eq(current, cell)) {
+            self.cells.remove(&node);
+        }
+    }
+
+    pub fn begin_step(&mut self, session: SessionId, cell: &DirtyCell, assignments: &mut AssignmentSet) -> Step {
+        let (directory, dirty) = (self.directory(), cell.take());
+        let subscriptions = assignments.update_subscriptions(&directory, &dirty);
+        let resumed = subscriptions.added.iter().filter(|_| dirty.all).filter_map(|topic| topic.owner());
+        let draining = resumed.flat_map(|owner| directory.draining(owner)).collect();
+        let released = self.routing.subscribe(session, (&subscriptions.added, &subscriptions.removed), draining);
+        self.wake(released);
+        Step { directory, dirty, subscriptions, serial: self.routing.serial() }
+    }
+
+    /// See [`Routing::record_step`].
+    pub fn record_step(&mut self, session: SessionId, serial: u64, index: Option<u64>) {
+        let released = self.routing.record_step(session, serial, index);
+        self.progressed(session.0, released);
+    }
+
+    /// See [`Routing::applied`].
+    pub fn applied(&mut self, session: SessionId, sets: u64, busy: Vec<TaskId>) {
+        let released = self.routing.applied(session, sets, busy);
+        self.progressed(session.0, released);
+    }
+
+    /// Stops waiting for the node to withdraw its routes.
+    pub fn forget(&mut self, node: NodeId) {
+        let released = self.routing.forget(node);
+        self.wake(released);
+    }
+
+    /// Has the nodes that change their key check whether the next one is known.
+    pub fn check_keys(&self) {
+        self.keys.subjects().for_each(|subject| self.mark_node(subject));
+    }
+
+    /// `changes` have led to `directory`, with the result `update`.
+    pub fn publish(&mut self, directory: Directory, changes: &Changes, update: Update) {
+        self.directory = Arc::new(directory);
+        match changes {
+            Changes::All => self.mark_all(Delay::SHORTEST, |dirty| dirty.all = true),
+            Changes::Some(touched) => {
+                self.mark_tasks(touched);
+                self.mark_objects(touched, &update);
+            }
+        }
+        for (owner, withdrawn) in update.endpoints {
+            self.mark_topic(Topic::Endpoints(owner), !withdrawn.is_empty(), |dirty| dirty.endpoints.extend([owner]));
+            self.routing.withdraw(owner, withdrawn);
+        }
+        update.next_keys.into_iter().for_each(|(subject, next)| self.announce(subject, next));
+    }
+
+    fn mark_tasks(&self, touched: &Touched) {
+        for task in &touched.tasks {
+            let former = task.old_node.filter(|node| task.new_node != Some(*node));
+            self.wake(former.into_iter().chain(task.new_node).map(|node| (node, task.handle)));
+        }
+    }
+
+    fn mark_objects(&self, touched: &Touched, update: &Update) {
+        let (view, everybody) = (&self.directory.view, Delay::among(self.cells.len()));
+        for &id in &touched.services {
+            self.mark_topic(Topic::of_service(id), false, |dirty| dirty.services.extend([id]));
+        }
+        for (network, services) in &update.services_by_network {
+            self.mark_topic(Topic::Network(*network), false, |dirty| dirty.services.extend(services));
+        }
+        if !touched.services.is_empty() {
+            self.mark_topic(Topic::Services, false, |dirty| dirty.services.extend(&touched.services));
+        }
+        let mut common_networks = Vec::new();
+        for &id in &touched.networks {
+            self.mark_topic(Topic::Network(id), false, |dirty| dirty.networks.extend([id]));
+            // A removed network may have been the routing mesh.
+            common_networks.extend(view.network(id).is_none_or(|network| network.spec.ingress).then_some(id));
+        }
+        if !touched.nodes.is_empty() {
+            touched.nodes.iter().for_each(|node| self.mark_node(*node));
+            for cell in self.routing.subscribers(Topic::Nodes).filter_map(|node| self.cells.get(&node)) {
+                cell.mark(everybody, |dirty| dirty.nodes.extend(&touched.nodes));
+            }
+            // They may have been waiting for a node that has left.
+            self.check_keys();
+        }
+        if !(update.common_services.is_empty() && update.common_nodes.is_empty() && common_networks.is_empty()) {
+            self.mark_all(everybody, |dirty| {
+                dirty.services.extend(&update.common_services);
+                dirty.nodes.extend(&update.common_nodes);
+                dirty.networks.extend(&common_networks);
+            });
+        }
+        if touched.cluster || touched.volumes || touched.pod_documents || !touched.certificates.is_empty() {
+            self.mark_all(Delay::SHORTEST, |dirty| {
+                dirty.cluster |= touched.cluster;
+                dirty.volumes |= touched.volumes;
+                dirty.pod_documents |= touched.pod_documents;
+                dirty.certificates.extend(&touched.certificates);
+            });
+        }
+    }
+
+    /// The next key of `subject` waits for its peers, and for the nodes whose peers are unknown.
+    fn announce(&mut self, subject: NodeId, next: Option<Key>) {
+        let Some(key) = next else { return self.keys.end(subject) };
+        let Directory { view, peers, .. } = &*self.directory;
+        let is_anchor = peers.anchors.contains_key(&subject);
+        let nodes = view.nodes().into_iter().map(|node| node.id);
+        let mut missing: BTreeSet<NodeId> =
+            nodes.filter(|id| is_anchor || self.routing.progress(*id).is_none()).collect();
+        let topics = view.tasks_on_node(subject).into_iter().map(|task| Topic::Endpoints(task.service));
+        missing.extend(topics.chain([Topic::Nodes]).flat_map(|topic| self.routing.subscribers(topic)));
+        let delay = Delay::among(missing.len());
+        missing.iter().filter_map(|node| self.cells.get(node)).for_each(|cell| cell.mark(delay, |_| ()));
+        self.keys.announce(subject, key, self.routing.next_serial(), missing);
+    }
+
+    fn progressed(&mut self, node: NodeId, released: Vec<Released>) {
+        self.wake(released);
+        let serial = self.routing.progress(node).unwrap_or_default().serial;
+        self.keys.applied(node, serial).into_iter().for_each(|subject| self.mark_node(subject));
+    }
+
+    /// Marks tasks on the sessions of their nodes.
+    fn wake(&self, tasks: impl IntoIterator<Item = Released>) {
+        for (node, handle) in tasks {
+            self.cells.get(&node).inspect(|cell| cell.mark(Delay::SHORTEST, |dirty| dirty.own.extend([handle])));
+        }
+    }
+
+    /// Marks a node's own record on its session.
+    fn mark_node(&self, node: NodeId) {
+        self.cells.get(&node).inspect(|cell| cell.mark(Delay::SHORTEST, |dirty| dirty.nodes.extend([node])));
+    }
+
+    fn mark_topic(&self, topic: Topic, is_urgent: bool, mark: impl Fn(&mut DirtyKeys)) {
+        let nodes = self.routing.subscribers(topic);
+        let delay = if is_urgent { Delay::SHORTEST } else { Delay::among(nodes.len()) };
+        nodes.filter_map(|node| self.cells.get(&node)).for_each(|cell| cell.mark(delay, &mark));
+    }
+
+    fn mark_all(&self, delay: Delay, mark: impl Fn(&mut DirtyKeys)) {
+        self.cells.values().for_each(|cell| cell.mark(delay, &mark));
+    }
+}

@@ -1,0 +1,59 @@
+//! The transport of a light node. It receives everything, but drops its view of the network before it is decoded: the
+//! views of 10,000 nodes would take all of the machine.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, stream};
+use skep_agent::session::grpc::{Dialer, Grpc};
+use skep_agent::session::transport::{Link, Transport, TransportError};
+use skep_backend::BoxDuplex;
+use skep_identity::Connector;
+use skep_proto::convert::Assembler;
+use skep_proto::model::session::{AgentMessage, Hello};
+use skep_proto::wire::session as wire;
+use skep_proto::wire::session::dispatcher_client::DispatcherClient;
+use skep_proto::wire::session::manager_message::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+/// The fields of `AssignmentChange` that put and remove peers, services and endpoints.
+const DROPPED: [u8; 6] = [4, 5, 8, 9, 10, 11];
+
+pub struct Light(pub Arc<Connector>);
+
+#[async_trait]
+impl Transport for Light {
+    async fn session(&self, manager: SocketAddr, hello: Hello) -> Result<Link, TransportError> {
+        let failed = move |status: Status| TransportError::Call {
+            manager,
+            code: status.code(),
+            message: status.message().to_owned(),
+        };
+        let (to_manager, queue) = mpsc::channel(64);
+        let messages = stream::iter([AgentMessage::Hello(hello)]).chain(ReceiverStream::new(queue));
+        let channel = Dialer::dial(&*self.0, manager).await;
+        let mut client = DispatcherClient::new(channel.map_err(|source| TransportError::Connect { manager, source })?);
+        let incoming = client.session(messages.map(|message| wire::AgentMessage::from(&message))).await;
+        let mut assembler = Assembler::default();
+        let from_manager = incoming.map_err(failed)?.into_inner().filter_map(move |part| {
+            let whole = part.map_err(failed).and_then(|part| Ok(assembler.push(lighten(part))?));
+            std::future::ready(whole.transpose())
+        });
+        Ok(Link { to_manager, from_manager: from_manager.boxed() })
+    }
+
+    async fn attach(&self, manager: SocketAddr, nonce: [u8; 16]) -> Result<BoxDuplex, TransportError> {
+        Grpc::new(self.0.clone()).attach(manager, nonce).await
+    }
+}
+
+fn lighten(mut part: wire::ManagerMessage) -> wire::ManagerMessage {
+    if let Some(Message::Assignments(set)) = &mut part.message {
+        // The first byte of a change has the number of its field above the three bits of the wire type.
+        set.changes.retain(|change| change.first().is_none_or(|tag| !DROPPED.contains(&(tag >> 3))));
+    }
+    part
+}
