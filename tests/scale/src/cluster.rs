@@ -48,7 +48,7 @@ impl Cluster {
     /// When a manager does not answer.
     pub fn access(&self) -> anyhow::Result<Access> {
         let token = self.lab.docker("m1", "swarm join-token -q worker")?;
-        let nodes = self.lab.nodes();
+        let nodes: Vec<String> = self.lab.nodes().into_iter().filter(|name| name.starts_with('m')).collect();
         let addresses = nodes.iter().map(|name| Ok(self.lab.address(name).parse()?));
         let addresses: Vec<IpAddr> = addresses.collect::<anyhow::Result<_>>()?;
         let namespaces: Vec<PathBuf> = nodes.iter().map(|name| self.lab.namespace(name)).collect();

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use skep_tests::docker_program;
 
-use cluster::Cluster;
-use fleet::Fleet;
+pub use cluster::Cluster;
+pub use fleet::Fleet;
 use stopwatch::Stopwatch;
 
 /// Service whose tasks are updated, and its published port.

@@ -112,4 +112,6 @@ fn a_node_is_offered_those_with_the_image_first_and_never_itself() {
     peers.sort_unstable();
     assert_eq!(peers, [1, 2]);
     assert_eq!((offered.manifest.as_str(), offered.ticket.as_str()), ("{}", "t"));
+    let limited = found.offer(NodeId(3), ids(&[2, 3, 4]), Some(&[NodeId(2), NodeId(5)].into()));
+    assert_eq!(Vec::from_iter(limited.peers.iter().map(|peer| peer.address.port())), [2]);
 }
