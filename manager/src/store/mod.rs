@@ -14,6 +14,7 @@ pub mod codec;
 mod derived;
 mod digest;
 mod entry;
+mod node_index;
 mod pods;
 mod propose;
 mod put;

@@ -437,13 +437,6 @@ impl State {
         if is_demoted && !has_another() { Err(Refusal::LastManager) } else { Ok(()) }
     }
 
-    /// The next free index after the one assigned last, so that a released index is not reused at once. The first is 1.
-    fn free_node_index(&self) -> Result<u16, Refusal> {
-        let from_cursor = (self.node_index.saturating_add(1)..=u16::MAX).chain(1..=self.node_index);
-        let mut free = from_cursor.filter(|index| !self.derived.node_indexes.contains(index));
-        free.next().ok_or_else(|| Refusal::Invalid { reason: "a cluster has at most 65,535 nodes".into() })
-    }
-
     pub(super) fn delete(
         &mut self,
         context: &mut Context<'_>,
