@@ -7,6 +7,7 @@ use skep_proto::model::{TaskId, TaskState, Timestamp};
 
 use super::slot::Slot;
 use super::{Creation, Input, MustMove, Start, desire, must_move, remove, takes_tasks};
+use crate::pods::budget::{self, Kept};
 use crate::reconcile::Env;
 use crate::scheduler::filter::satisfies_placement;
 use crate::store::{Change, Group, State, TaskRow};
@@ -27,14 +28,16 @@ pub(super) enum Hold {
 /// Judges the slots of one service.
 pub(super) struct Holds<'a> {
     input: &'a Input<'a>,
+    /// Tasks that need no replacement yet.
+    kept: &'a Kept,
     volumes: Locator,
     /// Whether any node may take a task of the service.
     has_node: Option<bool>,
 }
 
 impl<'a> Holds<'a> {
-    pub(super) fn new(input: &'a Input<'a>) -> Self {
-        Self { input, volumes: Locator::default(), has_node: None }
+    pub(super) fn new(input: &'a Input<'a>, kept: &'a Kept) -> Self {
+        Self { input, kept, volumes: Locator::default(), has_node: None }
     }
 
     pub(super) fn judge(&mut self, slot: &Slot<'_>, number: u32, now: Timestamp) -> Hold {
@@ -52,7 +55,7 @@ impl<'a> Holds<'a> {
         let standby = slot.newest_live().filter(|(newest, next)| is_standby(self.input, *newest, next));
         // Otherwise it is the next task of an update.
         let is_same_spec = standby.is_some_and(|(_, next)| next.spec_version == row.spec_version);
-        let end = match (must_move(state, row), standby) {
+        let end = match (must_move(state, row).filter(|_| !self.kept.contains_key(&row.id)), standby) {
             (Some(why), _) if !self.can_replace(row, why, number, now) => return Hold::Keep(handle),
             (Some(why), Some(_)) if is_same_spec || why == MustMove::Lost => desire(handle, row, TaskState::Shutdown),
             (None, Some((standby, next))) if is_same_spec => remove(standby, next),
@@ -75,9 +78,12 @@ impl<'a> Holds<'a> {
     }
 }
 
-/// Why a task still runs on a node that it should leave: the reason that its standby gives.
+/// Why a task still runs on a node that it should leave: its budget, or the reason that its standby gives.
 pub fn why_kept(state: &State, task: TaskId) -> Option<String> {
     let row = state.row(state.reference(task)?).filter(|row| row.is_running() && must_move(state, row).is_some())?;
+    if let Some(why) = budget::kept(state, row.service?).remove(&task) {
+        return Some(why);
+    }
     let mut slot = state.rows_in_slot(row.service?, row.slot);
     let (standby, _) = slot.find(|(_, other)| other.desired == TaskState::Ready && other.node.is_none())?;
     Some(state.task_at(standby)?.status.error)

@@ -26,6 +26,7 @@ use skep_proto::model::service::{UpdateOrder, UpdateState};
 use skep_proto::model::{Availability, Node, NodeState, Service, ServiceMode, TaskState, Timestamp};
 use slot::Slot;
 
+use crate::pods::budget;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::scheduler::filter::satisfies_placement;
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, State, TaskRow, Touched};
@@ -34,7 +35,7 @@ use crate::volumes::{mounts, moves};
 /// The planner. Its key is a service.
 #[derive(Debug, Default)]
 pub struct Orchestrator {
-    /// Services that wait for others: a change of any service may concern them.
+    /// Services that wait for others, or may wait for a budget: a change of any service or document may concern them.
     waiting: BTreeSet<u32>,
 }
 
@@ -49,7 +50,7 @@ impl Planner for Orchestrator {
     fn touched(&self, touched: &Touched, state: &State) -> Vec<u32> {
         let services = touched.objects.iter().filter(|o| o.kind == Kind::Service).map(|o| o.handle);
         let mut keys: Vec<u32> = services.chain(touched.tasks.iter().filter_map(|t| t.service)).collect();
-        if !keys.is_empty() {
+        if !keys.is_empty() || touched.objects.iter().any(|o| o.kind == Kind::Document) {
             keys.extend(&self.waiting);
         }
         let nodes: BTreeSet<u32> = touched.objects.iter().filter(|o| o.kind == Kind::Node).map(|o| o.handle).collect();
@@ -65,7 +66,12 @@ impl Planner for Orchestrator {
     }
 
     fn plan(&mut self, state: &State, key: u32, env: &mut Env<'_>) -> Plan {
-        let waits = state.services().at(key).is_some_and(|service| dependency::waits(state, service));
+        let is_draining =
+            |id| state.services().reference(id).is_some_and(|service| budget::is_draining(state, service));
+        let waits = state
+            .services()
+            .at(key)
+            .is_some_and(|service| dependency::waits(state, service) || is_draining(service.id));
         if waits {
             self.waiting.insert(key);
         } else {

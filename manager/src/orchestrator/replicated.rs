@@ -12,6 +12,7 @@ use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
 use super::{Creation, Input, MustMove, Start, desire, members, must_move, rebalance, remove};
+use crate::pods::budget;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, TaskRow};
 
@@ -19,7 +20,8 @@ use crate::store::{Change, Group, Reference, TaskRow};
 pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan {
     let mut plan = Plan::default();
     let mut judged: BTreeMap<u32, (Verdict, Slot<'_>)> = BTreeMap::new();
-    let (mut holds, mut held) = (Holds::new(input), BTreeMap::new());
+    let kept = budget::kept(input.state, input.reference);
+    let (mut holds, mut held) = (Holds::new(input, &kept), BTreeMap::new());
     let members = Order::of(&input.service.spec.annotations.labels).members;
     // A member never runs twice.
     let mut still_running = BTreeSet::new();
@@ -28,7 +30,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
         if members.is_some() && slot.tasks().any(|(_, row)| may_run(row)) {
             still_running.insert(number);
         }
-        let verdict = slot.judge(input.state, env.now);
+        let verdict = slot.judge_keeping(input.state, env.now, &kept);
         let hold = holds.judge(&slot, number, env.now);
         if hold == Hold::None {
             input.start_ready(&slot, env, &mut plan);

@@ -6,6 +6,7 @@ use skep_proto::model::{Service, TaskState, Timestamp};
 
 use super::restart::{self, Decision};
 use super::{MustMove, desire, must_move};
+use crate::pods::budget::Kept;
 use crate::store::{Change, Group, ServiceRef, State, TaskRow};
 
 /// Attempts for a failed task of a scheduled run whose policy sets no limit: Kubernetes' number (batch/v1, `JobSpec`,
@@ -101,6 +102,12 @@ impl<'a> Slot<'a> {
 
     /// Decides what the slot needs.
     pub fn judge(&self, state: &State, now: Timestamp) -> Verdict {
+        self.judge_keeping(state, now, &Kept::new())
+    }
+
+    /// As [`Self::judge`], where the `kept` tasks stay on their nodes.
+    pub(super) fn judge_keeping(&self, state: &State, now: Timestamp, kept: &Kept) -> Verdict {
+        let must_move = |state, row: &TaskRow| must_move(state, row).filter(|_| !kept.contains_key(&row.id));
         let mut live: Vec<(u32, &TaskRow)> = self.tasks().filter(|(_, row)| row.is_live()).collect();
         live.sort_by_key(|(handle, row)| (row.created_index, *handle));
         // During an update, the node of the next task may be lost or drained while the present task still runs.

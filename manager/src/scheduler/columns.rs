@@ -168,6 +168,8 @@ pub struct Cache {
     memory: Vec<i64>,
     classes: BTreeMap<Class, Matches>,
     preferences: BTreeMap<String, Values>,
+    /// The last plan has seen an affinity to pods, so any task, and the labels in any document, may decide a placement.
+    pub(super) has_affinity: bool,
 }
 
 /// The value of a preference on each node, as a small number.

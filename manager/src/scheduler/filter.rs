@@ -33,10 +33,14 @@ pub enum Filter {
     HostPorts,
     /// The node has fewer tasks of the service than one node may have.
     MaxReplicas,
+    /// The pods that a pod needs are beside the node.
+    PodAffinity,
+    /// No pod is beside the node that the pod avoids, or that avoids the pod.
+    PodAntiAffinity,
 }
 
 impl Filter {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Ready,
         Self::Disk,
         Self::Resources,
@@ -47,6 +51,8 @@ impl Filter {
         Self::Device,
         Self::HostPorts,
         Self::MaxReplicas,
+        Self::PodAffinity,
+        Self::PodAntiAffinity,
     ];
 
     /// Explains that the filter refused `nodes` nodes for a task of `spec` (swarmkit's texts).
@@ -75,6 +81,8 @@ impl Filter {
             Self::Device => refuse("devices in tasks"),
             Self::HostPorts => on("host-mode port already in use"),
             Self::MaxReplicas => "max replicas per node limit exceed".into(),
+            Self::PodAffinity => on("pod affinity not satisfied"),
+            Self::PodAntiAffinity => on("pod anti-affinity not satisfied"),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Assigns a node to each task.
 //!
-//! Tasks of one spec are placed as a batch. Filters ([`filter`], `columns`) select the nodes that can take a task,
+//! Tasks of one spec are placed as a batch. Filters ([`filter`], `columns`, `affinity`) select the nodes that can take a task,
 //! and a heap distributes the tasks evenly over them ([`rank`]). If no node fits, the numbers of nodes that each filter
 //! refused explain why.
 
+mod affinity;
 mod columns;
 pub mod constraint;
 pub mod filter;
@@ -15,6 +16,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use affinity::{Candidate, Neighbours};
 use columns::{Bits, Columns, Refused};
 use filter::Filter;
 use rank::{Domain, Key};
@@ -54,7 +56,8 @@ impl Planner for Scheduler {
         let is_needed = state.unplaced().next().is_some() || state.explanations().next().is_some();
         // Of tasks, only a waiting one, or one that releases resources, changes what can be placed.
         let matters = |handle| state.row_at(handle).is_none_or(|row| row.state == TaskState::Pending || !row.is_live());
-        let is_due = touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Service | Kind::ClusterVolume))
+        let is_due = self.cache.has_affinity
+            || touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Service | Kind::ClusterVolume))
             || touched.tasks.iter().any(|task| matters(task.handle));
         if is_needed && is_due { vec![()] } else { Vec::new() }
     }
@@ -81,7 +84,10 @@ pub fn plan(state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
         return plan;
     }
     cache.refresh(state);
+    let neighbours = Neighbours::of(state);
+    cache.has_affinity = neighbours.is_some();
     let mut round = Round {
+        neighbours,
         state,
         now,
         columns: Columns::of(state, cache),
@@ -110,7 +116,10 @@ pub fn preferred_node(state: &State, service: ServiceRef, version: u64, now: Tim
     let mut cache = Cache::default();
     cache.refresh(state);
     let columns = Columns::of(state, &cache);
-    let fitting = columns.fitting(state, &mut cache, spec, &mut Refused::default(), None);
+    let mut fitting = columns.fitting(state, &mut cache, spec, &mut Refused::default(), None);
+    if let Some(neighbours) = Neighbours::of(state) {
+        neighbours.retain(Candidate::of_spec(service, version), &[], &mut fitting, &mut Refused::default());
+    }
     let mut own = ServiceTasks::default();
     own.count(state, service, version, now);
     let allowed = fitting.iter().filter(|handle| own.allows(*handle, spec));
@@ -131,14 +140,25 @@ pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), st
     cache.refresh(state);
     let mut columns = Columns::of(state, &cache);
     let only = Bits::one(node.handle());
-    let mut fits =
-        |columns: &Columns| !columns.fitting(state, &mut cache, spec, &mut Refused::default(), Some(&only)).is_empty();
+    let mut neighbours = Neighbours::of(state);
+    let mut fits = |columns: &Columns, neighbours: Option<&Neighbours<'_>>| {
+        let mut fitting = columns.fitting(state, &mut cache, spec, &mut Refused::default(), Some(&only));
+        filter_by_affinity(neighbours, task, &mut fitting, &mut Refused::default());
+        !fitting.is_empty()
+    };
     // The refusal may be out of date, as when the node has just become active again.
-    if spec.task.placement.max_replicas == 0 && fits(&columns) {
+    if spec.task.placement.max_replicas == 0 && fits(&columns, neighbours.as_ref()) {
         return false;
     }
     columns.without(node.handle(), earlier.0, state.spec_of(earlier.1).filter(|_| starts_after));
-    fits(&columns)
+    neighbours.iter_mut().for_each(|all| all.remove(earlier.0));
+    fits(&columns, neighbours.as_ref())
+}
+
+fn filter_by_affinity(neighbours: Option<&Neighbours<'_>>, row: &TaskRow, nodes: &mut Bits, refused: &mut Refused) {
+    if let Some((neighbours, service)) = neighbours.zip(row.service) {
+        neighbours.retain(Candidate::of(service, row), &[], nodes, refused);
+    }
 }
 
 /// Deletes explanations of specs without waiting tasks.
@@ -159,6 +179,7 @@ struct Round<'a> {
     columns: Columns,
     own: ServiceTasks,
     volumes: Locator,
+    neighbours: Option<Neighbours<'a>>,
     plan: Plan,
 }
 
@@ -238,12 +259,19 @@ impl Round<'_> {
             return;
         }
         unbound.sort_unstable_by_key(|(handle, row)| (row.slot, *handle));
-        if mounts::is_bound(&spec.task, record) {
+        let has_volume = mounts::is_bound(&spec.task, record);
+        let concerns = |all: &Neighbours<'_>| unbound.iter().any(|(_, row)| all.concerns(Candidate::of(service, row)));
+        if has_volume || self.neighbours.as_ref().is_some_and(concerns) {
             if !counted {
                 self.own.count(state, service, version, self.now);
             }
             for (handle, row) in unbound {
-                self.place_with_volume(handle, row, spec, Query { slot: row.slot, ..query });
+                let mut refused = Refused::default();
+                if has_volume {
+                    self.place_with_volume(handle, row, spec, Query { slot: row.slot, ..query });
+                } else if self.place_within(None, handle, row, spec, &mut refused).is_none() {
+                    self.explain_task(handle, row, refused.explain(&spec.task));
+                }
             }
             return;
         }
@@ -293,7 +321,7 @@ impl Round<'_> {
                 Some(Key { own: key.own + 1, tasks: key.tasks + 1, ..key })
             });
             let Some(node) = node.and_then(|node| self.cache.node(node)) else { break };
-            self.plan.groups.push(assign(*handle, row, node));
+            self.plan.groups.push(assign(*handle, row, node, self.neighbours.as_mut()));
             placed += 1;
         }
         placed
@@ -348,7 +376,8 @@ impl Round<'_> {
         spec: &SharedSpec,
         refused: &mut Refused,
     ) -> Option<NodeRef> {
-        let fitting = self.columns.fitting(self.state, self.cache, spec, refused, nodes);
+        let mut fitting = self.columns.fitting(self.state, self.cache, spec, refused, nodes);
+        filter_by_affinity(self.neighbours.as_ref(), row, &mut fitting, refused);
         let before = self.plan.groups.len();
         self.place_on(&fitting, &[(handle, row)], spec, refused);
         self.plan.groups[before..].iter().flat_map(|group| &group.changes).find_map(|change| match change {
@@ -366,6 +395,7 @@ impl Round<'_> {
         let only = Bits::one(node.handle());
         let mut refused = Refused::default();
         let mut fits = self.columns.fitting(self.state, self.cache, spec, &mut refused, Some(&only));
+        filter_by_affinity(self.neighbours.as_ref(), row, &mut fits, &mut refused);
         if !self.own.allows(node.handle(), spec) {
             refused.add(Filter::MaxReplicas, 1);
             fits = Bits::default();
@@ -373,7 +403,7 @@ impl Round<'_> {
         if fits.has(node.handle()) {
             self.columns.take(node.handle(), spec);
             self.own.take(node.handle());
-            self.plan.groups.push(assign(handle, row, node));
+            self.plan.groups.push(assign(handle, row, node, self.neighbours.as_mut()));
             return;
         }
         self.explain_task(handle, row, refused.explain(&spec.task));
@@ -395,6 +425,9 @@ fn returns(query: Query<'_>, handle: u32, row: &TaskRow, nodes: &[NodeRef]) -> b
         && others.all(|(_, other)| !other.is_live())
 }
 
-fn assign(handle: u32, row: &TaskRow, node: NodeRef) -> Group {
+fn assign(handle: u32, row: &TaskRow, node: NodeRef, neighbours: Option<&mut Neighbours<'_>>) -> Group {
+    if let Some((neighbours, service)) = neighbours.zip(row.service) {
+        neighbours.add(Candidate::of(service, row), node.handle());
+    }
     Group::of(Change::Assign { task: row.reference(handle), if_version: row.version, node })
 }

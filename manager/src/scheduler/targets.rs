@@ -3,6 +3,7 @@
 use skep_proto::model::{NodeId, Timestamp};
 
 use super::ServiceTasks;
+use super::affinity::{Candidate, Neighbours};
 use super::columns::{Bits, Cache, Columns, Refused};
 use super::filter::Filter;
 use super::rank::Domain;
@@ -15,6 +16,7 @@ pub struct Targets<'a> {
     now: Timestamp,
     cache: Cache,
     columns: Columns,
+    neighbours: Option<Neighbours<'a>>,
     /// The tasks on their way, with the handles of their nodes.
     expected: Vec<(ServiceRef, u32)>,
 }
@@ -23,12 +25,20 @@ impl<'a> Targets<'a> {
     pub fn new(state: &'a State, now: Timestamp) -> Self {
         let mut cache = Cache::default();
         cache.refresh(state);
-        Self { state, now, columns: Columns::of(state, &cache), cache, expected: Vec::new() }
+        Self {
+            state,
+            now,
+            columns: Columns::of(state, &cache),
+            cache,
+            neighbours: Neighbours::of(state),
+            expected: Vec::new(),
+        }
     }
 
     pub fn reserve(&mut self, node: NodeId, tasks: &[ServiceRef]) {
         let Some(node) = self.state.nodes().reference(node) else { return };
-        for (service, _, spec) in specs(self.state, tasks) {
+        for (service, version, spec) in specs(self.state, tasks) {
+            self.neighbours.iter_mut().for_each(|all| all.add(Candidate::of_spec(service, version), node.handle()));
             self.columns.take(node.handle(), spec);
             self.expected.push((service, node.handle()));
         }
@@ -52,6 +62,11 @@ impl<'a> Targets<'a> {
             let mut refused = Refused::default();
             fitting = columns.fitting(state, &mut self.cache, spec, &mut refused, Some(&fitting));
             refused.add(Filter::MaxReplicas, fitting.retain(|node| own.allows(node, spec)));
+            if let Some(neighbours) = &self.neighbours {
+                let others = specs(state, tasks).filter(|(other, ..)| *other != service);
+                let others: Vec<_> = others.map(|(other, version, _)| Candidate::of_spec(other, version)).collect();
+                neighbours.retain(Candidate::of_spec(service, version), &others, &mut fitting, &mut refused);
+            }
             let keys = fitting.iter().map(|node| own.key(node, &columns)).collect();
             best =
                 Domain::of(keys, &self.cache.preferences(state, &spec.task.placement.preferences)).place(&mut |_| None);

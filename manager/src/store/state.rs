@@ -359,6 +359,10 @@ impl State {
         self.specs.get(&(row.service?.handle(), row.spec_version))
     }
 
+    pub fn specs(&self) -> impl Iterator<Item = &SharedSpec> + '_ {
+        self.specs.values()
+    }
+
     /// Why tasks of a spec wait.
     pub fn explanation(&self, service: ServiceRef, version: u64) -> Option<&Arc<str>> {
         self.blocked.get(&(service.handle(), version))

@@ -8,6 +8,7 @@ use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
 
 use super::moves::request::MoveError;
+use crate::pods::budget;
 use crate::scheduler::filter::satisfies_placement;
 use crate::scheduler::targets::Targets;
 use crate::store::{Change, Group, MOVES_VERSION, ServiceRef, State, TaskRow};
@@ -96,13 +97,16 @@ impl<'a> VolumeGroup<'a> {
         by_id.into_values()
     }
 
-    /// Whether a task cannot stay on the node, and all services let their volumes follow.
+    /// Whether a task cannot stay on the node, all services let their volumes follow, and budgets let the tasks stop.
     pub fn is_unwanted(&self) -> bool {
         self.state
             .nodes()
             .get(self.owner())
             .is_some_and(|node| self.users().any(|user| user.is_unwanted_on(self.state, node)))
             && self.users().all(|user| mounts::policy(user.service) != STAY)
+            && !self
+                .live_tasks()
+                .any(|row| row.service.is_some_and(|of| budget::kept(self.state, of).contains_key(&row.id)))
     }
 
     /// The tasks that need room on the target: those that exist, and at least one of each service.

@@ -4,7 +4,7 @@ use super::DecodeError;
 use super::error::At;
 use super::field::{Field, choice, message, record, required};
 use crate::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
-use crate::model::kube::placement::Toleration;
+use crate::model::kube::placement::{PodTerm, Toleration};
 use crate::model::kube::selector::{Operator, Requirement, Selector};
 use crate::model::pod::{Action, Header, HttpGet, PodContainer, PortRedirect, Probe, Pull, Role};
 use crate::wire::objects as wire;
@@ -24,7 +24,10 @@ record!(PodDetails {
     affinity,
     tolerations,
     stdin_once,
+    pod_affinity,
+    pod_anti_affinity,
 });
+record!(PodTerm { pods, namespaces, namespace_selector, topology_key, same_revision });
 record!(Variable { name, value, from });
 record!(DataRef { is_secret, name, optional });
 record!(Folder { target, sub_path, gid, files });

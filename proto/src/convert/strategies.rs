@@ -16,7 +16,7 @@ use crate::model::container::*;
 use crate::model::gateway::GatewaySettings;
 use crate::model::isolation::DeviceMapping;
 use crate::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
-use crate::model::kube::placement::Toleration;
+use crate::model::kube::placement::{PodTerm, Toleration};
 use crate::model::kube::selector::{Operator, Requirement, Selector};
 use crate::model::network::{IpamConfig, Subnet};
 use crate::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
@@ -222,8 +222,9 @@ structs! {
     PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull, details }
     PodDetails {
         namespace, account, domain, variables, folders, non_root, host_pid, host_ipc, shares_processes, affinity,
-        tolerations, stdin_once
+        tolerations, stdin_once, pod_affinity, pod_anti_affinity
     }
+    PodTerm { pods, namespaces, namespace_selector, topology_key, same_revision }
     Variable { name, value, from }
     DataRef { is_secret, name, optional }
     Folder { target, sub_path, gid, files }

@@ -72,7 +72,8 @@ impl NodeExecutor {
         let running =
             if members.iter().any(is_running) { self.sandbox_state(unit.task.id).await } else { Running::default() };
         let has_details = PodDetails::of_task(&unit.spec.task).is_some();
-        let progress = has_details.then(|| pod::progress(&members, restart_condition(unit)));
+        let earlier = |index| self.restart_pauses.last_end(unit.container_id(index));
+        let progress = has_details.then(|| pod::progress(&members, restart_condition(unit), earlier));
         pod::task_state(&members, restart_condition(unit), Running { progress, ..running })
     }
 
@@ -174,7 +175,7 @@ impl NodeExecutor {
     }
 
     /// Enforces `runAsNonRoot`. The user is known once the container is created from its image. The texts are the kubelet's.
-    fn refuse_root(&self, unit: &TaskUnit, index: usize) -> Result<(), ExecutorError> {
+    pub(super) fn refuse_root(&self, unit: &TaskUnit, index: usize) -> Result<(), ExecutorError> {
         if !PodDetails::of(&unit.spec.task.containers[index]).is_some_and(|pod| pod.non_root) {
             return Ok(());
         }

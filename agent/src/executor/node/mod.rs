@@ -198,6 +198,8 @@ impl Executor for NodeExecutor {
         let _permit = self.starts.acquire().await.map_err(|_| RunError::Stopping)?;
         for index in 0..unit.spec.task.containers.len() {
             self.create_container(unit, &prepared, index).await?;
+            // Before anything starts, so that the task is rejected and no restart is counted.
+            self.refuse_root(unit, index)?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use skep_proto::model::ContainerId;
+use skep_proto::model::kube::progress::End;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -23,11 +24,17 @@ struct Pause {
     ends: u32,
     /// When the container is restarted; `None` while it runs.
     until: Option<Instant>,
+    /// The engine forgets it at the next start.
+    last_end: Option<End>,
 }
 
 impl Pauses {
     fn all(&self) -> MutexGuard<'_, HashMap<ContainerId, Pause>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn last_end(&self, id: ContainerId) -> Option<End> {
+        self.all().get(&id)?.last_end
     }
 
     pub fn forget(&self, ids: impl IntoIterator<Item = ContainerId>) {
@@ -67,6 +74,7 @@ impl NodeExecutor {
                 let pause = all.entry(id).or_default();
                 if pause.until.is_none() {
                     pause.ends = pod::ends_in_a_row(&members[index], pause.ends);
+                    pause.last_end = members[index].last_run();
                 }
                 *pause.until.get_or_insert_with(|| Instant::now() + pod::restart_pause(pause.ends))
             };

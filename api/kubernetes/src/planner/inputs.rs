@@ -125,8 +125,10 @@ fn prepared(object: &Value) -> Value {
             container.remove("stdinOnce");
         }
     }
-    // The plan keeps the tasks of a paused Deployment, and removes a Job.
+    // The plan keeps the tasks of a paused Deployment, and holds back or removes a Job.
+    let is_job = object["kind"] == "Job";
     if let Some(spec) = object["spec"].as_object_mut() {
+        spec.retain(|key, _| !(is_job && key == "suspend"));
         spec.remove("paused");
         spec.remove("ttlSecondsAfterFinished");
     }

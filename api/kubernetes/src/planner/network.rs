@@ -8,7 +8,8 @@ use skep_proto::model::secret::SecretData;
 
 use super::inputs::Inputs;
 use super::plan::Plan;
-use crate::view::{World, meta};
+use crate::kinds::known;
+use crate::view::{World, budget, meta};
 
 impl Plan {
     /// Returns whether the stored document is up to date. Until then no pod may be created, since it would lack its
@@ -44,6 +45,9 @@ impl Plan {
             self.steps.extend(stored.map(|stored| Step::RemoveDocument(stored.id, stored.meta.version)));
             return true;
         }
+        let budgets = inputs.world.documents(known("PodDisruptionBudget"), Some(inputs.namespace));
+        namespace.budgets =
+            budgets.iter().filter_map(|one| budget::read(one.name(), &meta::content(one)["spec"])).collect();
         let record = inputs.record.as_ref().map(|record| meta::content(record)["metadata"]["labels"].take());
         inputs.namespace.clone_into(&mut namespace.name);
         namespace.labels = record.and_then(|labels| serde_json::from_value(labels).ok()).unwrap_or_default();

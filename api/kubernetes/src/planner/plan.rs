@@ -19,6 +19,7 @@ use super::inputs::{Inputs, PROBLEMS};
 use crate::kinds::{self, known};
 use crate::view::image::is_pinned_from;
 use crate::view::origin::pod_prefix;
+use crate::view::workload::is_suspended_job;
 use crate::view::{guest, revision};
 
 /// The pod name that `skep apply` uses, which is not a DNS label.
@@ -55,6 +56,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let services = read.parts.services.iter().zip(&read.origins).filter(|(_, origin)| !problems.contains_key(origin));
     let sound: Vec<_> = services
         .map(|(service, origin)| (&inputs.manifests[*origin].0, &inputs.manifests[*origin].1, service.whole_spec()))
+        .filter(|(_, object, _)| !is_suspended_job(object))
         .collect();
     let used: BTreeSet<&String> = sound.iter().flat_map(|(_, _, spec)| file_names(spec)).collect();
     let files = read.parts.files.iter().filter(|file| used.contains(&file.name));

@@ -77,6 +77,8 @@ pub fn job(kind: &str, object: &Value, now: Timestamp, age: Value) -> Vec<Value>
             "Complete"
         } else if is("Failed") {
             "Failed"
+        } else if is("Suspended") {
+            "Suspended"
         } else {
             "Running"
         };

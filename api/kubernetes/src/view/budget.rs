@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use skep_proto::model::ServiceMode;
+use skep_proto::model::kube::budget::{self, Amount};
+use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 
 use super::World;
 use crate::selector::matches_label_selector;
@@ -34,16 +36,42 @@ impl World {
             _ => self.0.task_counts(service.id).desired,
         });
         let expected: u64 = wanted.sum();
-        // Shares are rounded up.
-        let number = |value: &Value| {
-            let share =
-                || Some((expected * value.as_str()?.strip_suffix('%')?.parse::<u64>().ok()?.min(100)).div_ceil(100));
-            value.as_u64().or_else(share)
-        };
-        let by_missing = number(&spec["maxUnavailable"]).map(|missing| expected.saturating_sub(missing));
-        let desired = number(&spec["minAvailable"]).or(by_missing).unwrap_or(0);
+        let desired = read("", spec).map_or(0, |rule| rule.desired(expected));
         Budget { expected, healthy: pods.iter().filter(|pod| is_healthy(pod)).count() as u64, desired }
     }
+}
+
+/// The `spec` of a budget as the leader reads it for drains; `None` if it can select no pod.
+pub fn read(name: &str, spec: &Value) -> Option<budget::Budget> {
+    let amount = |value: &Value| {
+        let share = || value.as_str()?.strip_suffix('%')?.parse::<u64>().ok()?.min(100).try_into().ok();
+        value.as_u64().map(Amount::Pods).or_else(|| share().map(Amount::Percent))
+    };
+    Some(budget::Budget {
+        name: name.to_owned(),
+        pods: selector(&spec["selector"])?,
+        min_available: amount(&spec["minAvailable"]),
+        max_unavailable: amount(&spec["maxUnavailable"]),
+        frees_unhealthy: spec["unhealthyPodEvictionPolicy"] == "AlwaysAllow",
+    })
+}
+
+fn selector(value: &Value) -> Option<Selector> {
+    let labels = value.as_object()?.get("matchLabels").filter(|labels| !labels.is_null());
+    let labels = labels.map(|labels| serde_json::from_value(labels.clone())).transpose().ok()?;
+    let mut selector = Selector::of_labels(labels.unwrap_or_default());
+    for term in value["matchExpressions"].as_array().into_iter().flatten() {
+        let operator = match term["operator"].as_str()? {
+            "In" => Operator::In,
+            "NotIn" => Operator::NotIn,
+            "Exists" => Operator::Exists,
+            "DoesNotExist" => Operator::Absent,
+            _ => return None,
+        };
+        let values = serde_json::from_value(term["values"].clone()).unwrap_or_default();
+        selector.requirements.push(Requirement { key: term["key"].as_str()?.to_owned(), operator, values });
+    }
+    Some(selector)
 }
 
 /// Ready, and not being deleted.

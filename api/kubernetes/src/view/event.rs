@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::transfer::MoveFailure;
 use skep_proto::model::{ClusterVolume, ServiceMode, Task, TaskState, Timestamp, Version};
 
@@ -70,6 +71,16 @@ impl World {
             TaskState::Orphaned => Some(event("NodeLost", "The node is lost".to_owned(), status.at)),
             _ => None,
         });
+        let ends = Progress::parse(&status.message).map(|progress| progress.ends).unwrap_or_default();
+        let last = ends.iter().max_by_key(|(_, end)| end.finished_at);
+        if let Some((container, end)) = last.and_then(|(index, end)| Some((task.spec.containers.get(*index)?, end))) {
+            let text =
+                format!("Back-off restarting failed container {} in pod {}", container.name, origin.pod_name(task));
+            // The uid depends on the length of the reason, which is that of "Started".
+            let id = task.id.0 ^ (1 << 8);
+            events.retain(|known| known["reason"] != "BackOff");
+            events.push(show(&pod, "BackOff", &text, (end.finished_at, task.meta.version), id));
+        }
         events
     }
 

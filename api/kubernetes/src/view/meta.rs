@@ -45,6 +45,11 @@ pub fn is_subdomain(name: &str) -> bool {
         && name.chars().all(|c| is_edge(c) || c == '-' || c == '.')
 }
 
+/// For an object that exists with and without a document.
+pub fn uid_of_name(name: &str) -> String {
+    uid(name.bytes().fold(0x736b_6570_u128, |id, byte| id.wrapping_mul(0x0100_0000_01b3) ^ u128::from(byte)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

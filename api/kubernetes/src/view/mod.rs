@@ -10,10 +10,12 @@
 //! | `generation.rs` | which volume a claim has |
 //! | `service.rs`, `endpoints.rs` | Services, and the pods behind them |
 //! | `gateway.rs` | the statuses of Ingresses and autoscalers |
+//! | `builtin.rs` | the Service `kubernetes` and the accounts `default` |
 //! | `node.rs`, `namespace.rs`, `event.rs` | nodes, stacks, and what happened |
 
 mod addresses;
 pub mod budget;
+pub mod builtin;
 pub mod claim;
 pub mod endpoints;
 pub mod event;
@@ -88,6 +90,8 @@ impl World {
             (_, Class::Workload) => self.workload(kind, namespace, name),
             _ => self.document(kind, namespace, name).map(|document| self.with_status(kind, &document)),
         };
+        let is_builtin = builtin::is_builtin(kind, namespace, name);
+        let found = found.or_else(|| is_builtin.then(|| self.builtin(kind, Some(namespace)).pop()).flatten());
         found.map(|object| finished(kind, object))
     }
 
@@ -126,7 +130,12 @@ impl World {
             (_, Class::Workload) => self.workloads(kind, namespace),
             _ => self.documents(kind, namespace).iter().map(|document| self.with_status(kind, document)).collect(),
         };
+        found.extend(self.builtin(kind, namespace));
+        // The sort is stable, so a stored object hides the built-in one.
         found.sort_by_cached_key(key);
+        if matches!(kind.kind, "Service" | "ServiceAccount") {
+            found.dedup_by_key(|object| key(object));
+        }
         found.into_iter().map(|object| finished(kind, object)).collect()
     }
 }

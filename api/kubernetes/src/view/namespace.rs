@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skep_proto::model::Timestamp;
 
 use super::World;
-use super::meta::{self, time};
+use super::meta::{self, time, uid_of_name};
 use super::origin::{DEFAULT, Origin};
 use crate::kinds::known;
 
@@ -26,7 +26,7 @@ impl World {
             let mut object = meta::stored(&document);
             let is_ending = object["metadata"].get("deletionTimestamp").is_some();
             // A stack has no record until it is changed here, and stays the same namespace then.
-            object["metadata"]["uid"] = json!(uid(document.name()));
+            object["metadata"]["uid"] = json!(uid_of_name(document.name()));
             object["status"] = json!({"phase": if is_ending { "Terminating" } else { "Active" }});
             object["spec"] = json!({"finalizers": ["kubernetes"]});
             object["metadata"]["labels"]["kubernetes.io/metadata.name"] = json!(document.name());
@@ -53,12 +53,7 @@ pub fn is_permanent(name: &str) -> bool {
 }
 
 fn show(name: &str, at: Timestamp) -> Value {
-    json!({"metadata": {"name": name, "uid": uid(name), "resourceVersion": "1", "creationTimestamp": time(at),
+    json!({"metadata": {"name": name, "uid": uid_of_name(name), "resourceVersion": "1", "creationTimestamp": time(at),
         "labels": {"kubernetes.io/metadata.name": name}}, "spec": {"finalizers": ["kubernetes"]},
         "status": {"phase": "Active"}})
-}
-
-/// The same with and without a record.
-fn uid(name: &str) -> String {
-    meta::uid(name.bytes().fold(0x736b_6570_u128, |id, byte| id.wrapping_mul(0x0100_0000_01b3) ^ u128::from(byte)))
 }

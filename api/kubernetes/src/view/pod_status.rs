@@ -1,7 +1,7 @@
 //! The status of a pod, from the state of its task.
 
 use serde_json::{Value, json};
-use skep_proto::model::kube::progress::{Phase, Progress};
+use skep_proto::model::kube::progress::{End, Phase, Progress};
 use skep_proto::model::pod::Role;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerId, ContainerSpec, Task, TaskState, Timestamp};
@@ -54,7 +54,7 @@ pub fn of(task: &Task, context: &Context) -> Value {
         _ if !error.is_empty()
             && (state == TaskState::Rejected || (state == TaskState::Preparing && restarts == 0)) =>
         {
-            waiting(if error.contains("image") { "ErrImagePull" } else { "CreateContainerError" })
+            waiting(why_not_created(error))
         }
         _ if is_initialized || state == TaskState::Complete => {
             json!({"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": time(task.meta.created_at),
@@ -76,10 +76,11 @@ pub fn of(task: &Task, context: &Context) -> Value {
             let name = if spec.name.is_empty() { meta::dns_label(&own_name(task)) } else { spec.name.clone() };
             let id = ContainerId::of_task(task.id, index);
             let in_place = progress.as_ref().and_then(|progress| progress.restarts.get(index)).unwrap_or(&0);
+            let end = progress.as_ref().and_then(|progress| progress.ends.get(&index));
             let (image, image_id) = name_and_id(&spec.image);
             json!({"name": name, "image": image, "imageID": image_id, "containerID": format!("skep://{id}"),
                 "ready": is_ready, "started": is_initialized, "restartCount": restarts.saturating_add(*in_place), "state": container_state(wanted),
-                "lastState": last_state})
+                "lastState": end.map_or_else(|| last_state.clone(), ended_in_place)})
         })
         .collect()
     };
@@ -137,14 +138,36 @@ fn is_restarted(task: &Task) -> bool {
     is_wanted && !is_limited
 }
 
+/// By the node's text, which is the kubelet's.
+fn why_not_created(error: &str) -> &'static str {
+    let is_missing = error.contains("couldn't find key ")
+        || (error.contains("\" not found") && ["configmap \"", "secret \""].iter().any(|kind| error.contains(kind)));
+    if is_missing || error.contains("runAsNonRoot") {
+        "CreateContainerConfigError"
+    } else if error.contains("image") {
+        "ErrImagePull"
+    } else {
+        "CreateContainerError"
+    }
+}
+
+fn ended_in_place(end: &End) -> Value {
+    json!({"terminated": {"exitCode": end.code, "reason": why_ended(end.code, end.is_out_of_memory),
+        "startedAt": time(end.started_at), "finishedAt": time(end.finished_at)}})
+}
+
+fn why_ended(code: i32, is_out_of_memory: bool) -> &'static str {
+    match code {
+        _ if is_out_of_memory => "OOMKilled",
+        0 => "Completed",
+        _ => "Error",
+    }
+}
+
 /// How the containers ended.
 fn failed(task: &Task) -> Value {
     let code = task.status.exit_code.unwrap_or(i32::from(task.status.state != TaskState::Complete));
-    let reason = match code {
-        _ if task.status.error.contains("OOMKilled") => "OOMKilled",
-        0 => "Completed",
-        _ => "Error",
-    };
+    let reason = why_ended(code, task.status.error.contains("OOMKilled"));
     json!({"terminated": {"exitCode": code, "reason": reason,
         "message": task.status.error, "startedAt": time(task.meta.created_at), "finishedAt": time(task.status.at)}})
 }

@@ -129,6 +129,9 @@ pub enum Status {
         replicas: u64,
     },
     NoRuns {},
+    Suspended {
+        conditions: [Condition; 1],
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -225,6 +228,11 @@ pub fn none(kind: &str) -> Status {
         "Job" | "CronJob" => Status::NoRuns {},
         _ => Status::NoReplicas { replicas: 0 },
     }
+}
+
+pub fn suspended(since: Timestamp) -> Status {
+    let suspended = condition("Suspended", true, "JobSuspended", "Job suspended", since);
+    Status::Suspended { conditions: [Condition { checked_at: CheckedAt::LastProbeTime(time(since)), ..suspended }] }
 }
 
 fn condition(kind: &'static str, holds: bool, reason: &'static str, message: &str, at: Timestamp) -> Condition {

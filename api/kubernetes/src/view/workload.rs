@@ -20,6 +20,11 @@ pub const DOCKER: &str = "skep.docker-service";
 /// Label of the pods of a Job, with its name.
 pub const JOB_LABEL: &str = "batch.kubernetes.io/job-name";
 
+/// Such a Job has no service yet.
+pub fn is_suspended_job(object: &Value) -> bool {
+    object["kind"] == "Job" && object["spec"]["suspend"] == true
+}
+
 impl World {
     pub fn workload(&self, kind: &'static Kind, namespace: &str, name: &str) -> Option<Value> {
         if let Some(document) = self.document(kind, namespace, name) {
@@ -78,7 +83,9 @@ impl World {
             object["metadata"]["annotations"][REVISION] = json!(number.to_string());
         }
         let Some(service) = self.service_of(document) else {
-            object["status"] = json!(status::none(kind.kind));
+            let is_suspended = is_suspended_job(&object);
+            object["status"] =
+                json!(if is_suspended { status::suspended(document.meta.created_at) } else { status::none(kind.kind) });
             return finished(kind, object);
         };
         let applied = Applied::of(&service);

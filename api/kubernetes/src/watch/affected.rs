@@ -8,6 +8,7 @@ use skep_backend::state::{Changed, ObjectId};
 use skep_proto::model::{Document, DocumentId, NodeId, ServiceId, TaskId};
 
 use crate::kinds::{KINDS, Kind, known};
+use crate::view::builtin::DEFAULT_ACCOUNT;
 use crate::view::meta;
 use crate::view::node;
 use crate::view::origin::{Origin, service_names};
@@ -119,6 +120,7 @@ impl Affected {
             match kind.kind {
                 "Service" | "PersistentVolumeClaim" => drop(self.namespaces.insert(origin.namespace)),
                 "Namespace" => drop(self.keys.insert((String::new(), origin.namespace))),
+                "ServiceAccount" => drop(self.keys.insert((origin.namespace, DEFAULT_ACCOUNT.to_owned()))),
                 _ => {}
             }
         }
@@ -156,6 +158,7 @@ impl Affected {
                 self.namespaces.insert(namespace);
             }
             "PersistentVolumeClaim" if of.kind == "StatefulSet" => drop(self.namespaces.insert(namespace)),
+            "ServiceAccount" if of.kind == "Namespace" => drop(self.keys.insert((name, DEFAULT_ACCOUNT.to_owned()))),
             "Job" if of.kind == "CronJob" => drop(self.namespaces.insert(namespace)),
             "ReplicaSet" if of.kind == "Deployment" => {
                 let origin = Origin { kind: "Deployment", namespace, name, document: None };

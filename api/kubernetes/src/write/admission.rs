@@ -17,6 +17,7 @@ use crate::view::World;
 use crate::view::hidden::HIDDEN_TEMPLATE;
 use crate::view::meta::is_subdomain;
 use crate::view::revision::without_empty;
+use crate::view::workload::is_suspended_job;
 
 /// Bytes of all values of a ConfigMap or Secret, as in Kubernetes.
 const MAX_DATA: usize = 1 << 20;
@@ -86,6 +87,10 @@ pub fn admit(
         return invalid("spec.template", text.to_owned());
     }
     if let Some(old) = old {
+        if is_suspended_job(object) && !is_suspended_job(old) {
+            let text = "a Job can be suspended only from its creation on: delete it to stop its pods";
+            return invalid("spec.suspend", text.to_owned());
+        }
         let is_frozen = old["immutable"] == true;
         for field in if is_frozen { &["/data", "/binaryData", "/immutable"] } else { immutable(kind.kind) } {
             // Earlier releases set `completions` of every Job.

@@ -17,6 +17,7 @@ use crate::selector::Selector;
 use crate::selector::matches_label_selector;
 use crate::view::World;
 use crate::view::budget::{Budget, is_healthy};
+use crate::view::builtin::is_builtin;
 use crate::view::meta::{self, time};
 use crate::view::namespace::is_permanent;
 use crate::view::origin::Origin;
@@ -63,6 +64,10 @@ pub fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result
         // The planner removes what is in the namespace, then the record of it.
         ("Namespace", _) => return Ok(Decision::new([mark(world, target, document.as_deref())?], live, warnings)),
         ("Node", _) => Write::RemoveNode(world.node_named(name).ok_or_else(|| Refusal::not_found(kind, name))?.id),
+        // Kubernetes creates it again. Without the uid in the answer, kubectl does not wait until it is gone.
+        (_, None) if is_builtin(kind, namespace, name) => {
+            return Ok(Decision::new([], done(target, &json!({"metadata": {"uid": ""}})), warnings));
+        }
         (_, None) => match world.docker_service(kind, namespace, name).filter(|_| kind.class == Class::Workload) {
             Some(_) if orphans => {
                 return Err(Refusal::bad(format!("{name} is a service of docker, which cannot go without its pods")));

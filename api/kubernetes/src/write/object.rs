@@ -17,6 +17,7 @@ use crate::patch;
 use crate::rbac::{self, ENFORCED};
 use crate::refusal::Refusal;
 use crate::request::Target;
+use crate::view::builtin::is_builtin;
 use crate::view::revision::REVISION;
 use crate::view::{World, finished, meta};
 
@@ -138,6 +139,7 @@ fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut 
 fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Refusal> {
     let advice = match target.kind.kind {
         "Pod" => "belongs to its workload: change the template there",
+        "Service" if is_builtin(target.kind, target.namespace(), name) => "leads to this API, and cannot be changed",
         "Service" => "is one of docker: change it with docker service update",
         "PersistentVolumeClaim" => "belongs to its StatefulSet: change the template there",
         "Job" if world.run(target.namespace(), name).is_some() => "is a run of its CronJob: change that",

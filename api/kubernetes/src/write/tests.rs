@@ -1,6 +1,7 @@
 //! Requests against a cluster in memory that records its writes.
 
 mod claims;
+mod concepts;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

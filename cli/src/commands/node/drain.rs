@@ -1,11 +1,13 @@
 //! `skep node drain --wait`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::bail;
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::task::Task;
+use skep_proto::model::kube::budget;
 use skep_proto::model::transfer;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
@@ -22,6 +24,7 @@ pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> a
     let name = printable(&node.description.hostname);
     let query = format!("/tasks?filters={}", filters(&[("node", [node.id.clone()])]));
     let (mut last_reported, mut shown) = (usize::MAX, Shown::default());
+    let mut reported_budgets = BTreeSet::new();
     // A manager of an earlier release lists no volumes.
     let has_volumes = client.get::<Vec<VolumeCopy>>("/skep/volumes").await.is_ok_and(|all| !all.is_empty());
     loop {
@@ -36,7 +39,14 @@ pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> a
         let tasks: Vec<Task> = client.get(&query).await?;
         let left = tasks.iter().filter(|task| !task.has_ended()).count();
         let staying = staying(client, &tasks).await?;
-        if staying.len() == left {
+        let kept: Vec<&str> =
+            tasks.iter().map(|task| &*task.status.err).filter(|why| budget::is_waiting(why)).collect();
+        for why in kept.iter().filter(|why| reported_budgets.insert((**why).to_owned())) {
+            eprintln!("{name}: waiting, because {}", printable(why));
+        }
+        // A budget may wait for a task that cannot move, and the drain has failed anyway.
+        let has_failed = !may_stay && !staying.is_empty() && staying.len() + kept.len() == left;
+        if staying.len() == left || has_failed {
             return conclude(&name, &staying, &volumes, may_stay);
         }
         if left != last_reported {

@@ -28,6 +28,7 @@ use super::epochs::Epochs;
 use super::group::VolumeGroup;
 use super::location::REPORTED_WITHIN;
 use super::mounts;
+use crate::pods;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::scheduler::targets::Targets;
 use crate::store::{Change, Group, Kind, MOVES_VERSION, State, TaskRow, Touched};
@@ -44,7 +45,7 @@ const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
 /// The planner. It has one key, because moves compete for their targets.
 #[derive(Debug, Default)]
 pub struct Moves {
-    /// A move waits for tasks to stop, or a volume is on a paused node.
+    /// A move waits for tasks to stop, a volume is on a paused node, or a budget may keep one on a drained node.
     watches_tasks: bool,
 }
 
@@ -63,8 +64,12 @@ impl Planner for Moves {
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
-        let is_paused = |id| state.nodes().get(id).is_some_and(|node| node.spec.availability == Availability::Pause);
-        self.watches_tasks = state.volumes().values().any(|record| is_stopping(record) || is_paused(record.owner));
+        let waits = |record: &ClusterVolume| match state.nodes().get(record.owner).map(|node| node.spec.availability) {
+            Some(Availability::Pause) => true,
+            Some(Availability::Drain) => pods::exist(state),
+            Some(Availability::Active) | None => false,
+        };
+        self.watches_tasks = state.volumes().values().any(|record| is_stopping(record) || waits(record));
         plan(state, env.now)
     }
 }

@@ -1,12 +1,15 @@
 use std::time::Duration;
 
 use skep_proto::labels::{LEAVE_VOLUMES_LABEL, VOLUME_POLICY_LABEL};
+use skep_proto::model::kube::placement::PodTerm;
+use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::task::Reservations;
 use skep_proto::model::transfer::{MovePhase, TransferReport, TransferStage, VolumeRole};
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, NodeState, ServiceId, ServiceMode, TaskState};
 
 use super::request::{self, MoveError};
+use crate::pods::fixture::{app, at_most_one_missing, details};
 use crate::store::{CLUSTER_VERSION, MOVES_VERSION};
 use crate::volumes::tests::{claim, mount};
 use crate::volumes::{mounts, orders};
@@ -132,6 +135,44 @@ fn a_drain_and_a_constraint_take_the_volume_along() {
     world.update_service(id, |service| service.spec.task.placement.constraints = vec!["node.hostname==n3".into()]);
     world.finish_moves();
     assert_eq!(world.homes(id), ["n3"]);
+}
+
+#[test]
+fn a_disruption_budget_lets_one_volume_leave_a_drained_node_at_a_time() {
+    let mut world = world();
+    ["n2", "n3"].into_iter().for_each(|node| world.set_availability(node, Availability::Pause));
+    let ids = ["a", "b"].map(|name| world.add_workload(&format!("shop/db-{name}"), 1, claim(name)));
+    world.change_namespace("shop", |namespace| namespace.budgets.push(at_most_one_missing()));
+    world.settle();
+    ["a", "b"].into_iter().for_each(|name| world.create_volume(world.named("n1"), name));
+    world.set_availability("n2", Availability::Active);
+    world.set_availability("n1", Availability::Drain);
+    for _ in 0..12 {
+        assert!(world.view().volumes().values().filter(|record| record.moving.is_some()).count() <= 1);
+        assert!(ids.iter().any(|id| !world.running(*id).is_empty()));
+        world.nodes_report(None);
+    }
+    assert_eq!(ids.map(|id| world.nodes_of(id)), ["n2"; 2]);
+}
+
+#[test]
+fn a_volume_moves_only_to_where_the_affinity_of_its_pod_allows() {
+    let mut world = world();
+    let id = world.add_workload("shop/db", 1, |spec| {
+        claim("data")(spec);
+        let (pods, topology_key) = (Some(Selector::of_labels(app("web"))), "kubernetes.io/hostname".into());
+        let term = PodTerm { pods, namespaces: vec!["shop".into()], topology_key, ..PodTerm::default() };
+        details(spec).pod_anti_affinity.push(term);
+    });
+    world.settle();
+    world.create_volume(world.named("n1"), "data");
+    let only = |node: &str| vec![format!("node.hostname=={node}")];
+    world.add_workload("shop/web", 1, |spec| spec.task.placement.constraints = only("n2"));
+    world.add_workload("shop/other", 3, |spec| spec.task.placement.constraints = only("n3"));
+    world.settle();
+    world.set_availability("n1", Availability::Drain);
+    world.finish_moves();
+    assert_eq!(world.nodes_of(id), "n3");
 }
 
 #[test]

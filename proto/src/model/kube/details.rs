@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::placement::Toleration;
+use super::placement::{PodTerm, Toleration};
 use super::selector::Selector;
 use crate::model::{ContainerSpec, Document, TaskSpec};
 
@@ -35,6 +35,10 @@ pub struct PodDetails {
     pub tolerations: Vec<Toleration>,
     /// Its standard input ends with that of the first client.
     pub stdin_once: bool,
+    /// It starts only beside a pod of each of these.
+    pub pod_affinity: Vec<PodTerm>,
+    /// It does not start beside a pod of any of these, nor such a pod beside it.
+    pub pod_anti_affinity: Vec<PodTerm>,
 }
 
 /// A variable with a value, with one key of `from`, or for each key of `from`.

@@ -1,4 +1,4 @@
-//! What nodes need to know of a namespace for its Services and network policies.
+//! What nodes need to know of a namespace for its Services and network policies, and the leader for affinity and drains.
 //!
 //! The planner stores it as JSON in a document, and nodes are sent that. Selectors are evaluated on the nodes, so a new
 //! pod changes no document. Fields may only be added.
@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
+use super::budget::Budget;
 use super::selector::Selector;
 use crate::model::Labels;
 use crate::model::service::Protocol;
@@ -35,6 +36,7 @@ pub struct Namespace {
     pub workloads: Vec<Workload>,
     pub services: Vec<KubeService>,
     pub policies: Vec<Policy>,
+    pub budgets: Vec<Budget>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

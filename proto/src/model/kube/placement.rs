@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::details::PodDetails;
+use super::selector::Selector;
 use crate::model::{Labels, Node, NodeRole};
 use crate::platform::go_architecture;
 
@@ -26,6 +27,21 @@ pub struct Toleration {
     /// `None` for any.
     pub value: Option<String>,
     pub effect: String,
+}
+
+/// Some pods, and which nodes count as being beside them (core/v1, `PodAffinityTerm`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PodTerm {
+    /// `None` selects no pod.
+    pub pods: Option<Selector>,
+    /// The pods are in one of these, or in one that `namespace_selector` selects.
+    pub namespaces: Vec<String>,
+    pub namespace_selector: Option<Selector>,
+    /// Nodes with the same value of this label are beside each other.
+    pub topology_key: String,
+    /// Only pods of the same workload and template as the one that has the term.
+    pub same_revision: bool,
 }
 
 impl Taint<'_> {

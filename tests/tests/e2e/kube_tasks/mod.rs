@@ -2,6 +2,7 @@
 
 mod access;
 mod network;
+mod placement;
 mod pods;
 mod workloads;
 

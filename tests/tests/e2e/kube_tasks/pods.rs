@@ -118,10 +118,13 @@ fn pods_restart_in_place_and_show_their_state() {
     cluster.shows("get pod cache", "1/1 Running 0");
     cluster.sh("cache", "touch /cache/end").ok();
     cluster.shows("get pod cache", "1/1 Running 1");
+    cluster.shows("describe pod cache", "Last State: Terminated Reason: Error Exit Code: 1");
+    cluster.shows("get events", "Warning BackOff pod/cache");
     cluster.prints("cache", "rm /cache/ok; cat /cache/log", "init");
     cluster.shows("get pod cache", "0/1 Running 1");
 
     cluster.shows("describe pod root", "container has runAsNonRoot and image will run as root");
+    cluster.shows("get pod root", "0/1 CreateContainerConfigError 0");
     cluster.prints("shared -c main", "ps | grep -c 'sleep 60[01]'", "2");
     cluster.prints("hiding", "touch /tmp/x 2>/dev/null || echo read-only", "read-only");
     cluster.shows("get pod host", "0/1 Pending");

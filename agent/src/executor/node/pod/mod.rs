@@ -17,7 +17,7 @@ pub mod watchers;
 use std::time::Duration;
 
 use skep_proto::model::engine::{Container, ContainerState, ContainerStatus};
-use skep_proto::model::kube::progress::{Phase, Progress};
+use skep_proto::model::kube::progress::{End, Phase, Progress};
 use skep_proto::model::pod::Role;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerSpec, HealthStatus, TaskSpec, Timestamp};
@@ -90,6 +90,13 @@ pub fn role(spec: &ContainerSpec) -> Role {
 impl Member {
     fn end(&self) -> Option<Exit> {
         self.container.as_ref().and_then(end_of)
+    }
+
+    /// `None` unless it has run and ended.
+    pub fn last_run(&self) -> Option<End> {
+        let (code, state) = (self.end()?.code, &self.container.as_ref()?.state);
+        let (started_at, finished_at) = state.started_at.zip(state.finished_at)?;
+        Some(End { code, is_out_of_memory: state.oom_killed, started_at, finished_at })
     }
 
     fn is_live(&self) -> bool {
@@ -217,11 +224,12 @@ pub fn task_state(members: &[Member], restart: RestartCondition, running: Runnin
     })
 }
 
-/// What kubectl shows of a pod whose task has not ended.
-pub fn progress(members: &[Member], restart: RestartCondition) -> Progress {
+/// What kubectl shows of a pod whose task has not ended. `earlier` returns the end before a container's present run.
+pub fn progress(members: &[Member], restart: RestartCondition, earlier: impl Fn(usize) -> Option<End>) -> Progress {
+    let waiting = to_restart(members, restart);
     let phase = if members.iter().any(|member| member.role == Role::Main && member.was_never_started()) {
         Phase::Initializing
-    } else if !to_restart(members, restart).is_empty() {
+    } else if !waiting.is_empty() {
         Phase::BackingOff
     } else if members.iter().any(|member| member.is_live() && !(member.probed.started && member.probed.ready)) {
         Phase::Unready
@@ -229,7 +237,9 @@ pub fn progress(members: &[Member], restart: RestartCondition) -> Progress {
         Phase::Ready
     };
     let restarts = members.iter().map(|member| member.container.as_ref().map_or(0, |found| found.restart_count));
-    Progress { phase, restarts: restarts.collect() }
+    let end = |index: usize| members[index].last_run().filter(|_| waiting.contains(&index)).or_else(|| earlier(index));
+    let ends = (0..members.len()).filter_map(|index| Some((index, end(index)?)));
+    Progress { phase, restarts: restarts.collect(), ends: ends.collect() }
 }
 
 /// The container's end that ends the task, if there is one.

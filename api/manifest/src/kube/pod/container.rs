@@ -111,7 +111,12 @@ pub fn read(
                         .add(value.location, format!("two containers of the pod have the name {:?}", container.name));
                 }
             }
-            "image" => container.image = text(value, "image", problems),
+            "image" => {
+                container.image = text(value, "image", problems);
+                if let Some(message) = crate::check::image(&container.image) {
+                    problems.add(value.location, message);
+                }
+            }
             "command" => container.command = words(value, known, context, problems),
             "args" => container.args = words(value, known, context, problems),
             "workingDir" => container.dir = text(value, "workingDir", problems),

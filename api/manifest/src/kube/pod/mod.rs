@@ -7,6 +7,7 @@ mod env;
 mod files;
 mod folder;
 mod placement;
+mod pod_term;
 mod probe;
 mod pull;
 pub mod quantity;
@@ -177,8 +178,8 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
                 pod.placement.constraints.push(format!("node.hostname=={}", text(value, "nodeName", problems)))
             }
             "affinity" => {
-                let terms = common.as_mut().map(|common| &mut common.details.affinity);
-                placement::affinity(value, &template.meta.labels, (&mut pod.placement, terms), problems);
+                let details = common.as_mut().map(|common| &mut common.details);
+                placement::affinity(value, context, (&mut pod.placement, details), problems);
             }
             "topologySpreadConstraints" => placement::spread(value, &mut pod.placement, problems),
             // Taints concern only pods with details.
@@ -198,8 +199,13 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
             "hostPID" | "hostIPC" | "shareProcessNamespace" | "setHostnameAsFQDN"
                 if value.as_text() == Some("false") => {}
             "serviceAccountName" | "serviceAccount" if value.as_text() == Some("default") => {}
-            // Tasks have no variables for Services, and only pods with details have tokens.
-            "automountServiceAccountToken" | "enableServiceLinks" => drop(boolean(value, &field.key, problems)),
+            // Only pods with details have tokens.
+            "automountServiceAccountToken" => drop(boolean(value, &field.key, problems)),
+            "enableServiceLinks" => {
+                if boolean(value, &field.key, problems) {
+                    problems.warn(field.location, "pods get no variables for Services: use their names");
+                }
+            }
             _ => UNREAD_KEYS.report(field, problems),
         }
     }

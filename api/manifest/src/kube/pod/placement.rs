@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::placement::PodTerm;
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::task::Placement;
 
+use super::{Context, pod_term};
 use crate::decode::{entries, items, text, text_map, unknown_key};
+use crate::kube::known::NEEDS_API;
 use crate::kube::selector;
 use crate::problem::Problems;
 use crate::yaml::Node;
@@ -49,14 +53,18 @@ pub fn select_nodes(labels: BTreeMap<String, String>, node: &Node, placement: &m
 /// The selector with the present names of labels that Kubernetes has renamed.
 pub fn with_present_labels(mut selector: Selector) -> Selector {
     for Requirement { key, .. } in &mut selector.requirements {
-        match key.as_str() {
-            "metadata.name" => HOSTNAME.clone_into(key),
-            "beta.kubernetes.io/os" | "beta.kubernetes.io/arch" => drop(key.drain(.."beta.".len())),
-            label if is_manager(label) => "node-role.kubernetes.io/control-plane".clone_into(key),
-            _ => {}
-        }
+        *key = present_label(key).to_owned();
     }
     selector
+}
+
+pub fn present_label(label: &str) -> &str {
+    match label {
+        "metadata.name" => HOSTNAME,
+        "beta.kubernetes.io/os" | "beta.kubernetes.io/arch" => &label["beta.".len()..],
+        _ if is_manager(label) => "node-role.kubernetes.io/control-plane",
+        _ => label,
+    }
 }
 
 /// Reads a `NodeSelector`: terms of which a node must match one.
@@ -81,29 +89,21 @@ pub fn node_terms(node: &Node, problems: &mut Problems) -> Vec<Selector> {
     terms
 }
 
-/// Reads `affinity`. `own` has the labels of the pods. A required node affinity becomes `terms` if the pod can have
-/// them, and constraints otherwise.
+/// Reads `affinity`. What is required becomes part of the `details` if the pod has them, and constraints otherwise.
 pub fn affinity(
     node: &Node,
-    own: &BTreeMap<String, String>,
-    (placement, mut terms): (&mut Placement, Option<&mut Vec<Selector>>),
+    context: &Context<'_>,
+    (placement, mut details): (&mut Placement, Option<&mut PodDetails>),
     problems: &mut Problems,
 ) {
     for field in entries(node, "affinity", problems) {
+        let (value, details) = (&field.value, details.as_deref_mut());
         match field.key.as_str() {
-            "nodeAffinity" => node_affinity(&field.value, placement, terms.take(), problems),
-            "podAffinity" => {
-                for part in entries(&field.value, "podAffinity", problems) {
-                    if part.key.starts_with("required") && !items(&part.value, "podAffinity", problems).is_empty() {
-                        let text =
-                            "tasks cannot be bound to where others are: give nodes a label and both a nodeSelector";
-                        problems.add(part.location, text);
-                    } else {
-                        problems.warn(part.location, "a preferred podAffinity is left out: tasks are spread evenly");
-                    }
-                }
+            "nodeAffinity" => node_affinity(value, placement, details.map(|pod| &mut pod.affinity), problems),
+            "podAffinity" => pod_affinity(value, context, details.map(|pod| &mut pod.pod_affinity), problems),
+            "podAntiAffinity" => {
+                anti_affinity(value, context, (placement, details.map(|pod| &mut pod.pod_anti_affinity)), problems);
             }
-            "podAntiAffinity" => anti_affinity(&field.value, own, placement, problems),
             _ => unknown_key(field, "affinity", &["nodeAffinity", "podAffinity", "podAntiAffinity"], problems),
         }
     }
@@ -176,9 +176,34 @@ fn node_term(node: &Node, placement: &mut Placement, problems: &mut Problems) {
     }
 }
 
-fn anti_affinity(node: &Node, own: &BTreeMap<String, String>, placement: &mut Placement, problems: &mut Problems) {
+fn pod_affinity(node: &Node, context: &Context<'_>, mut terms: Option<&mut Vec<PodTerm>>, problems: &mut Problems) {
+    for field in entries(node, "podAffinity", problems) {
+        match (field.key.as_str(), terms.as_deref_mut()) {
+            (REQUIRED, Some(terms)) => *terms = pod_term::read_all(&field.value, context, problems),
+            (REQUIRED, None) => {
+                problems.add(field.location, format!("a required podAffinity is not supported here: {NEEDS_API}"));
+            }
+            (PREFERRED, _) => {
+                problems.warn(field.location, "a preferred podAffinity is left out: tasks are spread evenly");
+            }
+            _ => unknown_key(field, "podAffinity", &[REQUIRED, PREFERRED], problems),
+        }
+    }
+}
+
+fn anti_affinity(
+    node: &Node,
+    context: &Context<'_>,
+    (placement, mut terms): (&mut Placement, Option<&mut Vec<PodTerm>>),
+    problems: &mut Problems,
+) {
+    let own = &context.meta.labels;
     for field in entries(node, "podAntiAffinity", problems) {
         let is_required = field.key == REQUIRED;
+        if let Some(terms) = terms.take_if(|_| is_required) {
+            *terms = pod_term::read_all(&field.value, context, problems);
+            continue;
+        }
         if !is_required && field.key != PREFERRED {
             unknown_key(field, "podAntiAffinity", &[REQUIRED, PREFERRED], problems);
             continue;
@@ -200,8 +225,8 @@ fn anti_affinity(node: &Node, own: &BTreeMap<String, String>, placement: &mut Pl
                 (_, _, false) => problems
                     .warn(item.location, "this preference is left out: tasks keep no distance to other services"),
                 (_, _, true) => {
-                    let text = "tasks can only keep distance to those of their own service, one on each node";
-                    problems.add(item.location, text);
+                    let text = "here tasks can only keep distance to those of their own service, one on each node";
+                    problems.add(item.location, format!("{text}: {NEEDS_API}"));
                 }
             }
         }

@@ -61,7 +61,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 workload.needs_api.push(("activeDeadlineSeconds", field.location));
             }
             "suspend" if boolean(value, "suspend", problems) => {
-                problems.add(field.location, "a suspended Job is not supported by skep: apply it when it is to run");
+                problems.add(field.location, "only kubectl and Helm can suspend a Job, and not in a jobTemplate");
             }
             "suspend" => {}
             _ => UNREAD_KEYS.report(field, problems),

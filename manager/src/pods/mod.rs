@@ -1,0 +1,39 @@
+//! Tasks as the pods of Kubernetes, for the planners that select them by labels: the scheduler for affinity, and the
+//! orchestrator and the moves of volumes for [`budget`]s. Pure.
+
+pub mod budget;
+#[cfg(test)]
+pub(crate) mod fixture;
+
+use skep_proto::model::kube::namespace::{NAME, Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, RESOURCE, Workload};
+use skep_proto::model::{Document, Labels, Service};
+
+use crate::store::{SharedSpec, State};
+
+/// Whether any namespace has workloads or Services.
+pub fn exist(state: &State) -> bool {
+    state.documents().named_with_prefix(RESOURCE).next().is_some()
+}
+
+pub fn namespaces(state: &State) -> impl Iterator<Item = Namespace> {
+    state
+        .documents()
+        .named_with_prefix(RESOURCE)
+        .filter_map(|document| serde_json::from_slice(&document.content.0).ok())
+}
+
+fn namespace(state: &State, name: &str) -> Option<Namespace> {
+    serde_json::from_slice(&state.documents().named(&Document::path(RESOURCE, name, NAME))?.content.0).ok()
+}
+
+/// The labels of the pod in a slot; 0 for those that all pods of the spec have.
+pub fn labels(workload: &Workload, service: &Service, spec: &SharedSpec, slot: u32) -> Labels {
+    // The document has the labels of the newest template. Containers have those of their own, among its annotations.
+    let earlier = spec.task.containers.first().filter(|_| spec.service.spec_version != service.spec_version);
+    let mut labels = earlier.map_or(&workload.labels, |container| &container.labels).clone();
+    if let Some(ordinal) = slot.checked_sub(1).filter(|_| workload.has_members) {
+        labels.insert(POD_NAME_LABEL.to_owned(), format!("{}-{ordinal}", workload.hostname));
+        labels.insert(POD_INDEX_LABEL.to_owned(), ordinal.to_string());
+    }
+    labels
+}

@@ -1,0 +1,60 @@
+//! PodDisruptionBudgets (policy/v1): how many of the pods that one selects must stay healthy.
+
+use serde::{Deserialize, Serialize};
+
+use super::selector::Selector;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Budget {
+    pub name: String,
+    pub pods: Selector,
+    pub min_available: Option<Amount>,
+    pub max_unavailable: Option<Amount>,
+    /// A pod that is not ready may go even while too few are healthy.
+    pub frees_unhealthy: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Amount {
+    Pods(u64),
+    /// Of the expected pods, rounded up.
+    Percent(u8),
+}
+
+impl Budget {
+    /// The number of healthy pods that must stay, if the workloads want `expected`.
+    pub fn desired(&self, expected: u64) -> u64 {
+        let number = |amount| match amount {
+            Amount::Pods(count) => count,
+            Amount::Percent(share) => (expected * u64::from(share)).div_ceil(100),
+        };
+        let by_missing = self.max_unavailable.map(|missing| expected.saturating_sub(number(missing)));
+        self.min_available.map(number).or(by_missing).unwrap_or(0)
+    }
+}
+
+/// The start of the reason why a task still runs on a drained node.
+const WAITS: &str = "the disruption budget ";
+
+pub fn explain(budget: &str, desired: u64, healthy: u64) -> String {
+    format!("{WAITS}{budget} needs {desired} healthy pods and has {healthy}")
+}
+
+/// Whether the error of a task is a text of [`explain`].
+pub fn is_waiting(error: &str) -> bool {
+    error.starts_with(WAITS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The examples of "Specifying a Disruption Budget for your Application".
+    #[test]
+    fn shares_are_rounded_up() {
+        let half = Budget { min_available: Some(Amount::Percent(50)), ..Budget::default() };
+        let third = Budget { max_unavailable: Some(Amount::Percent(30)), ..Budget::default() };
+        assert_eq!((half.desired(7), third.desired(1)), (4, 0));
+    }
+}
