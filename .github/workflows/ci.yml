@@ -42,13 +42,15 @@ jobs:
   release:
     if: startsWith(github.ref, 'refs/tags/v')
     needs: [test, advisories]
-    # The package runs on the release of the C library that it was built with, and on later ones.
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/checkout@v4
-      - run: sudo apt-get install -y rpm && deploy/package release
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo apt-get update && sudo apt-get install -y rpm qemu-user
+      - run: deploy/package --arch amd64 release
+      - run: deploy/package --arch arm64 release
       - run: gh release create "$GITHUB_REF_NAME" --draft --notes 'See CHANGELOG.md; read its upgrade steps first.' release/*
         env:
           GH_TOKEN: ${{ github.token }}

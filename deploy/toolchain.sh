@@ -1,0 +1,63 @@
+# The compilers for programs that run on other machines: amd64 or arm64, with glibc 2.28 or later. Needs lib.sh.
+# shellcheck shell=bash disable=SC2154,SC2034 # lib.sh sets `top`, and callers read what find_toolchain sets
+
+# That of RHEL 8 and Debian 10.
+oldest_glibc=2.28
+
+# What `uname -m` prints on an architecture.
+machine_of() {
+  case $1 in
+    amd64) echo x86_64 ;;
+    arm64) echo aarch64 ;;
+    *) fail "skep runs on amd64 and arm64, not on $1" ;;
+  esac
+}
+
+# FOLDER PACKAGE...: installs packages of conda-forge there, once.
+conda_packages() {
+  local place=$1
+  shift
+  [ "$(cat "$place/packages" 2>/dev/null)" != "$*" ] || return 0
+  rm -rf "$place"
+  micromamba create -y -q -p "$place" -c conda-forge "$@" >/dev/null 2>&1 && printf '%s\n' "$*" >"$place/packages"
+}
+
+# Rust's library for `triple`: the installed one, else rustup's, else conda-forge's with its own compiler.
+find_rust_target() {
+  local place=${CARGO_TARGET_DIR:-$top/target}/toolchains/rust version=1.94.0 linker
+  [ ! -d "$(rustc --print target-libdir --target "$triple")" ] || return 0
+  if timeout 120 rustup target add "$triple" >/dev/null 2>&1 && [ -d "$(rustc --print target-libdir --target "$triple")" ]; then
+    return 0
+  fi
+  conda_packages "$place" "rust=$version" "rust-std-$triple=$version" || return 1
+  linker=CARGO_TARGET_$(uname -m)_UNKNOWN_LINUX_GNU_LINKER
+  export PATH=$place/bin:$PATH "${linker^^}=cc"
+}
+
+# The C compiler of an architecture, as `tools`, the prefix of its programs. A distribution's own would not do: its
+# libgcc needs the glibc of that distribution.
+find_c_compiler() {
+  local place=${CARGO_TARGET_DIR:-$top/target}/toolchains/gcc-$1 machine platform
+  machine=$(machine_of "$1")
+  platform=linux-${machine/x86_64/64}
+  conda_packages "$place" "gcc_impl_$platform=14.3.0" "sysroot_$platform=$oldest_glibc" || return 1
+  # This file would make programs look for libraries in the compiler's folder.
+  rm -f "$place"/lib/gcc/*/*/specs
+  tools=$place/bin/$machine-conda-linux-gnu-
+}
+
+# Prepares `cargo --target "$triple"` for an architecture. No folder of this machine gets into the programs.
+find_toolchain() {
+  triple=$(machine_of "$1")-unknown-linux-gnu
+  find_c_compiler "$1" && find_rust_target || return 1
+  local flags=("-Clinker=${tools}gcc") c_flags=() map
+  # Of several that match, the last one counts.
+  for map in "$top=/skep" "${CARGO_HOME:-$HOME/.cargo}=/cargo" "${CARGO_TARGET_DIR:-$top/target}=/target" \
+    "$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')"; do
+    flags+=("--remap-path-prefix=$map")
+    c_flags+=("'-ffile-prefix-map=$map'")
+  done
+  CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}")
+  export CARGO_ENCODED_RUSTFLAGS CC_SHELL_ESCAPED_FLAGS=1 "CFLAGS_${triple//-/_}=${c_flags[*]}" \
+    "CC_${triple//-/_}=${tools}gcc" "AR_${triple//-/_}=${tools}ar"
+}
