@@ -41,8 +41,10 @@ fn link_shim_statically() -> io::Result<()> {
         return Ok(());
     }
     let scripts = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
+    // Before glibc 2.34, libpthread replaces functions of libc, and so must come first.
+    let group = "GROUP(-l:libpthread.a -l:libc.a -l:libgcc_eh.a -l:libgcc.a)";
     for name in ["c", "gcc_s"] {
-        fs::write(scripts.join(format!("lib{name}.so")), "GROUP(-l:libc.a -l:libgcc_eh.a -l:libgcc.a)")?;
+        fs::write(scripts.join(format!("lib{name}.so")), group)?;
     }
     for name in ["dl", "m", "pthread", "rt", "util"] {
         fs::write(scripts.join(format!("lib{name}.so")), format!("INPUT(-l:lib{name}.a)"))?;
