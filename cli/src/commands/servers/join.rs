@@ -127,11 +127,7 @@ impl JoinFlags {
 
     fn obstacles(&self, server: &Server) -> Vec<String> {
         let is_new = server.node().is_none();
-        let is_silent = !server.facts.get("installed").is_empty()
-            && server.facts.get("process") != "0"
-            && server.facts.swarm().is_none();
         let checks = [
-            (is_silent, "its daemon does not answer: see systemctl status skep".to_owned()),
             (
                 is_new && self.advertised(server).is_empty(),
                 "ssh reaches it through a tunnel: name an --interface".to_owned(),

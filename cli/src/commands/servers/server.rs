@@ -10,6 +10,7 @@ use skep_proto::text::printable;
 use tokio::io::AsyncWriteExt;
 
 use super::programs::{NAMES, Sources};
+use super::wait_until;
 use crate::client::ssh::{Destination, Remote};
 use crate::client::{Client, Endpoint, parse};
 
@@ -46,10 +47,36 @@ impl Facts {
     pub fn swarm(&self) -> Option<SwarmInfo> {
         parse::<SystemInfo>(self.get("info").as_bytes()).ok().map(|info| info.swarm)
     }
+
+    /// Whether systemd runs its daemon, which does not answer.
+    pub fn is_silent(&self) -> bool {
+        !["", "inactive", "failed"].contains(&self.get("state")) && self.swarm().is_none()
+    }
+
+    /// Whether the daemon may be on its way back, as an interrupted command leaves it.
+    fn is_restarting(&self) -> bool {
+        self.is_silent()
+            || self.get("state") == "deactivating"
+            || self.swarm().is_some_and(|swarm| swarm.local_node_state == "pending")
+    }
 }
 
 impl Server {
     pub async fn inspect(destination: &Destination) -> anyhow::Result<Self> {
+        let server = Self::look(destination).await?;
+        if !server.facts.is_restarting() {
+            return Ok(server);
+        }
+        server.report("waiting for its daemon");
+        let is_back = wait_until(async || {
+            ensure!(!server.status().await?.is_restarting(), "it is not back");
+            Ok(())
+        });
+        // The caller names a daemon that stays away.
+        if is_back.await.is_ok() { Self::look(destination).await } else { Ok(server) }
+    }
+
+    async fn look(destination: &Destination) -> anyhow::Result<Self> {
         let before = jiff::Timestamp::now().as_second();
         let facts = Facts::read(&run(destination, &["inspect"], &[]).await?);
         let time: i64 = facts.get("time").parse().context("its shell does not run commands")?;
@@ -86,6 +113,7 @@ impl Server {
             (fact("systemd").is_empty(), "it has no systemd: install skep by hand (docs/install.md)".to_owned()),
             (fact("libc").is_empty(), "it has no glibc".to_owned()),
             (!fact("missing").is_empty(), format!("its kernel lacks the modules {}", fact("missing"))),
+            (self.facts.is_silent(), "its daemon does not answer: see journalctl -u skep".to_owned()),
             (is_full, "it has less than 1 GiB free in /var/lib".to_owned()),
             (
                 self.clock_offset.abs() > MAX_CLOCK_OFFSET,
@@ -98,12 +126,19 @@ impl Server {
 
     /// Whether its daemon runs the programs.
     pub fn is_current(&self, sources: &Sources) -> bool {
+        self.has_sums("programs", sources)
+    }
+
+    fn has_sums(&self, fact: &str, sources: &Sources) -> bool {
         let programs = sources.of(self.facts.get("machine"));
-        programs.is_ok_and(|[skep, shim]| self.facts.get("programs") == format!("{} {}", skep.sum, shim.sum))
+        programs.is_ok_and(|[skep, shim]| self.facts.get(fact) == format!("{} {}", skep.sum, shim.sum))
     }
 
     /// Copies the programs there without using them yet. Fails if they do not run there.
     pub async fn send(&self, sources: &Sources) -> anyhow::Result<()> {
+        if self.has_sums("received", sources) {
+            return Ok(());
+        }
         self.report("copying the programs");
         for (name, program) in NAMES.iter().zip(sources.of(self.facts.get("machine"))?) {
             run(&self.destination, &["receive", name, &program.sum], &program.bytes).await?;
@@ -153,4 +188,29 @@ pub async fn run(destination: &Destination, words: &[&str], input: &[u8]) -> any
         if said.contains("sudo") { " (log in as root, or as a user whose sudo needs no password)" } else { "" };
     ensure!(output.status.success(), "{}{advice}", if said.is_empty() { "the connection ended" } else { said.trim() });
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn facts(unit: &str, node: Option<&str>) -> Facts {
+        let info = node.map(|state| {
+            let swarm = SwarmInfo { local_node_state: state.into(), ..SwarmInfo::default() };
+            serde_json::to_string(&SystemInfo { swarm, ..SystemInfo::default() }).unwrap()
+        });
+        Facts::read(&format!("state={unit}\ninfo={}\n", info.unwrap_or_default()))
+    }
+
+    #[test]
+    fn only_a_daemon_on_its_way_back_is_waited_for() {
+        let waited =
+            [("activating", None), ("active", None), ("active", Some("pending")), ("deactivating", Some("active"))];
+        for (unit, node) in waited {
+            assert!(facts(unit, node).is_restarting(), "{unit} {node:?}");
+        }
+        for (unit, node) in [("", None), ("inactive", None), ("active", Some("active")), ("active", Some("locked"))] {
+            assert!(!facts(unit, node).is_restarting(), "{unit} {node:?}");
+        }
+    }
 }

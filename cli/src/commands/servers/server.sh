@@ -36,22 +36,28 @@ inspect() {
   echo "listening=$(cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { printf "%s ", $2 }')"
   echo "firewall=$(firewall)"
   [ -z "$program" ] || echo "installed=$("$program" --version)"
+  echo "programs=$(sum "/proc/$(unit MainPID)/exe") $(sum "$bin/skep-shim")"
+  echo "received=$(sum "$bin/.skep.new") $(sum "$bin/.skep-shim.new")"
   status
 }
 
 status() {
   echo "process=$(unit MainPID)"
-  echo "programs=$(sum "/proc/$(unit MainPID)/exe") $(sum "$bin/skep-shim")"
+  echo "state=$(unit ActiveState)"
   [ -z "$program" ] || printf 'info=%s\n' "$(timeout 30 "$program" info --format json 2>/dev/null | tr -d '\n')"
 }
 
 # NAME SUM: takes a program from standard input, and puts it beside the installed one.
 receive() {
   mkdir -p "$bin"
-  cat >"$bin/.$1.new"
-  [ "$(sum "$bin/.$1.new")" = "$2" ] || { rm "$bin/.$1.new"; echo "$1 has not arrived whole" >&2; exit 1; }
-  chmod 755 "$bin/.$1.new"
-  [ "$1" != skep ] || "$bin/.$1.new" --version || { rm "$bin/.$1.new"; exit 1; }
+  part=$bin/.$1.$$
+  trap 'rm -f "$part"' EXIT
+  trap 'exit 1' HUP PIPE TERM
+  cat >"$part"
+  [ "$(sum "$part")" = "$2" ] || { echo "$1 has not arrived whole" >&2; exit 1; }
+  chmod 755 "$part"
+  [ "$1" != skep ] || "$part" --version
+  mv "$part" "$bin/.$1.new"
 }
 
 # Runs the programs that were received. Standard input has the unit, for a server without one.

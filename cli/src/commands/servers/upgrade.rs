@@ -17,6 +17,9 @@ use crate::output::table::Table;
 /// Longer than managers take to notice a silent node, so that `ready` is about the new daemon.
 const SETTLE: Duration = Duration::from_secs(10);
 
+/// Running and wanted tasks by service.
+type Counts = BTreeMap<String, (u64, u64)>;
+
 /// Upgrade all nodes by SSH, one after the other and the managers last; containers keep running
 ///
 /// Stops at the first node that does not come back well. It can be run again after an interruption.
@@ -32,13 +35,13 @@ pub async fn run(command: UpgradeFlags, client: impl FnOnce() -> anyhow::Result<
     let UpgradeFlags { servers, flags } = command;
     let sources = Sources::read(&flags.programs)?;
     let destinations = if servers.is_empty() { destinations(&client()?).await? } else { servers };
-    let is_outside =
-        |server: &Server| server.node().is_none().then(|| "its daemon does not run, or is in no cluster".to_owned());
-    let servers = inspect(&destinations, &sources, |server| is_outside(server).into_iter().collect()).await?;
+    let servers = inspect(&destinations, &sources, |server| obstacle(server).into_iter().collect()).await?;
     let is_manager = |server: &&Server| server.facts.swarm().is_some_and(|swarm| swarm.control_available);
     let manager = &servers.iter().find(is_manager).context("none of the servers is a manager")?.destination;
-    let nodes = nodes(manager).await?;
-    all_are_well(&nodes).context("nothing was changed")?;
+    let well = async || healthy_nodes(manager).await;
+    // An interrupted run may have restarted a daemon a moment ago.
+    let is_continued = servers.iter().any(|server| server.is_current(&sources));
+    let nodes = if is_continued { wait_until(well).await } else { well().await }.context("nothing was changed")?;
     let mut order = Vec::new();
     for node in &nodes {
         let server = servers.iter().find(|server| server.node().as_ref() == Some(&node.id));
@@ -63,17 +66,38 @@ pub async fn run(command: UpgradeFlags, client: impl FnOnce() -> anyhow::Result<
     }
     let due = || order.iter().map(|(_, server)| *server).filter(|server| !server.is_current(&sources));
     on_all(due(), async |server| server.send(&sources).await).await?;
+    let stopped = |at: &Server| format!("the upgrade has stopped at {}; later nodes are unchanged", at.destination);
+    // An interrupted run may not have seen its last node stay up.
+    let last = order.iter().map(|(_, server)| *server).rfind(|server| server.is_current(&sources));
+    if let Some(server) = last.filter(|_| due().next().is_some()) {
+        await_return(server, manager, &BTreeMap::new()).await.with_context(|| stopped(server))?;
+    }
     for server in due() {
-        let stopped = || format!("the upgrade has stopped at {}; later nodes are unchanged", server.destination);
-        upgrade(server, manager).await.with_context(stopped)?;
+        upgrade(server, manager).await.with_context(|| stopped(server))?;
     }
     println!("\nAll nodes run the new programs.");
     Ok(())
 }
 
+fn obstacle(server: &Server) -> Option<String> {
+    let text = match server.facts.swarm() {
+        Some(swarm) if swarm.local_node_state == "locked" => "it is locked: run skep swarm unlock there",
+        Some(swarm) if swarm.node_id.is_empty() => "it is in no cluster",
+        None if server.facts.get("installed").is_empty() => "it has no service skep: skep node add installs it",
+        None if !server.facts.is_silent() => "its daemon is stopped: systemctl start skep",
+        Some(_) | None => return None,
+    };
+    Some(text.to_owned())
+}
+
 async fn upgrade(server: &Server, manager: &Destination) -> anyhow::Result<()> {
     let before = running_tasks(manager).await?;
     server.activate().await?;
+    await_return(server, manager, &before).await
+}
+
+/// Waits until the server's daemon has stayed up, and the cluster is as well as `before`.
+async fn await_return(server: &Server, manager: &Destination, before: &Counts) -> anyhow::Result<()> {
     let process = server.status().await?.get("process").to_owned();
     tokio::time::sleep(SETTLE).await;
     wait_until(async || {
@@ -81,7 +105,7 @@ async fn upgrade(server: &Server, manager: &Destination) -> anyhow::Result<()> {
         ensure!(status.get("process") == process, "the new daemon has ended: see journalctl -u skep");
         let swarm = status.swarm().context("the new daemon does not answer")?;
         ensure!(swarm.local_node_state == "active", "the node is {} {}", swarm.local_node_state, swarm.error);
-        all_are_well(&nodes(manager).await?)?;
+        healthy_nodes(manager).await?;
         for (service, (running, wanted)) in running_tasks(manager).await? {
             let needed = before.get(&service).map_or(0, |(running, _)| wanted.min(*running));
             ensure!(running >= needed, "{service} has {running} running tasks, and had {needed}");
@@ -93,14 +117,16 @@ async fn upgrade(server: &Server, manager: &Destination) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn all_are_well(nodes: &[Node]) -> anyhow::Result<()> {
-    for node in nodes {
+/// The nodes, if all are ready and all managers vote.
+async fn healthy_nodes(manager: &Destination) -> anyhow::Result<Vec<Node>> {
+    let nodes = nodes(manager).await?;
+    for node in &nodes {
         let name = &node.description.hostname;
         ensure!(node.status.state == "ready", "the node {name} is {}: repair or remove it", node.status.state);
         let votes = node.manager_status.as_ref().is_none_or(|manager| manager.reachability == "reachable");
         ensure!(votes, "the manager {name} is unreachable");
     }
-    Ok(())
+    Ok(nodes)
 }
 
 async fn destinations(client: &Client) -> anyhow::Result<Vec<Destination>> {
@@ -119,8 +145,8 @@ async fn nodes(manager: &Destination) -> anyhow::Result<Vec<Node>> {
     parse(server::run(manager, &words, &[]).await?.as_bytes())
 }
 
-/// Running and wanted tasks of all services but jobs.
-async fn running_tasks(manager: &Destination) -> anyhow::Result<BTreeMap<String, (u64, u64)>> {
+/// The tasks of all services but jobs.
+async fn running_tasks(manager: &Destination) -> anyhow::Result<Counts> {
     let listed = server::run(manager, &["skep", "service", "ls", "--format", "{{.Name}} {{.Replicas}}"], &[]).await?;
     let read = |line: &str| {
         let mut words = line.split([' ', '/']);
