@@ -94,11 +94,7 @@ impl Backend {
         });
         let (all_found, mut warnings) = (join_all(searches).await, Vec::new());
         if lacks_platforms && earlier(0).is_none_or(|earlier| earlier.image != spec.task.containers[0].image) {
-            // `skep apply` names digests alone.
-            let image = &spec.task.containers[0].image;
-            let copies = self.copies(image).await;
-            spec.task.placement.platforms =
-                newest_local(&copies).map(|local| platforms(describe(image, local))).unwrap_or_default();
+            spec.task.placement.platforms = self.platforms_of_digest(&spec.task.containers[0]).await;
         }
         for (at, found) in all_found {
             let image = &mut spec.task.containers[at].image;
@@ -116,6 +112,19 @@ impl Backend {
             }
         }
         warnings
+    }
+
+    /// The platforms of an image that is named by its digest; none if they are unknown.
+    async fn platforms_of_digest(&self, container: &ContainerSpec) -> Vec<Platform> {
+        let image = &container.image;
+        if let Some(local) = newest_local(&self.copies(image).await) {
+            return platforms(describe(image, local));
+        }
+        if is_builtin(image) || container.pod.as_ref().and_then(|pod| pod.pull) == Some(Pull::Never) {
+            return Vec::new();
+        }
+        let found = tokio::time::timeout(REGISTRY, self.engine.distribution(image, container.registry_auth.clone()));
+        found.await.ok().and_then(Result::ok).map(platforms).unwrap_or_default()
     }
 
     async fn service_spec(&self, service: &str) -> Option<ServiceSpec> {
@@ -184,8 +193,16 @@ fn describe(reference: &str, shared: &SharedManifest) -> Distribution {
     }
 }
 
+/// The platforms of the nodes that can run an image. Nodes of arm64 run 32-bit ARM images, which Docker's client lets go
+/// to any node (moby `client/service_create.go`).
 fn platforms(found: Distribution) -> Vec<Platform> {
-    found.platforms.into_iter().map(|(architecture, os, _)| Platform { architecture, os }).collect()
+    let mut all =
+        Vec::from_iter(found.platforms.into_iter().map(|(architecture, os, _)| Platform { architecture, os }));
+    let linux = |architecture: &str| Platform { architecture: architecture.into(), os: "linux".into() };
+    if all.contains(&linux("arm")) && !all.contains(&linux("arm64")) {
+        all.push(linux("arm64"));
+    }
+    all
 }
 
 /// `NAME:TAG@DIGEST`, as Docker's client writes it.
@@ -241,6 +258,17 @@ mod tests {
         assert_eq!(found.platforms, [("arm64".into(), "linux".into(), "v8".into())]);
         assert!(found.digest.starts_with("sha256:") && found.media_type == "m");
         assert_eq!(describe("a@sha256:2", &shared).digest, "sha256:2");
+    }
+
+    #[test]
+    fn an_image_for_32_bit_arm_may_go_to_nodes_of_arm64() {
+        let nodes = |platform: &str| {
+            let found = describe("a:1", &SharedManifest { platform: platform.into(), ..SharedManifest::default() });
+            Vec::from_iter(platforms(found).into_iter().map(|platform| platform.architecture))
+        };
+        assert_eq!(nodes("linux/arm/v7"), ["arm", "arm64"]);
+        assert_eq!(nodes("linux/arm64/v8"), ["arm64"]);
+        assert_eq!(nodes("linux/amd64"), ["amd64"]);
     }
 
     #[test]

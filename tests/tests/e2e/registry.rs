@@ -44,4 +44,10 @@ fn nginx_is_pulled_by_every_node_with_the_client_s_credentials_and_answers_every
     assert_eq!((registry.sent("/nginx/manifests/"), registry.sent("/nginx/blobs/")), (2, 3));
     let pinned = image_of(&lab.docker("m1", "service inspect web").unwrap()).unwrap();
     assert!(pinned.starts_with(&format!("{image}@sha256:")), "{pinned}");
+
+    // A digest, too, keeps tasks off the nodes of other architectures.
+    let create = ["service", "create", "-d", "--name", "exact", "--replicas", "0", "--with-registry-auth", &pinned];
+    lab.skep("m1", &create).unwrap();
+    let exact = lab.docker("m1", "service inspect -f {{.Spec.TaskTemplate.Placement.Platforms}} exact").unwrap();
+    assert!(exact.contains("linux"), "{exact}");
 }

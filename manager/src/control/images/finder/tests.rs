@@ -12,6 +12,8 @@ struct Nodes(Mutex<HashMap<NodeId, Answer>>);
 #[derive(Clone, Copy, PartialEq)]
 enum Answer {
     Has,
+    /// Its own architecture's part of an image for several.
+    HasPart,
     Pulls,
     Lacks,
 }
@@ -26,9 +28,11 @@ impl Nodes {
 impl RemoteImages for Nodes {
     async fn image(&self, node: NodeId, _: &str, _: Option<&str>) -> Result<NodeImage, RemoteError> {
         let answer = self.0.lock().unwrap().get(&node).copied().unwrap_or(Answer::Lacks);
+        let (has, index) = ([Answer::Has, Answer::HasPart].contains(&answer), "sha256:1".to_owned());
+        let index = (answer == Answer::HasPart).then_some(index);
         Ok(NodeImage {
-            manifest: (answer == Answer::Has).then(|| SharedManifest { manifest: "{}".into(), ..Default::default() }),
-            address: (answer == Answer::Has).then(|| SocketAddr::from(([100, 127, 192, 1], 2378))),
+            manifest: has.then(|| SharedManifest { manifest: "{}".into(), index, ..Default::default() }),
+            address: has.then(|| SocketAddr::from(([100, 127, 192, 1], 2378))),
             is_pulling: answer == Answer::Pulls,
         })
     }
@@ -52,6 +56,13 @@ impl Need {
         let mut ids: Vec<NodeId> = state.nodes().values().map(|node| node.id).collect();
         ids.sort_unstable();
         Self { finder: Finder::default(), nodes: Nodes::default(), state, ids }
+    }
+
+    fn of_architectures(names: &[&str]) -> Self {
+        let mut world = World::new();
+        let add = |name: &&str| world.add_node(name, |node| node.description.platform.architecture = (*name).into());
+        let ids = names.iter().map(add).collect();
+        Self { finder: Finder::default(), nodes: Nodes::default(), state: world.view(), ids }
     }
 
     /// The nodes that have the image for one that needs it; `None` if it is to ask the registry.
@@ -92,6 +103,25 @@ async fn no_node_waits_long_for_a_registry_that_does_not_answer_another() {
     need.nodes.set(need.ids[0], Answer::Pulls);
     assert_eq!(tokio::join!(need.find(1), need.find(2)), (None, None));
     assert!(begun.elapsed() < PULL + INTERVAL * 3, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_part_of_an_image_is_offered_to_nodes_of_its_architecture_alone() {
+    let need = Need::of_architectures(&["x86_64", "amd64", "aarch64", "arm64"]);
+    need.nodes.set(need.ids[0], Answer::HasPart);
+    assert_eq!(need.find(1).await, Some(vec![need.ids[0]]));
+    assert_eq!(need.find(2).await, None);
+    need.nodes.set(need.ids[2], Answer::HasPart);
+    assert_eq!(need.find(3).await, Some(vec![need.ids[2]]));
+    assert_eq!(need.find(1).await, Some(vec![need.ids[0]]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_node_waits_for_the_pull_of_another_architecture() {
+    let (need, begun) = (Need::of_architectures(&["x86_64", "aarch64"]), Instant::now());
+    assert_eq!(need.find(0).await, None);
+    need.nodes.set(need.ids[0], Answer::Pulls);
+    assert_eq!((need.find(1).await, begun.elapsed()), (None, Duration::ZERO));
 }
 
 #[test]
