@@ -37,7 +37,8 @@ fi
 
 %preun
 [ "$1" -eq 0 ] || exit 0
-[ ! -d /run/systemd/system ] || systemctl disable --quiet --now skep || true
+systemctl disable --quiet skep || true
+[ ! -d /run/systemd/system ] || systemctl stop skep || true
 skep daemon --remove || true
 
 %postun
