@@ -75,7 +75,7 @@ activate() {
     systemctl daemon-reload
   fi
   systemctl enable --quiet skep
-  timeout 300 systemctl restart skep || { journalctl -q --no-pager -o cat -n 10 -u skep >&2; exit 1; }
+  timeout 300 systemctl restart skep || { journalctl -q --no-pager -o cat -n 10 _SYSTEMD_UNIT=skep.service >&2; exit 1; }
 }
 
 # PORT/PROTOCOL...
