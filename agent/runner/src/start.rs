@@ -21,7 +21,7 @@ pub struct Start {
     pub gateways: Vec<IpAddr>,
     /// Files that exist in memory only, while the container runs: secrets and configs.
     pub files: Vec<ContainerFile>,
-    /// The container has run before, and its owner restarts it: that counts as a restart.
+    /// The container has run before, and its owner restarts it: see [`StartOptions::again`].
     pub again: bool,
     /// A running container whose System V and POSIX objects this one shares.
     pub ipc_of: Option<ContainerId>,

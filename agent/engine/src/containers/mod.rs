@@ -117,7 +117,7 @@ pub struct StartOptions {
     /// Secrets and configs, kept in memory only while the container runs. A restart by the policy does not have them,
     /// so they are only for containers that their owner restarts.
     pub files: Vec<ContainerFile>,
-    /// Whether the start increases the restart count.
+    /// A restart as in a pod of Kubernetes: it increases the restart count, and empties the writable layer.
     pub again: bool,
     /// A running container whose IPC namespace is shared; `None` for a new one.
     pub ipc_of: Option<ContainerId>,

@@ -80,6 +80,14 @@ impl Paths {
         }
         Ok(())
     }
+    /// Empties the writable layer. Its directory stays, because it may have a quota.
+    pub fn clear_upper(&self) -> io::Result<()> {
+        for entry in fs::read_dir(self.upper())? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() { remove_tree(&entry.path()) } else { fs::remove_file(entry.path()) }?;
+        }
+        self.make()
+    }
     /// How the last run ended; `None` if its shim died before writing it.
     pub fn exit_record(&self) -> Option<ExitRecord> {
         ExitRecord::decode(fs::read(self.run().join(EXIT)).ok()?.as_slice()).ok()
@@ -104,11 +112,12 @@ pub fn begin(
         _ => fs::create_dir_all(&run).map_err(failed("creating the run directory"))?,
     }
     let (rootfs, upper, work) = (paths.rootfs(), paths.upper(), paths.work());
+    let is_new = record.state.started_at.is_none() || fs::read_dir(&upper).is_ok_and(|mut all| all.next().is_none());
     Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &rootfs }
         .mount(config.overlay)
         .map_err(failed("mounting the root file system"))?;
     let root = rootfs::hold(&rootfs).map_err(failed("opening the root file system"))?;
-    if record.state.started_at.is_none() {
+    if is_new {
         rootfs::add_marks(&rootfs).map_err(failed("preparing the root file system"))?;
     }
     let process = &record.process;

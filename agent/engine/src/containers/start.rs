@@ -108,7 +108,11 @@ impl Containers {
     ) -> Result<(), ContainerError> {
         let inner = self.inner.clone();
         let (record, paths, etc) = (entry.record(), entry.paths.clone(), run_state.options.etc.clone());
+        let again = run_state.options.again;
         let root = blocking(move || {
+            if again {
+                paths.clear_upper().map_err(|e| ContainerError::internal("emptying the container's layer", e))?;
+            }
             if let Some(etc) = etc {
                 write_etc(&paths, &etc).map_err(|e| ContainerError::internal("writing the container's files", e))?;
             }

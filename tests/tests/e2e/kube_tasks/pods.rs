@@ -116,8 +116,10 @@ fn pods_restart_in_place_and_show_their_state() {
     cluster.shows("get pod cache", "0/1 Running 0");
     cluster.prints("cache", "touch /cache/ok", "");
     cluster.shows("get pod cache", "1/1 Running 0");
+    cluster.prints("cache", "mkdir -p /locks && touch /locks/a /pid && rm -f /.dockerenv", "");
     cluster.sh("cache", "touch /cache/end").ok();
     cluster.shows("get pod cache", "1/1 Running 1");
+    cluster.prints("cache", "ls -d /.dockerenv /locks /pid 2>/dev/null || true", "/.dockerenv");
     cluster.shows("describe pod cache", "Last State: Terminated Reason: Error Exit Code: 1");
     cluster.shows("get events", "Warning BackOff pod/cache");
     cluster.prints("cache", "rm /cache/ok; cat /cache/log", "init");
