@@ -64,6 +64,18 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     ],
 };
 
+fn name(node: &Node, uses: &mut Uses, problems: &mut Problems) -> String {
+    let name = text(node, "name", problems);
+    if !super::meta::is_name(&name) || name.contains('.') || name.len() > 63 {
+        let text = format!("{name:?} is not a valid name of a container: use lower-case letters, digits and -");
+        problems.add(node.location, text);
+    }
+    if !uses.names.insert(name.clone()) {
+        problems.add(node.location, format!("two containers of the pod have the name {name:?}"));
+    }
+    name
+}
+
 pub fn read(
     node: &Node,
     shared: Shared<'_>,
@@ -95,22 +107,7 @@ pub fn read(
     for field in fields {
         let value = &field.value;
         match field.key.as_str() {
-            "name" => {
-                container.name = text(value, "name", problems);
-                if !super::meta::is_name(&container.name) || container.name.contains('.') || container.name.len() > 63 {
-                    problems.add(
-                        value.location,
-                        format!(
-                            "{:?} is not a valid name of a container: use lower-case letters, digits and -",
-                            container.name
-                        ),
-                    );
-                }
-                if !uses.names.insert(container.name.clone()) {
-                    problems
-                        .add(value.location, format!("two containers of the pod have the name {:?}", container.name));
-                }
-            }
+            "name" => container.name = name(value, uses, problems),
             "image" => {
                 container.image = text(value, "image", problems);
                 if let Some(message) = crate::check::image(&container.image) {

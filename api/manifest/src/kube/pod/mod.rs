@@ -145,6 +145,14 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     ],
 };
 
+/// The size of what each container gets a copy of.
+fn copied_bytes(template: &Template, spec: &Node) -> usize {
+    let keys = ["hostname", "hostAliases", "dnsConfig", "securityContext", "affinity", "tolerations"];
+    let fields = keys.iter().filter_map(|key| spec.get(key)).map(|node| node.bytes());
+    let pairs = template.meta.labels.iter().chain(&template.meta.annotations);
+    fields.chain(pairs.map(|(key, value)| key.len() + value.len())).sum()
+}
+
 pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problems: &mut Problems) -> Pod {
     let mut pod = Pod::default();
     let Some(spec) = &template.spec else {
@@ -214,12 +222,7 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
     {
         problems.add(*location, format!("dnsPolicy is ClusterFirst, Default or None, not {policy:?}"));
     }
-    // Each container gets a copy of these.
-    let copied = ["hostname", "hostAliases", "dnsConfig", "securityContext", "affinity", "tolerations"]
-        .iter()
-        .filter_map(|key| spec.get(key));
-    let pairs = template.meta.labels.iter().chain(&template.meta.annotations);
-    let copied: usize = copied.map(|node| node.bytes()).chain(pairs.map(|(key, value)| key.len() + value.len())).sum();
+    let copied = copied_bytes(template, spec);
     for (role, list) in lists {
         for item in items(list, "containers", problems) {
             if !context.spend(copied + size_of::<ContainerSpec>(), item.location, problems) {
