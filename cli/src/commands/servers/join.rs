@@ -129,6 +129,10 @@ impl JoinFlags {
         let is_new = server.node().is_none();
         let checks = [
             (
+                is_new && server.facts.get("apparmor") == "incomplete",
+                "its kernel has AppArmor, and containers need apparmor_parser: install the package apparmor".to_owned(),
+            ),
+            (
                 is_new && self.advertised(server).is_empty(),
                 "ssh reaches it through a tunnel: name an --interface".to_owned(),
             ),

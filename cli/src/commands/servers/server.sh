@@ -33,6 +33,7 @@ inspect() {
   echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"
   echo "free=$(df -Pk /var/lib/skep /var/lib 2>/dev/null | awk 'NR == 2 { print $4 }')"
   echo "missing=$(for name in overlay veth bridge vxlan nf_tables; do has_module $name || printf '%s ' $name; done)"
+  if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then echo apparmor=incomplete; fi
   echo "listening=$(cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { printf "%s ", $2 }')"
   echo "firewall=$(firewall)"
   [ -z "$program" ] || echo "installed=$("$program" --version)"
