@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use skep_tests::docker_program;
 
-pub use cluster::Cluster;
+pub use cluster::{Cluster, LIMIT};
 pub use fleet::Fleet;
 use stopwatch::Stopwatch;
 
@@ -170,7 +170,7 @@ fn fail_over(report: &mut Report, cluster: &mut Cluster, fleet: &Fleet, leader: 
     cluster.create(&next, "after", 1, None)?;
     cluster.wait_for_service(&next, "after", 1)?;
     report.time("leader killed: a new task runs", &watch);
-    fleet.wait_for_sessions(format!("{}:2377", cluster.lab.address(&next)).parse()?, cluster::LIMIT)?;
+    fleet.wait_for_sessions(format!("{}:2377", cluster.lab.address(&next)).parse()?, LIMIT)?;
     report.time("leader killed: it has a session with every node", &watch);
     // A new leader gives nodes 11 s to return: then it marks those down that did not.
     std::thread::sleep(Duration::from_secs(15).saturating_sub(watch.began().elapsed()));
