@@ -3,8 +3,8 @@
 
 # All that deploy/test runs.
 find_clients() {
-  need_packages busybox-static util-linux docker-registry python3 skopeo curl ||
-    fail 'busybox-static, docker-registry, skopeo, curl and python3 are needed by the tests'
+  need_packages busybox-static util-linux docker-registry python3 skopeo curl xfsprogs e2fsprogs ||
+    fail 'busybox-static, docker-registry, skopeo, curl, python3, xfsprogs and e2fsprogs are needed by the tests'
   find_docker_cli
   find_nginx
   find_pypi_clients
