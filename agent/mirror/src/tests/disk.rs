@@ -7,6 +7,7 @@ use super::*;
 pub struct Disk {
     pub path: PathBuf,
     image: PathBuf,
+    options: &'static str,
     _scratch: TempDir,
 }
 
@@ -18,7 +19,8 @@ impl Disk {
         fs::create_dir(&path).unwrap();
         File::create(&image).unwrap().set_len(512 << 20).unwrap();
         run(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image));
-        let disk = Self { path, image, _scratch: scratch };
+        let options = if kind == "xfs" { "loop,nouuid" } else { "loop" };
+        let disk = Self { path, image, options, _scratch: scratch };
         disk.mount();
         disk
     }
@@ -33,11 +35,15 @@ impl Disk {
         let command = if keeps_log { "shutdown -f" } else { "shutdown" };
         run(Command::new("xfs_io").args(["-x", "-c", command]).arg(&self.path));
         rustix::mount::unmount(&self.path, UnmountFlags::DETACH).unwrap();
+        // A mount namespace that was made meanwhile keeps the stopped file system, and the same file would get it again.
+        let copy = self.image.with_extension("copy");
+        run(Command::new("cp").arg("--sparse=always").args([&self.image, &copy]));
+        fs::rename(&copy, &self.image).unwrap();
         self.mount();
     }
 
     fn mount(&self) {
-        run(Command::new("mount").args(["-o", "loop"]).args([&self.image, &self.path]));
+        run(Command::new("mount").args(["-o", self.options]).args([&self.image, &self.path]));
     }
 }
 
