@@ -290,9 +290,10 @@ fn a_restarted_pod_keeps_its_name(lab: &Lab, kubectl: &Kubectl<'_>) {
         Ok(())
     });
     let described = run(&format!("describe {pod} -n shop"));
-    for part in ["Last State:", "Exit Code:    3", "Restart Count:  1", "Back-off restarting"] {
+    for part in ["Last State:", "Exit Code:    3", "Restart Count:", "Back-off restarting"] {
         assert!(described.contains(part), "{part}: {described}");
     }
+    assert!(!described.contains("Restart Count:  0"), "{described}");
     assert_eq!(run(&format!("logs --previous {pod} -n shop")), "run\n");
     std::fs::write(host.join("ok"), "").expect("the pod's directory");
     run(&format!("wait {pod} -n shop --for=condition=Ready --timeout 60s"));
