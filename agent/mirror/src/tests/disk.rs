@@ -35,7 +35,7 @@ impl Disk {
         let command = if keeps_log { "shutdown -f" } else { "shutdown" };
         run(Command::new("xfs_io").args(["-x", "-c", command]).arg(&self.path));
         rustix::mount::unmount(&self.path, UnmountFlags::DETACH).unwrap();
-        // A mount namespace that was made meanwhile keeps the stopped file system, and the same file would get it again.
+        // Another mount namespace may still hold the shut-down superblock. A copy gets a new loop device.
         let copy = self.image.with_extension("copy");
         run(Command::new("cp").arg("--sparse=always").args([&self.image, &copy]));
         fs::rename(&copy, &self.image).unwrap();
