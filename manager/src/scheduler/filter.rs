@@ -102,8 +102,9 @@ pub fn suits(node: &Node, spec: &TaskSpec) -> bool {
 pub(super) fn runs_platform(node: &Node, placement: &Placement) -> bool {
     let own = &node.description.platform;
     let same = |wanted: &str, own: &str| wanted.is_empty() || is_same_architecture(wanted, own);
-    placement.platforms.is_empty()
-        || placement.platforms.iter().any(|p| same(&p.architecture, &own.architecture) && same(&p.os, &own.os))
+    // Nodes of arm64 run 32-bit ARM images.
+    let runs = |wanted: &str| same(wanted, &own.architecture) || (wanted == "arm" && same("arm64", &own.architecture));
+    placement.platforms.is_empty() || placement.platforms.iter().any(|p| runs(&p.architecture) && same(&p.os, &own.os))
 }
 
 /// What the operator of a node must allow for a task.

@@ -5,7 +5,7 @@ use skep_proto::labels::ALLOW_LABEL;
 use skep_proto::model::container::{ContainerSpec, Driver, Privileges};
 use skep_proto::model::isolation::DeviceMapping;
 use skep_proto::model::service::{EndpointSpec, PortConfig, Protocol, PublishMode};
-use skep_proto::model::task::Reservations;
+use skep_proto::model::task::{Platform, Reservations};
 use skep_proto::model::{Availability, ServiceMode, ServiceSpec, TaskState};
 
 use super::{Cache, plan};
@@ -34,6 +34,18 @@ fn a_pending_task_explains_how_many_nodes_each_filter_refused() {
     world.update_node(node, |n| drop(n.spec.annotations.labels.insert("disk".into(), "ssd".into())));
     world.settle();
     assert_eq!((error_of(&world, id), world.running(id).len()), (String::new(), 1));
+}
+
+#[test]
+fn an_image_for_32_bit_arm_runs_on_arm64_only() {
+    let mut world = World::new();
+    world.add_node("pc", |n| n.description.platform.architecture = "x86_64".into());
+    let arm = Platform { architecture: "arm".into(), ..Platform::default() };
+    let id = place(&mut world, 1, |s| s.task.placement.platforms = vec![arm]);
+    assert_eq!(error_of(&world, id), "no suitable node (unsupported platform on 1 node)");
+    world.add_node("pi", |n| n.description.platform.architecture = "aarch64".into());
+    world.settle();
+    assert_eq!(world.running(id).len(), 1);
 }
 
 #[test]
