@@ -240,16 +240,17 @@ impl Shared {
     /// Connects to the process, and starts it if it is not running. Returns the connection and the process id.
     async fn ensure(&self) -> Result<(UnixStream, u32), NetdError> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let mut started: Option<Instant> = None;
+        let (mut next_start, mut pause) = (Instant::now(), MIN_RESTART_INTERVAL);
         loop {
             let error = match timeout(ATTEMPT_TIMEOUT, self.watch()).await.map_err(io::Error::from).flatten() {
                 Ok(connected) => return Ok(connected),
                 Err(error) => error,
             };
             let missing = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
-            if missing && started.is_none_or(|at| at.elapsed() >= MIN_RESTART_INTERVAL) {
+            if missing && Instant::now() >= next_start {
                 self.spawn().await?;
-                started = Some(Instant::now());
+                // On a slow machine the last one may still be starting, and each further one slows it down.
+                (next_start, pause) = (Instant::now() + pause, pause * 4);
             }
             if Instant::now() > deadline {
                 return Err(self.no_answer(error));
