@@ -101,9 +101,13 @@ pub fn plan(state: &State) -> Plan {
 }
 
 fn networks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
+    let waiting = Vec::from_iter(state.networks().values().filter(|n| n.vni.is_none() && !n.pending_delete));
+    if waiting.is_empty() {
+        return;
+    }
     let mut vnis: BTreeSet<u32> = state.networks().values().filter_map(|n| n.vni).collect();
     let mut taken: Vec<IpNet> = state.networks().values().flat_map(|n| &n.subnets).map(|s| s.subnet).collect();
-    for network in state.networks().values().filter(|n| n.vni.is_none() && !n.pending_delete) {
+    for network in waiting {
         let Some(vni) = (FIRST_VNI..=LAST_VNI).find(|vni| !vnis.contains(vni)) else { return };
         let Some(subnets) = subnets_for(state, network, &taken) else { continue };
         vnis.insert(vni);

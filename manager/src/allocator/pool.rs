@@ -34,11 +34,15 @@ fn bits(family: Family) -> u8 {
 pub(super) fn next_free(pools: &[IpNet], family: Family, size: u8, taken: &[IpNet]) -> Option<IpNet> {
     let width = u32::from(bits(family).checked_sub(size)?);
     let step = 1u128.checked_shl(width)?;
+    let mut taken = Vec::from_iter(taken.iter().copied().filter(|net| Family::of(net.addr()) == family));
+    taken.sort_by_key(IpNet::network);
     for pool in pools.iter().filter(|pool| Family::of(pool.addr()) == family) {
         let (mut at, end) = (number(pool.network()), number(pool.broadcast()));
+        let mut ahead = taken.iter().copied().peekable();
         while at.checked_add(step - 1).is_some_and(|last| last <= end) {
             let net = IpNet::new(address(family, at)?, size).ok()?;
-            let Some(other) = taken.iter().find(|taken| overlap(**taken, net)) else { return Some(net) };
+            while ahead.next_if(|other| number(other.broadcast()) < at).is_some() {}
+            let Some(other) = ahead.peek().filter(|other| overlap(**other, net)) else { return Some(net) };
             // Continue after the overlapping subnet, at a multiple of the size.
             let behind = number(other.broadcast()).checked_add(1).zip(at.checked_add(step));
             match behind.and_then(|(behind, next)| behind.max(next).checked_next_multiple_of(step)) {
