@@ -29,7 +29,7 @@ use crate::ca::CaService;
 use crate::ca::store_adapter::{StoreCa, StoreRoles, refuse_removed};
 use crate::control::{AttachmentService, Control, ImageService, Parts, VolumeService};
 use crate::dispatcher::grpc::{RelayService, SessionService, StreamService};
-use crate::dispatcher::{self, Dispatcher, Leadership, Relay, StoreAdapter, Streams};
+use crate::dispatcher::{self, Dispatcher, Leadership, Links, Relay, StoreAdapter, Streams};
 use crate::lock::Lock;
 use crate::membership::{Membership, MembershipService};
 use crate::raft;
@@ -83,6 +83,7 @@ pub struct ManagerDeps {
     /// The files of [`Config::dir`].
     pub disk: Arc<dyn Disk>,
     pub raft: RaftConfig,
+    pub timing: dispatcher::Timing,
 }
 
 /// File with the events of the cluster's objects, beside the log.
@@ -170,8 +171,8 @@ impl Manager {
     }
 
     async fn assemble(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
-        let ManagerDeps { listener, connector, clock, remote, stacks, repositories, acme, disk, raft: settings } = deps;
-        let workers = settings.workers;
+        let ManagerDeps { listener, connector, clock, remote, stacks, repositories, acme, disk, raft, timing } = deps;
+        let workers = raft.workers;
         let runtime = raft_runtime(workers)?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
         let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
@@ -181,7 +182,7 @@ impl Manager {
         let (replica, store) = Replica::new();
         let links = Arc::new(RaftLinks(connector.clone()));
         let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
-        let raft = Raft::start(settings, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
+        let raft = Raft::start(raft, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
 
         let now = Arc::clone(&clock);
         let proposer =
@@ -193,9 +194,11 @@ impl Manager {
         let (leadership_tx, leadership) = watch::channel(Leadership::Following { leader: None });
         parts.spawn(dispatcher::leadership::follow(raft.tenure(), raft.leader(), leadership_tx, stop.clone()));
         let cluster_store = Arc::new(StoreAdapter::new(Arc::clone(&store), Arc::clone(&proposer)));
+        let others = Arc::new(Links::new(connector.clone()));
         let dispatcher =
-            Arc::new(Dispatcher::new(cluster_store, leadership, dispatcher::Timing::default(), Arc::clone(&now)));
-        let relay = Arc::new(Relay::new(Arc::clone(&dispatcher), connector.clone()));
+            Dispatcher::new(cluster_store, leadership, Arc::clone(&others) as Arc<_>, timing, Arc::clone(&now));
+        let dispatcher = Arc::new(dispatcher);
+        let relay = Arc::new(Relay::new(Arc::clone(&dispatcher), others));
         let (_, own_address) = watch::channel(config.advertise);
         let streams = Streams::new(own_address, Arc::clone(&relay) as Arc<_>);
         let membership =

@@ -14,6 +14,7 @@ use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
+use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{ContainerSpec, NodeId, NodeState, ServiceSpec};
 use skep_proto::reference::{self, is_builtin};
 
@@ -131,7 +132,7 @@ impl Backend {
         Some(self.control().ok()?.service(service).await.ok()?.service.spec.clone())
     }
 
-    /// The images that nodes have under this name: on managers, those of all nodes.
+    /// The images that nodes have under this name. A manager asks all nodes, or in a large cluster all managers.
     async fn copies(&self, reference: &str) -> Vec<Copy> {
         let own = self.engine.image_manifest(reference, None).await;
         let mut copies: Vec<Copy> = own.into_iter().map(|shared| Copy { shared, is_here: true }).collect();
@@ -146,7 +147,9 @@ impl Backend {
     }
 
     async fn other_nodes(&self) -> Result<Vec<NodeId>, ControlError> {
-        let nodes = self.control()?.nodes().await?.into_iter().map(|status| status.node);
+        let nodes = self.control()?.nodes().await?;
+        let is_small = nodes.len() <= FULL_MESH;
+        let nodes = nodes.into_iter().filter(|status| is_small || status.manager.is_some()).map(|status| status.node);
         let others = nodes.filter(|node| node.state == NodeState::Ready && self.node() != Some(node.id));
         Ok(others.map(|node| node.id).collect())
     }

@@ -20,6 +20,7 @@ use skep_backend::protection::Repositories;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, LiveIdentity};
 use skep_io::thread::Workers;
+use skep_manager::dispatcher::Timing;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
 use skep_manager::rpc::Listener;
@@ -44,6 +45,10 @@ pub trait Host: Send + Sync + 'static {
 
     /// Opens or creates a manager's folder. The host may adapt `settings` to its disk.
     fn open_raft(&self, dir: &Path, settings: &mut RaftConfig) -> io::Result<Arc<dyn Disk>>;
+
+    fn dispatcher_timing(&self) -> Timing {
+        Timing::default()
+    }
 
     fn image_pins(&self) -> Arc<dyn PinImages>;
 

@@ -173,6 +173,7 @@ impl ManagerRole {
         let deps = ManagerDeps {
             disk: disk.with_context(|| format!("cannot use {}", settings.dir.display()))?,
             raft,
+            timing: self.host.dispatcher_timing(),
             listener: Box::new(self.dialer.listen(listener)),
             connector: self.connector.clone(),
             clock: self.host.clock(),

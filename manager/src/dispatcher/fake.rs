@@ -43,6 +43,9 @@ impl ClusterView for FakeView {
     fn cluster(&self) -> Option<Arc<Cluster>> {
         self.cluster.clone()
     }
+    fn cluster_version(&self) -> u32 {
+        crate::store::CLUSTER_VERSION
+    }
     fn node(&self, id: NodeId) -> Option<Arc<Node>> {
         self.nodes.get(&id).cloned()
     }

@@ -116,14 +116,29 @@ impl RelayRpc for RelayService {
         let node = NodeId(id_of(&request.node).ok_or_else(|| Status::invalid_argument("node: not an id"))?);
         let open = request.open.ok_or_else(|| Status::invalid_argument("open: missing"))?;
         let open = OpenStream::try_from(open).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if !self.0.is_leading() {
-            return Err(Status::failed_precondition("this manager does not lead"));
-        }
+        self.0.serving().ok_or_else(not_serving)?;
         self.0.request_stream(node, open).map_err(|error| match error {
             NoSession::NotConnected(_) => Status::not_found(error.to_string()),
             NoSession::Busy(_) => Status::resource_exhausted(error.to_string()),
         })?;
         Ok(Response::new(relay_wire::OpenStreamResponse {}))
+    }
+
+    async fn report(
+        &self,
+        request: Request<relay_wire::ReportRequest>,
+    ) -> Result<Response<relay_wire::ReportResponse>, Status> {
+        let ((_, Identity { node, .. }), asked) = (caller(&request)?, request.into_inner());
+        let report = self.0.report(node, asked.last, asked.leads).await.ok_or_else(not_serving)?;
+        Ok(Response::new((&report).into()))
+    }
+
+    async fn delivered(
+        &self,
+        request: Request<relay_wire::DeliveredRequest>,
+    ) -> Result<Response<relay_wire::DeliveredResponse>, Status> {
+        self.0.delivered_here(request.into_inner().index).await;
+        Ok(Response::new(relay_wire::DeliveredResponse {}))
     }
 
     async fn traffic(
@@ -142,9 +157,7 @@ impl RelayRpc for RelayService {
         &self,
         request: Request<relay_wire::VitalsRequest>,
     ) -> Result<Response<relay_wire::VitalsResponse>, Status> {
-        if !self.0.is_leading() {
-            return Err(Status::failed_precondition("this manager does not lead"));
-        }
+        self.0.serving().ok_or_else(not_serving)?;
         let tasks = request.into_inner().tasks;
         if tasks.len() > MAX_TASKS {
             return Err(Status::invalid_argument(format!("at most {MAX_TASKS} tasks may be asked for")));
@@ -155,6 +168,10 @@ impl RelayRpc for RelayService {
         });
         Ok(Response::new(relay_wire::VitalsResponse { vitals: known.collect() }))
     }
+}
+
+fn not_serving() -> Status {
+    Status::failed_precondition("this manager serves no sessions")
 }
 
 /// The caller, which the server has authenticated.

@@ -20,6 +20,10 @@ pub enum Leadership {
 }
 
 impl Leadership {
+    pub fn is_leading(self) -> bool {
+        matches!(self, Self::Leading { .. })
+    }
+
     /// Address of the leader, if it is another manager.
     pub fn leader_address(self) -> Option<SocketAddr> {
         match self {

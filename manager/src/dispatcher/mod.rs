@@ -1,9 +1,11 @@
 //! Sends each node its assignments, and receives what the node reports.
 //!
-//! It works while this manager leads; a manager that does not lead redirects agents to the leader. Sessions exchange
-//! the messages of [`skep_proto::model::session`] over a [`Transport`]; [`grpc`] is one. Pure modules decide what a
-//! node is sent (`directory`, `session::{assignments, derive, files}`, [`status`], `nodes`); `leader_state`, `router`
-//! and `session` run them.
+//! In a small cluster the leader serves all sessions, and other managers redirect agents to it. In a large one every
+//! manager serves a part (`sharing`).
+//!
+//! Sessions exchange the messages of [`skep_proto::model::session`] over a [`Transport`]; [`grpc`] is one. Pure modules
+//! decide what a node is sent (`directory`, `session::{assignments, derive, files}`, [`status`], `nodes`); `serving`,
+//! `router` and `session` run them.
 //!
 //! ```text
 //! store --changes--> directory --marks--> dirty keys of a node --wake--> session --differences--------> agent
@@ -20,11 +22,12 @@ mod directory;
 #[cfg(test)]
 pub(crate) mod fake;
 pub mod grpc;
-mod leader_state;
 pub mod leadership;
 mod nodes;
 mod router;
+mod serving;
 mod session;
+mod sharing;
 pub mod status;
 pub mod store_adapter;
 pub mod store_api;
@@ -32,33 +35,38 @@ pub mod streams;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod watchdog;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::autoscale::Reports;
+use futures_util::future::join_all;
 use skep_identity::Identity;
 use skep_proto::chain;
 use skep_proto::convert::into_messages;
 use skep_proto::model::session::{ManagerMessage, OpenStream, TaskVitals};
 use skep_proto::model::traffic::RouteTraffic;
+use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{NodeId, ServiceId, TaskId, Timestamp};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use leader_state::NoSession;
 pub use leadership::Leadership;
+pub use serving::NoSession;
 pub(crate) use session::derive::is_in_mesh;
 pub use session::transport::{Inbound, Outbound, Transport, TransportError};
+pub use sharing::facts::Report;
+pub use sharing::links::{Links, Managers};
 pub use store_adapter::StoreAdapter;
 pub use store_api::{ClusterStore, ClusterView};
 pub use streams::{Relay, StreamError, Streams};
 
-use leader_state::LeaderState;
+use serving::{Serving, lock};
 use session::{AgentSession, log_end};
 
 use crate::reconcile;
@@ -70,7 +78,7 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// Heartbeats that a node may miss before it counts as down.
     pub missed: u32,
-    /// Added to the first deadline of every node when this manager becomes leader.
+    /// Added to the deadline of nodes that must connect again. Also how long a follower serves sessions without a leader.
     pub grace: Duration,
     /// How long an agent may take to send its first message.
     pub hello: Duration,
@@ -84,6 +92,8 @@ pub struct Timing {
     pub retry: Duration,
     /// How long a change of WireGuard key waits for a node that is down.
     pub down_counts: Duration,
+    /// Up to so many nodes the leader serves all sessions.
+    pub unshared_nodes: usize,
 }
 
 impl Default for Timing {
@@ -98,6 +108,7 @@ impl Default for Timing {
             drain: Duration::from_secs(3),
             retry: Duration::from_millis(500),
             down_counts: nodes::keys::DOWN_COUNTS,
+            unshared_nodes: FULL_MESH,
         }
     }
 }
@@ -114,11 +125,21 @@ pub struct Dispatcher {
     store: Arc<dyn ClusterStore>,
     leadership: watch::Receiver<Leadership>,
     timing: Timing,
-    leader_state: watch::Sender<Option<Arc<LeaderState>>>,
+    managers: Arc<dyn Managers>,
+    serving: watch::Sender<Option<Arc<Serving>>>,
+    /// When the leader last asked for a report, or this manager led.
+    last_led: watch::Sender<Instant>,
     next_session: AtomicU64,
     clock: SteadyClock,
     sessions: TaskTracker,
     reports: Arc<Reports>,
+}
+
+/// Which manager has a session.
+#[derive(Debug, Clone, Copy)]
+enum Whose {
+    Own,
+    Other(SocketAddr),
 }
 
 /// The time of day, computed from the time at start: it needs no system call and never goes back.
@@ -137,71 +158,98 @@ impl SteadyClock {
 }
 
 impl Dispatcher {
-    /// Serves sessions while `leadership` says that this manager leads. Session numbers start at the milliseconds of
-    /// the clock `wall`, so that they differ from those before a restart.
+    /// Session numbers start at the milliseconds of the clock `wall`, so that they differ from those before a restart.
     pub fn new(
         store: Arc<dyn ClusterStore>,
         leadership: watch::Receiver<Leadership>,
+        managers: Arc<dyn Managers>,
         timing: Timing,
         wall: reconcile::Clock,
     ) -> Self {
         let now = wall();
         let next_session = AtomicU64::new(now.0);
         let clock = SteadyClock { wall, began: now, at: Instant::now() };
-        let (leader_state, sessions) = (watch::Sender::new(None), TaskTracker::new());
-        Self { store, leadership, timing, leader_state, next_session, clock, sessions, reports: Arc::default() }
+        Self {
+            store,
+            leadership,
+            timing,
+            managers,
+            serving: watch::Sender::new(None),
+            last_led: watch::Sender::new(clock.at),
+            next_session,
+            clock,
+            sessions: TaskTracker::new(),
+            reports: Arc::default(),
+        }
     }
 
-    /// Follows the leadership until `stop`. Sessions end with it, after they have sent their agent the new leader's
-    /// address.
+    /// Serves sessions while this manager leads, or the leader asks it for reports, until `stop`. When sessions end,
+    /// their agents are sent the leader's address.
     pub async fn run(&self, stop: CancellationToken) {
-        self.follow_leadership(stop).await;
+        while stop.run_until_cancelled(self.wait_until_needed()).await == Some(true) {
+            let (view, changes) = self.store.watch();
+            let serving = Arc::new(Serving::new(self, view));
+            self.serving.send_replace(Some(Arc::clone(&serving)));
+            tracing::info!("serving sessions");
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = self.while_needed(&serving) => {}
+                () = serving.run(changes) => {}
+            }
+            self.serving.send_replace(None);
+            serving.over.cancel();
+        }
         self.sessions.close();
-        if tokio::time::timeout(self.timing.send, self.sessions.wait()).await.is_err() {
+        if timeout(self.timing.send, self.sessions.wait()).await.is_err() {
             tracing::debug!(open = self.sessions.len(), "sessions did not end in time");
         }
     }
 
-    async fn follow_leadership(&self, stop: CancellationToken) {
+    /// Returns false if Raft has ended.
+    async fn wait_until_needed(&self) -> bool {
+        let (mut leadership, mut led) = (self.leadership.clone(), self.last_led.subscribe());
+        tokio::select! {
+            biased;
+            leads = leadership.wait_for(|now| now.is_leading()) => leads.is_ok() && self.leadership.has_changed().is_ok(),
+            _ = led.changed() => true,
+        }
+    }
+
+    async fn while_needed(&self, serving: &Serving) {
         let mut leadership = self.leadership.clone();
-        loop {
+        while leadership.has_changed().is_ok() {
             let now = *leadership.borrow_and_update();
-            let changed = async {
-                // A change of the leader that this manager follows makes no difference here; a new term of its own
-                // does.
-                let same = |next: &Leadership| match now {
-                    Leadership::Leading { .. } => *next == now,
-                    Leadership::Following { .. } => matches!(next, Leadership::Following { .. }),
-                };
-                leadership.wait_for(|next| !same(next)).await.is_ok()
-            };
-            let continues = match now {
-                Leadership::Leading { term } => {
-                    let over = CancellationToken::new();
-                    let (store, (view, changes)) = (Arc::clone(&self.store), self.store.watch());
-                    let state = LeaderState::new(store, view, self.timing, self.clock.clone(), over.clone());
-                    *self.reports.measurements() = Default::default();
-                    let state = Arc::new(state.reporting_to(Arc::clone(&self.reports)));
-                    self.leader_state.send_replace(Some(Arc::clone(&state)));
-                    tracing::info!(term, "dispatching");
-                    let continues = tokio::select! {
-                        () = stop.cancelled() => false,
-                        continues = changed => continues,
-                        () = state.run(changes) => true,
-                    };
-                    self.leader_state.send_replace(None);
-                    over.cancel();
-                    continues
+            if now.is_leading() {
+                tokio::select! {
+                    () = serving.lead() => {}
+                    _ = leadership.wait_for(|next| *next != now) => {}
                 }
-                Leadership::Following { .. } => tokio::select! {
-                    () = stop.cancelled() => false,
-                    continues = changed => continues,
-                },
-            };
-            if !continues {
+                if !serving.is_shared() {
+                    return;
+                }
+                self.last_led.send_replace(Instant::now());
+                continue;
+            }
+            // Without a leader that hears of them, the nodes would be marked as down.
+            let until = *self.last_led.borrow() + self.timing.grace;
+            if until <= Instant::now() {
                 return;
             }
+            tokio::select! {
+                () = sleep_until(until) => {}
+                _ = leadership.changed() => {}
+            }
         }
+    }
+
+    /// What has changed about this manager's sessions since its report `last` to `caller`. A call of the leader starts
+    /// this manager's part of the sessions. `None` while it has none.
+    pub async fn report(&self, caller: NodeId, last: u64, leads: bool) -> Option<Report> {
+        if leads {
+            self.last_led.send_replace(Instant::now());
+        }
+        self.serving()?.report(caller, last, leads).await
     }
 
     /// Like [`Self::serve`], in a task that the dispatcher owns.
@@ -212,25 +260,26 @@ impl Dispatcher {
 
     /// Serves one session of the node `peer`, which connected from `address`, to its end.
     pub async fn serve(&self, peer: Identity, address: IpAddr, mut transport: Transport) {
-        let Some(state) = self.leader_state() else {
+        let Some(serving) = self.serving() else {
             let redirect = ManagerMessage::Redirect { to: self.leader_address() };
-            if let Ok(Err(error)) =
-                tokio::time::timeout(self.timing.send, transport.outbound.send(into_messages(&redirect))).await
-            {
+            if let Ok(Err(error)) = timeout(self.timing.send, transport.outbound.send(into_messages(&redirect))).await {
                 tracing::debug!(node.id = %peer.node, error = %chain(&error), "cannot redirect an agent");
             }
             return;
         };
         let id = self.next_session.fetch_add(1, Ordering::Relaxed);
         let leadership = self.leadership.clone();
-        let session = AgentSession { leader: state, id, peer, address, leadership };
+        let session = AgentSession { serving, id, peer, address, leadership };
         log_end(peer.node, id, &session.run(transport).await);
     }
 
     /// Vitals of a task whose node has a session here.
     pub fn vitals(&self, task: TaskId) -> Option<TaskVitals> {
-        let node = self.store.view().task(task)?.node?;
-        self.leader_state()?.vitals(node, task)
+        self.vitals_on(self.store.view().task(task)?.node?, task)
+    }
+
+    fn vitals_on(&self, node: NodeId, task: TaskId) -> Option<TaskVitals> {
+        self.serving()?.vitals(node, task)
     }
 
     /// What nodes measure while this manager leads.
@@ -244,7 +293,14 @@ impl Dispatcher {
 
     /// Waits until all connected gateways have applied the state of that index, but not for one that is silent.
     pub async fn delivered(&self, index: u64) {
-        let has_all = || self.leader_state().is_none_or(|state| state.gateways_have(index));
+        let others = self.serving().map(|serving| lock(&serving.router).others.addresses()).unwrap_or_default();
+        let elsewhere = join_all(others.into_iter().map(|manager| self.managers.delivered(manager, index)));
+        let _ = tokio::join!(self.delivered_here(index), timeout(self.timing.drain, elsewhere));
+    }
+
+    /// The same for the gateways that have no session with another manager.
+    pub async fn delivered_here(&self, index: u64) {
+        let has_all = || self.serving().is_none_or(|serving| serving.gateways_have(index));
         let until = Instant::now() + self.timing.drain;
         while !has_all() && Instant::now() < until {
             tokio::time::sleep(10 * self.timing.debounce).await;
@@ -253,7 +309,7 @@ impl Dispatcher {
 
     /// Nodes that have a session here.
     pub fn connected(&self) -> Vec<NodeId> {
-        self.leader_state().map(|state| state.connected()).unwrap_or_default()
+        self.serving().map(|serving| serving.connected()).unwrap_or_default()
     }
 
     /// Asks a node that has a session here to open a stream to a manager.
@@ -261,19 +317,26 @@ impl Dispatcher {
     /// # Errors
     /// [`NoSession`] when the node is not connected, or too many requests wait for it.
     pub fn request_stream(&self, node: NodeId, open: OpenStream) -> Result<(), NoSession> {
-        self.leader_state().ok_or(NoSession::NotConnected(node))?.request_stream(node, open)
+        self.serving().ok_or(NoSession::NotConnected(node))?.request_stream(node, open)
     }
 
-    /// Whether this manager leads and holds the sessions.
+    /// Whether this manager leads, and serves sessions.
     pub fn is_leading(&self) -> bool {
-        self.leader_state.borrow().is_some()
+        self.serving().is_some_and(|serving| serving.leads())
     }
 
-    fn leader_state(&self) -> Option<Arc<LeaderState>> {
-        self.leader_state.borrow().clone()
+    /// The manager to ask about a node's session. `None` if there is no leader.
+    fn manager_of(&self, node: NodeId) -> Option<Whose> {
+        let Some(serving) = self.serving() else { return self.leader_address().map(Whose::Other) };
+        let other = if serving.has_session(node) { None } else { lock(&serving.router).others.manager_of(node) };
+        Some(other.map_or(Whose::Own, Whose::Other))
     }
 
-    fn leader_address(&self) -> Option<std::net::SocketAddr> {
+    fn serving(&self) -> Option<Arc<Serving>> {
+        self.serving.borrow().clone()
+    }
+
+    fn leader_address(&self) -> Option<SocketAddr> {
         self.leadership.borrow().leader_address()
     }
 }

@@ -5,15 +5,18 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
-use skep_proto::model::{NodeId, NodeState, TaskId};
+use skep_proto::model::{NodeId, NodeState, TaskId, Timestamp};
 
 use super::directory::{Directory, Key, Update};
-use super::nodes::keys::Keys;
+use super::nodes::keys::{self, Keys};
 use super::nodes::routing::{Released, Routing, Topic};
 use super::session::assignments::AssignmentSet;
 use super::session::dirty::{Delay, DirtyCell, DirtyKeys};
 use super::session::subscriptions::SubscriptionChanges;
+use super::sharing::facts::{Difference, Fact, Facts};
+use super::sharing::others::Others;
 use super::store_api::{Changes, Touched};
 
 /// A node, and the number of its session.
@@ -24,6 +27,9 @@ pub struct ChangeRouter {
     cells: HashMap<NodeId, Arc<DirtyCell>>,
     pub routing: Routing,
     pub keys: Keys,
+    pub others: Others,
+    /// The facts about sessions, readiness and keys.
+    pub facts: Facts,
 }
 
 /// What a session compares with what it has sent.
@@ -39,13 +45,29 @@ impl ChangeRouter {
     pub fn new(directory: Directory, update: Update) -> Self {
         let nodes = directory.view.nodes();
         let routing = Routing::new(nodes.iter().filter(|node| node.state == NodeState::Ready).map(|n| n.id).collect());
-        let mut router = Self { directory: Arc::new(directory), cells: HashMap::new(), routing, keys: Keys::default() };
+        let mut router = Self {
+            directory: Arc::new(directory),
+            cells: HashMap::new(),
+            routing,
+            keys: Keys::default(),
+            others: Others::default(),
+            facts: Facts::default(),
+        };
         update.next_keys.into_iter().for_each(|(subject, next)| router.announce(subject, next));
         router
     }
 
     pub fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.directory)
+    }
+
+    pub fn sessions(&self) -> usize {
+        self.cells.len()
+    }
+
+    /// All that other managers are told.
+    pub fn facts(&self) -> [Facts; 2] {
+        [self.facts.clone(), self.routing.facts().clone()]
     }
 
     /// Adds a session; it replaces an older one of the node.
@@ -90,6 +112,50 @@ impl ChangeRouter {
     pub fn forget(&mut self, node: NodeId) {
         let released = self.routing.forget(node);
         self.wake(released);
+    }
+
+    /// The node has another manager, which delivers the keys that it lacks.
+    pub fn hand_over(&mut self, node: NodeId) {
+        self.keys.subjects().for_each(|subject| self.facts.remove(Fact::Lacks(subject, node)));
+    }
+
+    /// The facts of another manager have changed.
+    pub fn others_changed(&mut self, difference: &Difference) {
+        for fact in difference.removed.iter().chain(&difference.added) {
+            let Fact::Routes(node, _) = *fact else { continue };
+            if self.others.has_routes(node) {
+                let released = self.routing.learn(node);
+                self.wake(released);
+            } else if self.directory.view.node(node).is_some_and(|node| node.state == NodeState::Ready) {
+                self.routing.miss(node);
+            }
+        }
+        let released = self.others.take_released();
+        self.wake(released);
+        if !difference.is_empty() {
+            self.check_keys();
+        }
+    }
+
+    /// Whether a node of any manager may route to the task. If so, its position is marked when the last one has stopped.
+    pub fn wait(&mut self, task: TaskId, node: NodeId, handle: u32) -> bool {
+        let index = self.directory.view.task_index(handle);
+        self.routing.wait(task, node, handle) || self.others.wait(task, index, (node, handle))
+    }
+
+    /// Whether a gateway has reported requests on the task.
+    pub fn is_busy(&self, task: TaskId) -> bool {
+        self.routing.facts().is_busy(task) || self.others.is_busy(task)
+    }
+
+    /// See [`Keys::is_known`], for the nodes of all managers.
+    pub fn is_key_known(&mut self, subject: NodeId, key: Key, now: Timestamp, down_counts: Duration) -> bool {
+        let view = &*self.directory.view;
+        if !self.others.have_delivered(subject, key, |node| keys::counts(view, node, now, down_counts)) {
+            return false;
+        }
+        self.keys.applied_elsewhere(subject, |node, key| self.others.has_key(node, subject, key));
+        self.keys.is_known(subject, &key, view, now, down_counts)
     }
 
     /// Has the nodes that change their key check whether the next one is known.
@@ -165,6 +231,8 @@ impl ChangeRouter {
 
     /// The next key of `subject` waits for its peers, and for the nodes whose peers are unknown.
     fn announce(&mut self, subject: NodeId, next: Option<Key>) {
+        self.facts.remove_about(|key| Fact::Announced(subject, key));
+        self.facts.remove_about(|node| Fact::Lacks(subject, node));
         let Some(key) = next else { return self.keys.end(subject) };
         let Directory { view, peers, .. } = &*self.directory;
         let is_anchor = peers.anchors.contains_key(&subject);
@@ -175,13 +243,19 @@ impl ChangeRouter {
         missing.extend(topics.chain([Topic::Nodes]).flat_map(|topic| self.routing.subscribers(topic)));
         let delay = Delay::among(missing.len());
         missing.iter().filter_map(|node| self.cells.get(node)).for_each(|cell| cell.mark(delay, |_| ()));
+        self.facts.insert(Fact::Announced(subject, key));
+        let own = missing.iter().filter(|node| **node != subject && self.routing.has(**node));
+        own.for_each(|node| self.facts.insert(Fact::Lacks(subject, *node)));
         self.keys.announce(subject, key, self.routing.next_serial(), missing);
     }
 
     fn progressed(&mut self, node: NodeId, released: Vec<Released>) {
         self.wake(released);
         let serial = self.routing.progress(node).unwrap_or_default().serial;
-        self.keys.applied(node, serial).into_iter().for_each(|subject| self.mark_node(subject));
+        for subject in self.keys.applied(node, serial) {
+            self.facts.remove(Fact::Lacks(subject, node));
+            self.mark_node(subject);
+        }
     }
 
     /// Marks tasks on the sessions of their nodes.

@@ -38,6 +38,10 @@ impl ClusterView for State {
         Self::cluster(self).cloned()
     }
 
+    fn cluster_version(&self) -> u32 {
+        Self::cluster_version(self)
+    }
+
     fn node(&self, id: NodeId) -> Option<Arc<Node>> {
         self.nodes().get(id).cloned()
     }
@@ -69,6 +73,10 @@ impl ClusterView for State {
     fn task(&self, id: TaskId) -> Option<TaskFacts> {
         let handle = self.reference(id)?.handle();
         ClusterView::task_at(self, handle)
+    }
+
+    fn task_index(&self, handle: u32) -> u64 {
+        self.row_at(handle).map_or(0, |row| row.version)
     }
 
     fn task_error(&self, id: TaskId) -> String {

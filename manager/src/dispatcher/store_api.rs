@@ -45,6 +45,8 @@ pub trait ClusterView: Send + Sync {
     /// Raft index of the last applied entry.
     fn index(&self) -> u64;
     fn cluster(&self) -> Option<Arc<Cluster>>;
+    /// The lowest one of the managers.
+    fn cluster_version(&self) -> u32;
     fn node(&self, id: NodeId) -> Option<Arc<Node>>;
     fn nodes(&self) -> Vec<Arc<Node>>;
     fn service(&self, id: ServiceId) -> Option<Arc<Service>>;
@@ -55,6 +57,10 @@ pub trait ClusterView: Send + Sync {
     /// The task whose row has that position.
     fn task_at(&self, handle: u32) -> Option<TaskFacts>;
     fn task(&self, id: TaskId) -> Option<TaskFacts>;
+    /// The index of the last change of the task at that position, or a later one.
+    fn task_index(&self, _handle: u32) -> u64 {
+        self.index()
+    }
     /// Error text of a task; empty when there is none.
     fn task_error(&self, id: TaskId) -> String;
     /// The volumes that the node of the task at this position must not create empty.

@@ -1,24 +1,29 @@
-//! The leader's part in what nodes report of their gateways and tasks.
+//! What nodes report of their gateways and tasks. The leader collects it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::model::traffic::Usage;
 use skep_proto::model::{NodeId, NodeState, route};
 
-use super::leader_state::{LeaderState, lock};
-use crate::autoscale::Reports;
+use super::serving::{Serving, lock};
+use super::sharing::MAX_USAGE;
 
 const PRUNING: Duration = Duration::from_secs(30);
 
-impl LeaderState {
-    pub(super) fn reporting_to(mut self, reports: Arc<Reports>) -> Self {
-        self.reports = reports;
-        self
+impl Serving {
+    pub(super) fn lose_measurements(&self, node: NodeId) {
+        if self.leads() {
+            self.reports.measurements().lose(node, self.wall_clock());
+        }
     }
 
     /// A node reports only on its own tasks, and on routes only if it has a gateway.
-    pub(super) fn receive_usage(&self, node: NodeId, usage: &Usage) {
+    pub(super) fn receive_usage(&self, node: NodeId, usage: Usage) {
+        if !self.leads() {
+            let queue = &mut lock(&self.sharing).for_leader.usage;
+            queue.extend((queue.len() < MAX_USAGE).then_some((node, usage)));
+            return;
+        }
         let (view, now) = (self.store.view(), self.wall_clock());
         let (has_gateway, mut measurements) = (view.gateway_of(node).is_some(), self.reports.measurements());
         for route in usage.routes.iter().filter(|route| has_gateway && view.service(route.service).is_some()) {
@@ -45,11 +50,13 @@ impl LeaderState {
         }
     }
 
-    /// Whether all gateways on nodes that are up have applied the state of that index.
+    /// Whether all gateways on nodes that are up, and have no other manager, have applied the state of that index.
     pub(super) fn gateways_have(&self, index: u64) -> bool {
         let (view, router) = (self.store.view(), lock(&self.router));
         let lacks = |node: NodeId| {
-            router.routing.progress(node).unwrap_or_default().index < index && view.gateway_of(node).is_some()
+            router.routing.progress(node).unwrap_or_default().index < index
+                && !router.others.has_routes(node)
+                && view.gateway_of(node).is_some()
         };
         !view.nodes().iter().any(|node| node.state == NodeState::Ready && lacks(node.id))
     }

@@ -32,8 +32,11 @@ pub const FORMAT: u8 = 1;
 /// | 6 | moves of volumes; after a failed one, a node that is not active may be assigned tasks |
 /// | 7 | backups, standbys, failover and restore of volumes; a change of their labels replaces no task |
 /// | 8 | routes: each has one owner, keeps its secrets and the gateway's ports, and the first may replace tasks; autoscaling; canaries |
-/// | 9 | indexes of nodes are reused; details of pods; a status may change the message of a pod's state ([`skep_proto::model::kube::VERSION`]) |
+/// | 9 | sessions on followers; indexes of nodes are reused; details of pods; a status may change the message of a pod's state ([`skep_proto::model::kube::VERSION`]) |
 pub const CLUSTER_VERSION: u32 = 9;
+
+/// Since this version all managers of a large cluster serve sessions.
+pub const SHARED_SESSIONS_VERSION: u32 = 9;
 
 /// Since this version managers interpret the labels of routes, autoscaling and canaries, and nodes run the gateway.
 pub const GATEWAY_VERSION: u32 = 8;

@@ -36,6 +36,8 @@ pub struct Scenario {
     pub version: u32,
     /// Whether managers keep their whole log, as real ones do for long. Snapshots would hide faults of replication.
     pub keeps_log: bool,
+    /// Beyond so many nodes every manager serves sessions: always, never, or depending on who joins and leaves.
+    pub unshared_nodes: usize,
     pub accident: Option<Accident>,
     /// Whether a service is updated many times at the end.
     pub has_long_history: bool,
@@ -112,6 +114,17 @@ impl Scenario {
         events.sort_by_key(|event| event.at);
         let (has_long_history, keeps_log) =
             (rng.random_ratio(1, 8), rng.random_ratio(if accident.is_some() { 4 } else { 1 }, 8));
-        Self { managers, workers, longest_delay, version, keeps_log, accident, has_long_history, events }
+        let unshared_nodes = *[0, usize::MAX, managers + workers - 1].choose(rng).expect("there are some");
+        Self {
+            managers,
+            workers,
+            longest_delay,
+            version,
+            keeps_log,
+            unshared_nodes,
+            accident,
+            has_long_history,
+            events,
+        }
     }
 }

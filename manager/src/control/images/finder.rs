@@ -1,6 +1,6 @@
 //! Finds the nodes that have an image, and permits others to read it there.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,11 +12,12 @@ use rand::seq::{IteratorRandom, SliceRandom};
 use skep_backend::image_transfer::SharedManifest;
 use skep_backend::remote::{NodeImage, RemoteImages};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
-use skep_proto::model::{Node, NodeId, NodeState};
+use skep_proto::model::view::FULL_MESH;
+use skep_proto::model::{Node, NodeId, NodeState, TaskSpec, TaskState};
 use skep_proto::platform::go_architecture;
 use tokio::time::{Instant, timeout};
 
-use crate::store::State;
+use crate::store::{State, TaskRow};
 
 /// How long a node may take to answer whether it has an image.
 const ANSWER: Duration = Duration::from_secs(3);
@@ -122,8 +123,8 @@ impl Finder {
             let asked = match entry.take() {
                 Some(asked) if asked.is_recent() => asked,
                 _ => {
-                    let ready = state.nodes().values().filter(|node| node.state == NodeState::Ready);
-                    ask(remote, ready.map(|node| (node.id, architecture(node) == wanted)).collect(), reference).await
+                    let of_kind = |node: &Arc<Node>| (node.id, architecture(node) == wanted);
+                    search(remote, state, reference, of_kind).await
                 }
             };
             let asked = entry.insert(asked);
@@ -167,7 +168,43 @@ impl Asked {
     }
 }
 
-/// Asks all nodes. Only those that have the same manifest as the first one count. Each comes with whether it has the wanted
+/// Asks all nodes of a small cluster. In a large one it asks the managers and some of the nodes that run the image, and
+/// the others only for an image without a digest: one that has it was found in a registry or on a manager.
+async fn search(
+    remote: &dyn RemoteImages,
+    state: &State,
+    reference: &str,
+    of_kind: impl Fn(&Arc<Node>) -> (NodeId, bool),
+) -> Asked {
+    let is_ready = |node: &&Arc<Node>| node.state == NodeState::Ready;
+    if state.nodes().len() > FULL_MESH {
+        let users = users(state, reference).into_iter().filter_map(|node| state.nodes().get(node));
+        let likely = state.managers().chain(users.filter(is_ready).take(FULL_MESH)).filter(is_ready);
+        let asked = ask(remote, likely.map(&of_kind).collect(), reference).await;
+        if asked.found.is_some() || reference.contains('@') {
+            return asked;
+        }
+    }
+    ask(remote, state.nodes().values().filter(is_ready).map(of_kind).collect(), reference).await
+}
+
+/// The nodes with a task that has the image and is not over; first those on which it runs.
+pub fn users(state: &State, reference: &str) -> Vec<NodeId> {
+    let has_image = |spec: &TaskSpec| spec.containers.iter().any(|container| container.image == reference);
+    let services = state.services().iter().filter(|(_, service)| {
+        has_image(&service.spec.task)
+            || service.previous.as_ref().is_some_and(|previous| has_image(&previous.spec.task))
+    });
+    let rows = services.flat_map(|(service, _)| state.rows_of_service(service)).map(|(_, row)| row);
+    let rows =
+        rows.filter(|row| !row.state.is_terminal() && state.spec_of(row).is_some_and(|spec| has_image(&spec.task)));
+    let (running, starting): (Vec<&TaskRow>, Vec<_>) = rows.partition(|row| row.state == TaskState::Running);
+    let nodes = running.into_iter().chain(starting).filter_map(|row| Some(state.nodes().lookup(row.node?)?.id));
+    let mut seen = HashSet::new();
+    nodes.filter(|node| seen.insert(*node)).collect()
+}
+
+/// Only nodes that have the same manifest as the first one count. Each comes with whether it has the wanted
 /// architecture: another one has a different part of an image for several platforms.
 async fn ask(remote: &dyn RemoteImages, nodes: BTreeMap<NodeId, bool>, reference: &str) -> Asked {
     let ticket = hex::encode(rand::random::<[u8; 32]>());

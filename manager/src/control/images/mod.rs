@@ -84,11 +84,6 @@ fn neighbours(state: &State, node: NodeId, reference: &str) -> Option<BTreeSet<N
     Some(nodes)
 }
 
-/// The nodes with a task that has the image and is not over.
-fn nodes_in_need(state: &State, reference: &str) -> Vec<NodeId> {
-    state.nodes().values().map(|node| node.id).filter(|node| needs(state, *node, reference)).collect()
-}
-
 fn needs(state: &State, node: NodeId, reference: &str) -> bool {
     state.tasks_on_node(node).iter().any(|task| uses(task, reference))
 }
@@ -151,7 +146,7 @@ impl Images for ImageService {
             Some(nodes) => {
                 nodes.iter().copied().filter(|node| needs(&state, *node, reference)).take(FULL_MESH).collect()
             }
-            None => nodes_in_need(&state, reference),
+            None => finder::users(&state, reference),
         };
         let offered = found.offer(node, fetching, neighbours.as_ref());
         let peers = offered.peers.iter();

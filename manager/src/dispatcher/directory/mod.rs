@@ -112,6 +112,10 @@ impl Directory {
         self.draining.range((owner, TaskId(0))..=(owner, TaskId(u128::MAX))).map(|(_, task)| *task)
     }
 
+    pub fn has_draining(&self) -> bool {
+        !self.draining.is_empty()
+    }
+
     /// The services that a node with these networks resolves or publishes.
     pub fn visible(&self, networks: &BTreeSet<NetworkId>) -> BTreeSet<ServiceId> {
         networks.iter().flat_map(|id| self.services_on(*id)).chain(self.in_mesh.iter().copied()).collect()

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | 1 | the node | announces `next` beside the key that it uses |
 //! | 2 | each of its peers | accepts both keys, acknowledges the set |
-//! | 3 | the leader | informs the node that its next key is known ([`Keys::is_known`]) |
+//! | 3 | its manager | informs the node that its next key is known ([`Keys::is_known`]) |
 //! | 4 | the node | uses the next key, drops the former one, and announces the new one alone |
 //!
 //! A node whose daemon is down still communicates, with the keys that it received last. If it acknowledged the next key
@@ -62,8 +62,14 @@ impl Keys {
         earlier.filter_map(|(subject, announcement)| announcement.missing.remove(&node).then_some(*subject)).collect()
     }
 
-    /// Whether all nodes that count know `key` as the next key of `subject`. Not counted are nodes that do not encrypt,
-    /// which includes those that left, and nodes that have been down for `down_counts` at the time `now`.
+    /// Stops waiting for the nodes that have the next key of `subject` from another manager.
+    pub fn applied_elsewhere(&mut self, subject: NodeId, has_key: impl Fn(NodeId, Key) -> bool) {
+        if let Some(Announcement { key, missing, .. }) = self.0.get_mut(&subject) {
+            missing.retain(|node| !has_key(*node, *key));
+        }
+    }
+
+    /// Whether all nodes that [`counts`] know `key` as the next key of `subject`.
     pub fn is_known(
         &self,
         subject: NodeId,
@@ -72,10 +78,15 @@ impl Keys {
         now: Timestamp,
         down_counts: Duration,
     ) -> bool {
-        let counts = |node: &Node| node.description.wireguard.is_some() && !is_long_down(node, now, down_counts);
         let announcement = self.0.get(&subject).filter(|announcement| announcement.key == *key);
-        announcement.is_some_and(|it| !it.missing.iter().filter_map(|id| view.node(*id)).any(|node| counts(&node)))
+        announcement.is_some_and(|it| !it.missing.iter().any(|id| counts(view, *id, now, down_counts)))
     }
+}
+
+/// Not counted are nodes that do not encrypt, which includes those that left, and nodes that have been down for
+/// `down_counts` at the time `now`.
+pub fn counts(view: &dyn ClusterView, node: NodeId, now: Timestamp, down_counts: Duration) -> bool {
+    view.node(node).is_some_and(|node| node.description.wireguard.is_some() && !is_long_down(&node, now, down_counts))
 }
 
 /// Only an operator changes the record of a node that is down, so the last change is when it went down, or later.

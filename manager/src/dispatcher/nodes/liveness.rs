@@ -1,35 +1,49 @@
 //! When each node counts as down unless it sends a message. Pure.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use skep_proto::model::NodeId;
 use tokio::time::Instant;
 
-/// The time in which the nodes return to a new leader. In a large cluster that takes longer, so every node that returns
-/// extends it.
+/// The time in which nodes connect again, after a change of leader or the loss of their manager. That takes longer for
+/// many nodes, so each one that returns extends it.
 #[derive(Debug)]
 pub struct Return {
-    awaited: HashSet<NodeId>,
-    ends: Instant,
+    /// Whether each node has arrived. While the others connect, its messages may be late too.
+    nodes: HashMap<NodeId, bool>,
+    ends: Option<Instant>,
     /// How long the leader waits for the next node.
     pause: Duration,
 }
 
 impl Return {
-    pub fn new(awaited: HashSet<NodeId>, ends: Instant, pause: Duration) -> Self {
-        Self { awaited, ends, pause }
+    pub fn new(pause: Duration) -> Self {
+        Self { nodes: HashMap::new(), ends: None, pause }
+    }
+
+    pub fn expect(&mut self, nodes: Vec<NodeId>, now: Instant, until: Instant) {
+        self.end_if_over(now);
+        self.nodes.extend(nodes.into_iter().map(|node| (node, false)));
+        self.ends = self.ends.max(Some(until));
     }
 
     pub fn arrived(&mut self, node: NodeId, now: Instant) {
-        if self.awaited.remove(&node) && now < self.ends {
-            self.ends = self.ends.max(now + self.pause);
+        self.end_if_over(now);
+        if self.nodes.get_mut(&node).is_some_and(|has_arrived| !std::mem::replace(has_arrived, true)) {
+            self.ends = self.ends.max(Some(now + self.pause));
         }
     }
 
-    /// Until then no node counts as down.
-    pub fn ends(&self) -> Instant {
-        self.ends
+    /// Until when the node does not count as down.
+    pub fn excuses(&self, node: NodeId, now: Instant) -> Option<Instant> {
+        self.ends.filter(|ends| now < *ends && self.nodes.contains_key(&node))
+    }
+
+    fn end_if_over(&mut self, now: Instant) {
+        if self.ends.take_if(|ends| *ends <= now).is_some() {
+            self.nodes = HashMap::new();
+        }
     }
 }
 
@@ -60,13 +74,6 @@ impl Deadlines {
         }
     }
 
-    /// Moves earlier deadlines to `until`.
-    pub fn postpone(&mut self, until: Instant) {
-        while let Some((_, node)) = self.by_time.first().copied().filter(|(earlier, _)| *earlier < until) {
-            self.set(node, until);
-        }
-    }
-
     pub fn next(&self) -> Option<Instant> {
         self.by_time.first().map(|(until, _)| *until)
     }
@@ -91,15 +98,18 @@ mod tests {
     fn each_node_returns_once() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut nodes = Return::new([1, 2, 3].map(NodeId).into(), at(11), Duration::from_secs(5));
+        let mut nodes = Return::new(Duration::from_secs(5));
+        nodes.expect([1, 2, 3].map(NodeId).into(), at(0), at(11));
         nodes.arrived(NodeId(1), at(1));
-        assert_eq!(nodes.ends(), at(11));
+        assert_eq!([1, 3, 4].map(|id| nodes.excuses(NodeId(id), at(1))), [Some(at(11)), Some(at(11)), None]);
         nodes.arrived(NodeId(2), at(10));
         nodes.arrived(NodeId(1), at(14));
         nodes.arrived(NodeId(4), at(14));
-        assert_eq!(nodes.ends(), at(15), "a node that returned before, or is new, extends nothing");
+        assert_eq!(nodes.excuses(NodeId(3), at(14)), Some(at(15)), "one that returned before, or is new, adds nothing");
         nodes.arrived(NodeId(3), at(15));
-        assert_eq!(nodes.ends(), at(15), "it is over");
+        assert_eq!(nodes.excuses(NodeId(3), at(15)), None, "it is over");
+        nodes.expect(vec![NodeId(1)], at(20), at(31));
+        assert_eq!([1, 3].map(|id| nodes.excuses(NodeId(id), at(20))), [Some(at(31)), None]);
     }
 
     #[test]
@@ -114,7 +124,6 @@ mod tests {
         deadlines.set(NodeId(3), at(1));
         deadlines.remove(NodeId(3));
         assert_eq!(deadlines.next(), Some(at(5)));
-        deadlines.postpone(at(6));
         assert_eq!(deadlines.take_expired(at(7)), [NodeId(2)]);
         assert_eq!(deadlines.take_expired(at(8)), [NodeId(1)]);
         assert_eq!((deadlines.next(), deadlines.take_expired(at(1000))), (None, vec![]));

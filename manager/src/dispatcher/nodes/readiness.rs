@@ -1,37 +1,26 @@
 //! Running tasks that accept no new connections, as their nodes report it from the readiness probe.
 //!
-//! This is volatile and never enters Raft. A new leader treats every running task as ready until its node reports
-//! otherwise, which the node does when its session begins.
+//! This is volatile and never enters Raft. After the loss of a node's manager, its running tasks count as ready until
+//! it reports otherwise, which it does when its next session begins.
 
-use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 
-use skep_proto::model::TaskId;
+use skep_proto::model::{NodeId, TaskId};
 
-/// Tasks that accept no new connections.
+use crate::dispatcher::serving::lock;
+
+/// Tasks that accept no new connections, each with the managers that say so.
 #[derive(Debug, Default)]
-pub struct Unready(Mutex<HashSet<TaskId>>);
+pub struct Unready(Mutex<BTreeSet<(TaskId, NodeId)>>);
 
 impl Unready {
-    /// Records what the task's node reports. Returns whether that changed.
-    pub fn set(&self, task: TaskId, unready: bool) -> bool {
-        if unready { self.tasks().insert(task) } else { self.tasks().remove(&task) }
+    /// Records what the task's node has reported to `manager`. Returns whether that changed.
+    pub fn set(&self, task: TaskId, manager: NodeId, unready: bool) -> bool {
+        if unready { lock(&self.0).insert((task, manager)) } else { lock(&self.0).remove(&(task, manager)) }
     }
 
-    /// Whether the task accepts no new connections.
     pub fn has(&self, task: TaskId) -> bool {
-        self.tasks().contains(&task)
-    }
-
-    /// Forgets removed tasks.
-    pub fn forget(&self, gone: &[TaskId]) {
-        let mut tasks = self.tasks();
-        gone.iter().for_each(|task| {
-            tasks.remove(task);
-        });
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, HashSet<TaskId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).range((task, NodeId(0))..=(task, NodeId(u128::MAX))).next().is_some()
     }
 }

@@ -1,4 +1,4 @@
-//! Which nodes subscribe to what, and how far they have applied it, as far as the leader knows. Pure.
+//! Which nodes subscribe to what, and how far they have applied it, as far as this manager knows. Pure.
 //!
 //! A task that is to stop first disappears from names, virtual addresses and published ports. Its withdrawal gets a
 //! serial number, and waits for the nodes that subscribe to its service. The stop is sent when the last of them has
@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId};
 
 use crate::dispatcher::directory::Owner;
+use crate::dispatcher::sharing::facts::{Fact, Facts};
 
 /// Something whose changes a node is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -28,7 +29,7 @@ pub enum Topic {
 pub struct Routing {
     nodes: HashMap<NodeId, NodeRoutes>,
     subscribers: HashMap<Topic, BTreeSet<NodeId>>,
-    /// Ready nodes that have not subscribed here. Their routes come from an earlier leader, and may lead to any task.
+    /// Ready nodes whose routes no manager knows. They come from one that is lost, and may lead to any task.
     unknown: HashSet<NodeId>,
     /// The next serial number.
     serial: u64,
@@ -38,6 +39,8 @@ pub struct Routing {
     holds: HashMap<TaskId, u32>,
     /// Tasks whose stop is held back.
     waiting: BTreeMap<TaskId, Released>,
+    /// What of this other managers need.
+    facts: Facts,
 }
 
 #[derive(Debug, Default)]
@@ -94,7 +97,7 @@ impl Routing {
         routes.steps.clear();
     }
 
-    /// Changes the node's topics with its next set. `draining` are tasks that an earlier leader may have sent it as
+    /// Changes the node's topics with its next set. `draining` are tasks that another manager may have sent it as
     /// serving.
     pub fn subscribe(
         &mut self,
@@ -158,33 +161,50 @@ impl Routing {
         let Some(routes) = self.nodes.get_mut(&node).filter(|routes| routes.session == session) else {
             return Vec::new();
         };
-        routes.applied_sets = sets.min(routes.sets);
-        busy.iter().for_each(|task| *self.holds.entry(*task).or_default() += 1);
-        let idle = std::mem::replace(&mut routes.busy, busy);
+        let was_applied = std::mem::replace(&mut routes.applied_sets, sets.min(routes.sets)) > 0;
+        if !was_applied && routes.applied_sets > 0 {
+            self.facts.remove_about(|earlier| Fact::Routes(node, earlier));
+            self.facts.insert(Fact::Routes(node, session));
+        }
+        let idle = std::mem::replace(&mut routes.busy, busy.clone());
+        idle.iter().for_each(|task| self.facts.remove(Fact::Busy(*task, node)));
+        busy.iter().for_each(|task| self.facts.insert(Fact::Busy(*task, node)));
+        self.hold(&busy);
         let mut released = self.advance(node);
         released.extend(self.release(idle));
         released
     }
 
-    /// The node is lost or was removed: no task waits for it any longer.
+    /// The node is lost, was removed or has another manager: no task waits for it here any longer.
     pub fn forget(&mut self, node: NodeId) -> Vec<Released> {
         let mut released = self.learn(node);
         if let Some(routes) = self.nodes.remove(&node) {
             routes.topics.into_iter().chain(routes.leaving.into_keys()).for_each(|topic| self.unsubscribe(node, topic));
+            self.facts.remove_about(|session| Fact::Routes(node, session));
+            routes.busy.iter().for_each(|task| self.facts.remove(Fact::Busy(*task, node)));
             released.extend(self.settle(routes.owed));
             released.extend(self.release(routes.busy));
         }
         released
     }
 
-    /// What the node has applied; `None` before its first set from this leader.
+    /// What the node has applied; `None` before its first set from this manager.
     pub fn progress(&self, node: NodeId) -> Option<Progress> {
         self.nodes.get(&node).map(|routes| routes.applied).filter(|applied| *applied != Progress::default())
     }
 
-    /// Whether a gateway has reported requests on the task.
-    pub fn is_busy(&self, task: TaskId) -> bool {
-        self.nodes.values().any(|routes| routes.busy.contains(&task))
+    /// Whether the node has had a session here since it was last forgotten.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+    }
+
+    /// No other manager knows the routes of this ready node any longer.
+    pub fn miss(&mut self, node: NodeId) {
+        self.unknown.extend((!self.has(node)).then_some(node));
+    }
+
+    pub fn facts(&self) -> &Facts {
+        &self.facts
     }
 
     /// Whether a node may route to the task. If so, the position is returned as released when the last one has stopped.
@@ -204,12 +224,19 @@ impl Routing {
         for node in nodes {
             self.nodes.get_mut(node).expect("subscribers have routes").owed.push_back(serial);
         }
-        tasks.iter().for_each(|task| *self.holds.entry(*task).or_default() += 1);
+        self.hold(&tasks);
         self.withdrawals.insert(serial, (tasks, nodes.len()));
     }
 
+    fn hold(&mut self, tasks: &[TaskId]) {
+        for task in tasks {
+            *self.holds.entry(*task).or_default() += 1;
+            self.facts.insert(Fact::Held(*task));
+        }
+    }
+
     /// The node's routes are known, or no longer count.
-    fn learn(&mut self, node: NodeId) -> Vec<Released> {
+    pub fn learn(&mut self, node: NodeId) -> Vec<Released> {
         if !(self.unknown.remove(&node) && self.unknown.is_empty()) {
             return Vec::new();
         }
@@ -256,6 +283,7 @@ impl Routing {
             *holds -= 1;
             if *holds == 0 {
                 self.holds.remove(&task);
+                self.facts.remove(Fact::Held(task));
                 released.extend(self.waiting.remove(&task));
             }
         }

@@ -12,8 +12,9 @@ pub(super) mod subscriptions;
 pub(super) mod transport;
 mod writer;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use assignments::AssignmentSet;
 use dirty::{Delay, DirtyCell};
@@ -29,8 +30,8 @@ use tokio::time::{Instant, sleep, timeout};
 use transport::{Inbound, Outbound, Transport, TransportError};
 use writer::Writer;
 
-use super::leader_state::{LeaderState, Origin, Registered, lock, sleep_until_or_never};
 use super::nodes::observed;
+use super::serving::{Origin, Registered, Serving, lock, sleep_until_or_never};
 use super::store_api::NodeChange;
 use super::{Leadership, status};
 
@@ -38,6 +39,8 @@ use super::{Leadership, status};
 const DATA_PATH_PORT: u16 = 4789;
 /// Message of a node that has left.
 const LEFT: &str = "the node left";
+/// How long a manager waits for the entries that a node has had from another one.
+const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
@@ -59,15 +62,16 @@ pub(super) enum Ended {
     Copy(IpAddr),
     #[error("the agent does not receive messages")]
     Stuck,
+    #[error("the node was redirected to {0}")]
+    Redirected(SocketAddr),
     #[error("the node left")]
     Left,
-    #[error("the node began a newer session or was lost, or this manager no longer leads")]
+    #[error("the node began a newer session or was lost, or this manager no longer serves sessions")]
     Replaced,
 }
 
-/// A session on the manager that leads.
 pub(super) struct AgentSession {
-    pub(super) leader: Arc<LeaderState>,
+    pub(super) serving: Arc<Serving>,
     pub(super) id: u64,
     pub(super) peer: Identity,
     pub(super) address: IpAddr,
@@ -78,7 +82,7 @@ impl AgentSession {
     /// Serves the session to its end.
     pub(super) async fn run(self, transport: Transport) -> Ended {
         let Transport { mut inbound, mut outbound } = transport;
-        let hello = match timeout(self.leader.timing.hello, inbound.recv()).await {
+        let hello = match timeout(self.serving.timing.hello, inbound.recv()).await {
             Ok(Ok(Some(AgentMessage::Hello(hello)))) => hello,
             Ok(Err(error)) => return error.into(),
             _ => return Ended::NoHello,
@@ -87,18 +91,23 @@ impl AgentSession {
             Some(node) => node,
             None => return Ended::Unknown,
         };
-        if hello.last_index > *self.leader.published.borrow() {
-            let _ = send(&self.leader, &mut *outbound, ManagerMessage::Redirect { to: None }).await;
+        if let Some(to) = self.serving.better_manager(node.id, hello.instance) {
+            let _ = send(&self.serving, &mut *outbound, ManagerMessage::Redirect { to: Some(to) }).await;
+            return Ended::Redirected(to);
+        }
+        let mut published = self.serving.published.subscribe();
+        if timeout(CATCH_UP, published.wait_for(|index| *index >= hello.last_index)).await.is_err() {
+            let _ = send(&self.serving, &mut *outbound, ManagerMessage::Redirect { to: None }).await;
             return Ended::Behind;
         }
         let origin =
             Origin { instance: hello.instance, address: self.address, data_path: hello.description.data_path.clone() };
         if let Some(holder) = self.holder(&node, &origin).await {
             let ended = Ended::Copy(holder);
-            let _ = send(&self.leader, &mut *outbound, ManagerMessage::Refused { reason: ended.to_string() }).await;
+            let _ = send(&self.serving, &mut *outbound, ManagerMessage::Refused { reason: ended.to_string() }).await;
             return ended;
         }
-        let Registered { cell, end, mut streams } = self.leader.begin(self.peer.node, self.id, origin);
+        let Registered { cell, end, mut streams } = self.serving.begin(self.peer.node, self.id, origin);
         let (described, descriptions) = mpsc::channel(1);
         let (observe, observed) = watch::channel(Vec::new());
         let recheck = Notify::new();
@@ -116,12 +125,12 @@ impl AgentSession {
                 ended = describe => ended,
             }
         };
-        self.leader.end(self.peer.node, self.id, &cell);
+        self.serving.end(self.peer.node, self.id, &cell);
         match ended {
-            Ended::Left => self.leader.mark_down(self.peer.node, LEFT, true).await,
-            Ended::Replaced if self.leader.over.is_cancelled() => {
+            Ended::Left => self.serving.mark_down(self.peer.node, LEFT, true).await,
+            Ended::Replaced if self.serving.over.is_cancelled() => {
                 let to = self.leadership.borrow().leader_address();
-                let _ = send(&self.leader, &mut *outbound, ManagerMessage::Redirect { to }).await;
+                let _ = send(&self.serving, &mut *outbound, ManagerMessage::Redirect { to }).await;
             }
             _ => {}
         }
@@ -133,25 +142,25 @@ impl AgentSession {
         // After a change of leader, a known copy must not win by connecting first.
         let has_copy = node.description.problems().iter().any(|problem| problem.check == observed::IDENTITY);
         if has_copy && node.state == NodeState::Ready && node.address != Some(self.address) {
-            sleep(self.leader.heartbeat().min(self.leader.timing.hello / 2)).await;
+            sleep(self.serving.heartbeat().min(self.serving.timing.hello / 2)).await;
         }
-        self.leader.holder(node.id, origin).await
+        self.serving.holder(node.id, origin).await
     }
 
     /// The node's record, once the directory has it and everything that the store has now. The record of a node that
     /// has just joined may not have been applied here yet.
     async fn wait_for_node(&self) -> Option<Arc<Node>> {
-        let (mut published, index) = (self.leader.published.subscribe(), self.leader.store.view().index());
+        let (mut published, index) = (self.serving.published.subscribe(), self.serving.store.view().index());
         let find = async {
             published.wait_for(|published| *published >= index).await.ok()?;
             loop {
-                let node = lock(&self.leader.router).directory().view.node(self.peer.node);
+                let node = lock(&self.serving.router).directory().view.node(self.peer.node);
                 if node.is_some() || published.changed().await.is_err() {
                     return node;
                 }
             }
         };
-        timeout(self.leader.timing.hello, find).await.ok().flatten()
+        timeout(self.serving.timing.hello, find).await.ok().flatten()
     }
 
     async fn read(
@@ -166,18 +175,18 @@ impl AgentSession {
                 Ok(None) => return Ended::Closed,
                 Err(error) => return error.into(),
             };
-            self.leader.received(self.peer.node);
+            self.serving.received(self.peer.node);
             match message {
                 AgentMessage::Heartbeat { at } => {
-                    let found = observed::problems(at, self.leader.wall_clock(), self.leader.copy_of(self.peer.node));
+                    let found = observed::problems(at, self.serving.wall_clock(), self.serving.copy_of(self.peer.node));
                     if !NodeProblem::are_same(&found, &observe.borrow()) {
                         observe.send_replace(found);
                     }
                 }
                 AgentMessage::Applied { sets, busy } => {
-                    lock(&self.leader.router).applied((self.peer.node, self.id), sets, busy);
+                    lock(&self.serving.router).applied((self.peer.node, self.id), sets, busy);
                 }
-                AgentMessage::Usage(usage) => self.leader.receive_usage(self.peer.node, &usage),
+                AgentMessage::Usage(usage) => self.serving.receive_usage(self.peer.node, usage),
                 AgentMessage::Statuses(reports) => self.receive_statuses(reports),
                 AgentMessage::Describe(description) => {
                     if described.send(description).await.is_err() {
@@ -185,7 +194,7 @@ impl AgentSession {
                     }
                 }
                 AgentMessage::Leaving => {
-                    self.leader.remove_deadline(self.peer.node);
+                    self.serving.remove_deadline(self.peer.node);
                     return Ended::Left;
                 }
                 AgentMessage::Hello(_) => return Ended::NoHello,
@@ -194,10 +203,10 @@ impl AgentSession {
     }
 
     fn receive_statuses(&self, reports: Vec<StatusReport>) {
-        let (view, node) = (self.leader.store.view(), self.peer.node);
+        let (view, node) = (self.serving.store.view(), self.peer.node);
         for report in reports {
             match status::accept(&*view, node, &report) {
-                Ok(update) => self.leader.queue_status(update),
+                Ok(update) => self.serving.queue_status(update),
                 Err(status::Ignored::Outdated) => {}
                 Err(why) => {
                     let state = report.status.state.as_str();
@@ -205,8 +214,8 @@ impl AgentSession {
                     continue;
                 }
             }
-            self.leader.set_ready(&*view, report.task, !report.unready || report.status.state.is_terminal());
-            self.leader.set_vitals(node, self.id, report.task, report.vitals);
+            self.serving.set_ready(&*view, node, report.task, !report.unready || report.status.state.is_terminal());
+            self.serving.set_vitals(node, self.id, report.task, report.vitals);
         }
     }
 
@@ -240,7 +249,7 @@ impl AgentSession {
     /// Removes a WireGuard key that belongs to another node: a node may announce its own key only.
     fn refuse_foreign_key(&self, description: &mut NodeDescription) {
         let Some(announced) = &description.wireguard else { return };
-        let directory = lock(&self.leader.router).directory();
+        let directory = lock(&self.serving.router).directory();
         if directory.peers.is_taken(self.peer.node, announced) {
             tracing::warn!(node.id = %self.peer.node, "ignored a WireGuard key that belongs to another node");
             description.wireguard = None;
@@ -250,7 +259,7 @@ impl AgentSession {
     /// Records the node as ready with this description; returns when it is recorded.
     async fn record(&self, description: &NodeDescription) {
         loop {
-            let node = self.leader.store.view().node(self.peer.node);
+            let node = self.serving.store.view().node(self.peer.node);
             let is_recorded = node.is_none_or(|node| {
                 node.state == NodeState::Ready && node.address == Some(self.address) && node.description == *description
             });
@@ -264,11 +273,11 @@ impl AgentSession {
                 description: Some(description.clone()),
                 address: Some(self.address),
             };
-            match self.leader.store.change_node(change).await {
+            match self.serving.store.change_node(change).await {
                 Ok(()) => return,
                 Err(error) => {
                     tracing::warn!(node.id = %self.peer.node, error = %chain(&error), "node not recorded as ready");
-                    sleep(self.leader.timing.retry).await;
+                    sleep(self.serving.timing.retry).await;
                 }
             }
         }
@@ -283,15 +292,15 @@ impl AgentSession {
         recheck: &Notify,
     ) -> Ended {
         let welcome = self.welcome(index);
-        if let Err(ended) = send(&self.leader, outbound, ManagerMessage::Welcome(welcome.clone())).await {
+        if let Err(ended) = send(&self.serving, outbound, ManagerMessage::Welcome(welcome.clone())).await {
             return ended;
         }
         let mut writer = Writer::new(self, assignments, welcome, recheck);
         loop {
             let result = tokio::select! {
                 biased;
-                Some(open) = streams.recv() => send(&self.leader, outbound, ManagerMessage::OpenStream(open)).await,
-                () = cell.wait(writer.last_step, self.leader.timing.debounce) => writer.send_changes(outbound, cell).await,
+                Some(open) = streams.recv() => send(&self.serving, outbound, ManagerMessage::OpenStream(open)).await,
+                () = cell.wait(writer.last_step, self.serving.timing.debounce) => writer.send_changes(outbound, cell).await,
                 () = sleep_until_or_never(writer.draining.next()) => {
                     let expired = writer.draining.take_expired(Instant::now(), |task| self.time_for_requests(task));
                     if !expired.is_empty() {
@@ -313,18 +322,18 @@ impl AgentSession {
 
 impl AgentSession {
     /// How much longer than for a silent node a task waits for the requests that a gateway has on it.
-    fn time_for_requests(&self, task: skep_proto::model::TaskId) -> std::time::Duration {
-        let (view, is_busy) = (self.leader.store.view(), lock(&self.leader.router).routing.is_busy(task));
+    fn time_for_requests(&self, task: skep_proto::model::TaskId) -> Duration {
+        let (view, is_busy) = (self.serving.store.view(), lock(&self.serving.router).is_busy(task));
         let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
         let routes =
             service.into_iter().flat_map(|service| skep_proto::model::route::of(&service.spec.annotations.labels));
-        routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.leader.timing.drain)
+        routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.serving.timing.drain)
     }
 
     fn welcome(&self, index: u16) -> Welcome {
-        let cluster = self.leader.store.view().cluster();
-        let heartbeat = self.leader.heartbeat();
-        self.leader.set_heartbeat(self.peer.node, self.id, heartbeat);
+        let cluster = self.serving.store.view().cluster();
+        let heartbeat = self.serving.heartbeat();
+        self.serving.set_heartbeat(self.peer.node, self.id, heartbeat);
         let (data_path_port, mesh_removed, infra) = match cluster {
             Some(cluster) => (cluster.data_path_port, cluster.ingress_removed, cluster.infra),
             None => (DATA_PATH_PORT, false, None),
@@ -333,17 +342,17 @@ impl AgentSession {
     }
 }
 
-async fn send(leader: &LeaderState, outbound: &mut dyn Outbound, message: ManagerMessage) -> Result<(), Ended> {
-    send_parts(leader, outbound, into_messages(&message)).await
+async fn send(serving: &Serving, outbound: &mut dyn Outbound, message: ManagerMessage) -> Result<(), Ended> {
+    send_parts(serving, outbound, into_messages(&message)).await
 }
 
 /// Sends a message within the time limit: an agent that receives nothing counts as disconnected.
 async fn send_parts(
-    leader: &LeaderState,
+    serving: &Serving,
     outbound: &mut dyn Outbound,
     parts: Vec<wire::ManagerMessage>,
 ) -> Result<(), Ended> {
-    match timeout(leader.timing.send, outbound.send(parts)).await {
+    match timeout(serving.timing.send, outbound.send(parts)).await {
         Ok(result) => result.map_err(Ended::from),
         Err(_) => Err(Ended::Stuck),
     }

@@ -15,9 +15,9 @@ use super::transport::Outbound;
 use super::{AgentSession, Ended, send, send_parts};
 use crate::ca::trust;
 use crate::dispatcher::directory::Directory;
-use crate::dispatcher::leader_state::lock;
 use crate::dispatcher::nodes::drain::Draining;
 use crate::dispatcher::router::Step;
+use crate::dispatcher::serving::lock;
 use crate::dispatcher::store_api::ClusterView;
 
 /// The sending half of a session: what was sent, and what it is compared with.
@@ -93,25 +93,25 @@ impl<'a> Writer<'a> {
         outbound: &mut dyn Outbound,
         cell: &Arc<DirtyCell>,
     ) -> Result<(), Ended> {
-        let (leader, node) = (&self.session.leader, self.session.peer.node);
+        let (serving, node) = (&self.session.serving, self.session.peer.node);
         let session = (node, self.session.id);
         self.last_step = Instant::now();
         let Step { directory, dirty, subscriptions, serial } =
-            lock(&leader.router).begin_step(session, cell, &mut self.assignments);
+            lock(&serving.router).begin_step(session, cell, &mut self.assignments);
         self.send_changed_nodes(outbound, &directory, &dirty).await?;
         if dirty.cluster {
             let welcome = self.session.welcome(self.welcome.index);
             if welcome != self.welcome {
                 self.welcome = welcome.clone();
-                send(leader, outbound, ManagerMessage::Welcome(welcome)).await?;
+                send(serving, outbound, ManagerMessage::Welcome(welcome)).await?;
             }
         }
-        let limit = Instant::now() + leader.timing.drain;
+        let limit = Instant::now() + serving.timing.drain;
         let mut drains = |task, handle| {
-            self.draining.must_wait(task, handle, limit, || lock(&leader.router).routing.wait(task, node, handle))
+            self.draining.must_wait(task, handle, limit, || lock(&serving.router).wait(task, node, handle))
         };
         let outgoing = self.assignments.diff(&directory, &dirty, &subscriptions, &mut drains);
-        lock(&leader.router).record_step(session, serial, outgoing.as_ref().map(|outgoing| outgoing.set.index));
+        lock(&serving.router).record_step(session, serial, outgoing.as_ref().map(|outgoing| outgoing.set.index));
         let Some(Outgoing { encoded, set }) = outgoing else { return Ok(()) };
         let gone: Vec<TaskId> = set
             .changes
@@ -119,13 +119,13 @@ impl<'a> Writer<'a> {
             .filter_map(|change| if let AssignmentChange::RemoveTask(id) = change { Some(*id) } else { None })
             .collect();
         if !gone.is_empty() {
-            leader.drop_vitals(node, self.session.id, &gone);
+            serving.drop_vitals(node, self.session.id, &gone);
         }
-        send_parts(leader, outbound, into_parts(&set, encoded)).await?;
+        send_parts(serving, outbound, into_parts(&set, encoded)).await?;
         while let Some(files) = self.assignments.remaining_files(&*directory.view) {
             // Agents count every set.
-            lock(&leader.router).record_step(session, serial, Some(files.index));
-            send(leader, outbound, ManagerMessage::Assignments(files)).await?;
+            lock(&serving.router).record_step(session, serial, Some(files.index));
+            send(serving, outbound, ManagerMessage::Assignments(files)).await?;
         }
         Ok(())
     }
@@ -163,35 +163,35 @@ impl<'a> Writer<'a> {
     async fn send_managers(&mut self, outbound: &mut dyn Outbound, managers: Vec<ManagerPeer>) -> Result<(), Ended> {
         if managers != self.managers {
             self.managers.clone_from(&managers);
-            send(&self.session.leader, outbound, ManagerMessage::Managers(managers)).await?;
+            send(&self.session.serving, outbound, ManagerMessage::Managers(managers)).await?;
         }
         Ok(())
     }
 
     /// Has the node renew its certificate if its role or the cluster's roots have changed.
     async fn request_renewal(&mut self, outbound: &mut dyn Outbound, view: &dyn ClusterView) -> Result<(), Ended> {
-        let leader = &self.session.leader;
+        let serving = &self.session.serving;
         let role = view.node(self.session.peer.node).map_or(self.role, |node| trust::certificate_role(&node));
         let node = view.node(self.session.peer.node);
         let needs_renewal =
             view.cluster().zip(node).is_some_and(|(cluster, node)| self.trust.needs_renewal(&cluster, &node));
         if role != self.role || needs_renewal {
             self.role = role;
-            send(leader, outbound, ManagerMessage::RenewCertificate { role }).await?;
+            send(serving, outbound, ManagerMessage::RenewCertificate { role }).await?;
         }
         Ok(())
     }
 
     /// Informs the node when all others know its next WireGuard key.
     async fn send_known_key(&mut self, outbound: &mut dyn Outbound, view: &dyn ClusterView) -> Result<(), Ended> {
-        let (leader, id) = (&self.session.leader, self.session.peer.node);
+        let (serving, id) = (&self.session.serving, self.session.peer.node);
         let own = view.node(id).and_then(|node| node.description.wireguard.clone());
         let Some(next) = own.and_then(|own| own.next).filter(|next| self.key_known.as_ref() != Some(next)) else {
             return Ok(());
         };
-        if leader.is_key_known(view, id, &next) {
+        if serving.is_key_known(id, next) {
             self.key_known = Some(next);
-            send(leader, outbound, ManagerMessage::KeyKnown { key: next }).await?;
+            send(serving, outbound, ManagerMessage::KeyKnown { key: next }).await?;
         }
         Ok(())
     }

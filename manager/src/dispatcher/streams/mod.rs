@@ -22,7 +22,7 @@ use skep_proto::model::session::OpenStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::leader_state::lock;
+use super::serving::lock;
 
 pub use relay::Relay;
 
@@ -51,10 +51,10 @@ pub enum StreamError {
     Busy { node: NodeId },
     #[error("no manager leads the cluster now, so no node can be asked for a stream")]
     NoLeader,
-    #[error("the leader cannot reach node {node}: {message}")]
-    Leader {
+    #[error("the manager of node {node} cannot reach it: {message}")]
+    Manager {
         node: NodeId,
-        /// The leader's answer.
+        /// That manager's answer.
         message: String,
     },
     #[error("node {node} did not open a stream within {OPEN_TIMEOUT:?}")]
@@ -121,7 +121,7 @@ impl EngineStreams for Streams {
             StreamError::NoLeader => ControlError::NoLeader,
             StreamError::NotConnected { .. }
             | StreamError::Busy { .. }
-            | StreamError::Leader { .. }
+            | StreamError::Manager { .. }
             | StreamError::Timeout { .. }
             | StreamError::NoRandomness => ControlError::NodeUnreachable { node, reason: error.to_string() },
         })

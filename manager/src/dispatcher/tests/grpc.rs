@@ -102,9 +102,15 @@ fn manager(
     stop: &CancellationToken,
 ) -> (Manager, Arc<Dispatcher>) {
     let leadership = watch::Sender::new(leadership);
-    let dispatcher =
-        Arc::new(Dispatcher::new(store.clone(), leadership.subscribe(), Timing::default(), Arc::new(|| Timestamp(1))));
-    let relay = Arc::new(Relay::new(dispatcher.clone(), connector.clone()));
+    let links = Arc::new(Links::new(connector.clone()));
+    let dispatcher = Arc::new(Dispatcher::new(
+        store.clone(),
+        leadership.subscribe(),
+        links.clone(),
+        Timing::default(),
+        Arc::new(|| Timestamp(1)),
+    ));
+    let relay = Arc::new(Relay::new(dispatcher.clone(), links));
     let streams = Streams::new(watch::channel(address).1, relay.clone());
     let services = Services::default()
         .with(SessionService(dispatcher.clone()).into_server())

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, advance, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::managers::FakeManagers;
 use super::fake::*;
 use super::store_api::TaskFacts;
 use super::*;
@@ -20,10 +21,12 @@ mod files;
 mod grpc;
 mod keys;
 mod large;
+mod managers;
 mod model;
 mod nodes;
 mod properties;
 mod sessions;
+mod sharing;
 mod statuses;
 mod store_adapter;
 
@@ -47,17 +50,17 @@ impl World {
     }
 
     async fn with(store: Arc<FakeStore>) -> Self {
-        let leadership = watch::Sender::new(Leadership::Leading { term: 1 });
-        let dispatcher = Arc::new(Dispatcher::new(
-            store.clone(),
-            leadership.subscribe(),
-            Timing::default(),
-            Arc::new(|| Timestamp(7)),
-        ));
+        let world = Self::start(store, Leadership::Leading { term: 1 }, FakeManagers::alone(), Timing::default());
+        eventually(|| world.dispatcher.is_leading()).await;
+        world
+    }
+
+    fn start(store: Arc<FakeStore>, leadership: Leadership, managers: Arc<FakeManagers>, timing: Timing) -> Self {
+        let (leadership, clock) = (watch::Sender::new(leadership), Arc::new(|| Timestamp(7)));
+        let dispatcher = Arc::new(Dispatcher::new(store.clone(), leadership.subscribe(), managers, timing, clock));
         let stop = CancellationToken::new();
         let (run, until) = (dispatcher.clone(), stop.clone());
         tokio::spawn(async move { run.run(until).await });
-        eventually(|| dispatcher.is_leading()).await;
         Self { store, dispatcher, leadership, stop }
     }
 

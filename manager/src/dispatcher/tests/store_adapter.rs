@@ -86,8 +86,13 @@ async fn world(log: &Arc<Log>) -> (Arc<Dispatcher>, watch::Sender<Leadership>) {
     log.commit(Change::create(&service(5, &[], Some(8080))));
     let store = Arc::new(StoreAdapter::new(log.store.clone(), log.clone()));
     let leadership = watch::Sender::new(Leadership::Leading { term: 1 });
-    let dispatcher =
-        Arc::new(Dispatcher::new(store, leadership.subscribe(), Timing::default(), Arc::new(|| Timestamp(1))));
+    let dispatcher = Arc::new(Dispatcher::new(
+        store,
+        leadership.subscribe(),
+        FakeManagers::alone(),
+        Timing::default(),
+        Arc::new(|| Timestamp(1)),
+    ));
     let run = dispatcher.clone();
     tokio::spawn(async move { run.run(CancellationToken::new()).await });
     eventually(|| dispatcher.is_leading()).await;

@@ -18,6 +18,7 @@ use skep_backend::stacks::PinImages;
 use skep_daemon::swarm::addresses::Local;
 use skep_daemon::swarm::host::{AgentParts, Host, Membership, Ranges};
 use skep_identity::Dialer;
+use skep_manager::dispatcher::Timing;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
 use skep_manager::raft::log::SegmentSizes;
@@ -76,6 +77,10 @@ impl Host for Boot {
             settings.keep_log_entries = 10;
         }
         lock(&self.machine.disk).open_raft(dir)
+    }
+
+    fn dispatcher_timing(&self) -> Timing {
+        Timing { unshared_nodes: self.machine.unshared_nodes, ..Timing::default() }
     }
 
     fn image_pins(&self) -> Arc<dyn PinImages> {

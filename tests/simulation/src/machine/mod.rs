@@ -51,6 +51,7 @@ pub struct Machine {
     /// The cluster version that its next daemon supports.
     pub version: AtomicU32,
     keeps_log: bool,
+    unshared_nodes: usize,
     tcp: Mutex<Tcp>,
     process: Mutex<Option<Process>>,
     daemon: Mutex<Option<Daemon>>,
@@ -86,6 +87,7 @@ impl Machine {
             routes,
             version: scenario.version.into(),
             keeps_log: scenario.keeps_log,
+            unshared_nodes: scenario.unshared_nodes,
             tcp: Mutex::new(Tcp::new().0),
             process: Mutex::default(),
             daemon: Mutex::default(),

@@ -145,3 +145,12 @@ fn a_node_is_offered_those_with_the_image_first_and_never_itself() {
     let limited = found.offer(NodeId(3), ids(&[2, 3, 4]), Some(&[NodeId(2), NodeId(5)].into()));
     assert_eq!(Vec::from_iter(limited.peers.iter().map(|peer| peer.address.port())), [2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_cluster_all_nodes_are_asked_only_for_an_image_without_a_digest() {
+    let need = Need::of_architectures(&["amd64"; FULL_MESH + 1]);
+    need.nodes.set(need.ids[1], Answer::Has);
+    assert_eq!(need.find(0).await, None);
+    let built = need.finder.find(&need.nodes, &need.state, "web", (need.ids[0], true)).await;
+    assert_eq!(built.map(|found| found.holders), Some(vec![need.ids[1]]));
+}

@@ -120,6 +120,6 @@ fn a_task_waits_for_the_requests_of_a_gateway() {
     assert!(routing.must_wait());
     routing.send(B);
     assert_eq!(routing.applied(B, 2, vec![T]), []);
-    assert!(routing.is_busy(T));
+    assert!(routing.facts().is_busy(T));
     assert_eq!(routing.acknowledge(B, 2), RELEASED);
 }

@@ -1,32 +1,28 @@
-//! What exists while this manager leads: sessions, deadlines, reported statuses. It holds nothing that a new leader
-//! could not rebuild, and is dropped when the leadership ends.
+//! What exists while this manager serves sessions: the sessions, their directory, reported statuses. It holds nothing
+//! that another manager could not rebuild.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use skep_proto::model::session::{OpenStream, TaskVitals};
+use skep_proto::model::session::{ManagerPeer, OpenStream, TaskVitals};
 use skep_proto::model::view::FULL_MESH;
-use skep_proto::model::{Node, NodeDescription, NodeId, NodeState, TaskId, Timestamp};
+use skep_proto::model::{NodeId, NodeState, TaskId, Timestamp};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::directory::Directory;
-use super::nodes::liveness::{Deadlines, Return};
+use super::directory::{Directory, Key};
 use super::nodes::readiness::Unready;
 use super::router::ChangeRouter;
 use super::session::dirty::DirtyCell;
+use super::sharing::Sharing;
+use super::sharing::facts::Fact;
 use super::status::{BATCH, COLLECT_TIME, StatusQueue};
-use super::store_api::{
-    Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, Touched, TouchedTask,
-};
-use super::{SteadyClock, Timing, chain};
-
-/// Message of a node that missed its heartbeats (Docker's text).
-const HEARTBEAT_FAILURE: &str = "heartbeat failure";
+use super::store_api::{Changes, ClusterStore, ClusterView, ClusterWatch, StatusUpdate, Touched, TouchedTask};
+use super::watchdog::Watchdog;
+use super::{Dispatcher, Managers, SteadyClock, Timing, chain};
 
 /// Checks, within the longest wait, whether a node's next WireGuard key is known to the others.
 const KEY_CHECKS: u32 = 100;
@@ -36,25 +32,23 @@ const CONTEST_POLL: Duration = Duration::from_millis(100);
 /// How long a refused copy is reported after its last attempt; longer than an agent's pause between two.
 const COPY_MEMORY: Duration = Duration::from_secs(60);
 
-/// Whether the node is expected to connect to a new leader.
-fn counts_as_alive(node: &Node) -> bool {
-    matches!(node.state, NodeState::Ready | NodeState::Unknown)
-}
-
-pub struct LeaderState {
+pub struct Serving {
     pub(super) store: Arc<dyn ClusterStore>,
     pub(super) timing: Timing,
     clock: SteadyClock,
-    /// Cancelled when the leadership ends; it ends all sessions.
+    /// Cancelled when this manager stops serving; it ends all sessions.
     pub(super) over: CancellationToken,
     pub(super) router: Mutex<ChangeRouter>,
     /// The index of the router's directory.
     pub(super) published: watch::Sender<u64>,
     sessions: Mutex<HashMap<NodeId, Session>>,
-    deadlines: Mutex<Deadlines>,
-    deadlines_changed: Notify,
-    /// All nodes connect, because this manager has just become the leader.
-    returning: Mutex<Return>,
+    /// While this manager leads.
+    pub(super) watchdog: Mutex<Option<Watchdog>>,
+    pub(super) deadlines_changed: Notify,
+    pub(super) managers: Arc<dyn Managers>,
+    /// The other managers that should serve sessions.
+    pub(super) partners: watch::Sender<Vec<ManagerPeer>>,
+    pub(super) sharing: Mutex<Sharing>,
     queue: Mutex<StatusQueue>,
     queue_changed: Notify,
     unready: Unready,
@@ -112,55 +106,42 @@ pub(super) struct Registered {
     pub(super) streams: mpsc::Receiver<OpenStream>,
 }
 
-impl LeaderState {
-    pub(super) fn new(
-        store: Arc<dyn ClusterStore>,
-        view: Arc<dyn ClusterView>,
-        timing: Timing,
-        clock: SteadyClock,
-        over: CancellationToken,
-    ) -> Self {
+impl Serving {
+    pub(super) fn new(dispatcher: &Dispatcher, view: Arc<dyn ClusterView>) -> Self {
         let (directory, update) = Directory::new(Arc::clone(&view), FULL_MESH, &Unready::default());
-        let heartbeat = view.cluster().map_or(timing.heartbeat, |cluster| cluster.spec.heartbeat_period);
-        let awaited = view.nodes().iter().filter(|node| counts_as_alive(node)).map(|node| node.id).collect();
-        let until = Instant::now() + timing.grace + timing.patience(heartbeat);
-        Self {
-            returning: Mutex::new(Return::new(awaited, until, timing.grace)),
-            store,
-            timing,
-            clock,
-            over,
-            router: Mutex::new(ChangeRouter::new(directory, update)),
+        let serving = Self {
+            store: Arc::clone(&dispatcher.store),
+            timing: dispatcher.timing,
+            clock: dispatcher.clock.clone(),
+            over: CancellationToken::new(),
+            router: Mutex::new(ChangeRouter::new(directory.clone(), update)),
             published: watch::Sender::new(view.index()),
             sessions: Mutex::default(),
-            deadlines: Mutex::default(),
+            watchdog: Mutex::default(),
             deadlines_changed: Notify::new(),
+            managers: Arc::clone(&dispatcher.managers),
+            partners: watch::Sender::default(),
+            sharing: Mutex::default(),
             queue: Mutex::default(),
             queue_changed: Notify::new(),
             unready: Unready::default(),
             probed: Mutex::default(),
             probed_changed: Notify::new(),
-            reports: Arc::default(),
-        }
+            reports: dispatcher.reports(),
+        };
+        serving.choose_partners(&directory);
+        serving
     }
 
-    /// Runs the work that all sessions share, until the leadership ends.
-    ///
-    /// `changes` are those after the view of [`Self::new`].
+    /// Runs the work that all sessions share. It never ends. `changes` are those after the view of [`Self::new`].
     pub(super) async fn run(&self, changes: Box<dyn ClusterWatch>) {
-        let work = async {
-            tokio::join!(
-                self.route(changes),
-                self.watch_nodes(),
-                self.watch_keys(),
-                self.propose_statuses(),
-                self.prune_usage()
-            )
-        };
-        tokio::select! {
-            () = self.over.cancelled() => {}
-            _ = work => {}
-        }
+        tokio::join!(
+            self.route(changes),
+            self.follow_partners(),
+            self.watch_keys(),
+            self.propose_statuses(),
+            self.prune_usage()
+        );
     }
 
     /// The address of another host that has the node's session and still sends: the newcomer is then a copy of it. Waits
@@ -198,7 +179,7 @@ impl LeaderState {
     pub(super) fn begin(&self, node: NodeId, id: u64, origin: Origin) -> Registered {
         let (sender, streams) = mpsc::channel(64);
         let end = self.over.child_token();
-        let heartbeat = self.heartbeat();
+        let (heartbeat, instance) = (self.heartbeat(), origin.instance);
         let session = Session {
             id,
             end: end.clone(),
@@ -214,49 +195,39 @@ impl LeaderState {
             older.end.cancel();
         }
         // Under the lock, so that of two simultaneous sessions the same one is current in both places.
-        let cell = lock(&self.router).insert((node, id));
-        drop(sessions);
-        lock(&self.returning).arrived(node, Instant::now());
-        self.extend_deadline(node);
+        let mut router = lock(&self.router);
+        let cell = router.insert((node, id));
+        router.facts.remove_about(|earlier| Fact::Session(node, earlier));
+        router.facts.insert(Fact::Session(node, instance));
+        drop((router, sessions));
+        self.heard(node, heartbeat);
         Registered { cell, end, streams }
     }
 
     /// Removes a session, unless a newer one has replaced it.
     pub(super) fn end(&self, node: NodeId, id: u64, cell: &Arc<DirtyCell>) {
         let mut sessions = lock(&self.sessions);
+        let mut router = lock(&self.router);
+        router.remove(node, cell);
         if sessions.get(&node).is_some_and(|session| session.id == id) {
             sessions.remove(&node);
-            self.reports.measurements().lose(node, self.wall_clock());
+            router.facts.remove_about(|instance| Fact::Session(node, instance));
+            drop((router, sessions));
+            self.lose_measurements(node);
         }
-        drop(sessions);
-        lock(&self.router).remove(node, cell);
+    }
+
+    pub(super) fn has_session(&self, node: NodeId) -> bool {
+        lock(&self.sessions).contains_key(&node)
     }
 
     /// The node has sent a message.
     pub(super) fn received(&self, node: NodeId) {
-        if let Some(session) = lock(&self.sessions).get_mut(&node) {
+        let heartbeat = lock(&self.sessions).get_mut(&node).map(|session| {
             session.last_message = Instant::now();
-        }
-        self.extend_deadline(node);
-    }
-
-    fn extend_deadline(&self, node: NodeId) {
-        let sent = lock(&self.sessions).get(&node).map(|session| session.heartbeat);
-        let until = Instant::now() + self.timing.patience(sent.unwrap_or_else(|| self.heartbeat()));
-        // While all nodes connect, their messages may be late.
-        let until = until.max(lock(&self.returning).ends());
-        let mut deadlines = lock(&self.deadlines);
-        let is_waited_for = deadlines.next().is_some_and(|next| next <= until);
-        deadlines.set(node, until);
-        drop(deadlines);
-        if !is_waited_for {
-            self.deadlines_changed.notify_one();
-        }
-    }
-
-    /// Removes the node's deadline, because it is leaving.
-    pub(super) fn remove_deadline(&self, node: NodeId) {
-        lock(&self.deadlines).remove(node);
+            session.heartbeat
+        });
+        self.heard(node, heartbeat.unwrap_or_else(|| self.heartbeat()));
     }
 
     /// Time between two heartbeats, from the cluster's record.
@@ -267,13 +238,11 @@ impl LeaderState {
     /// Records the heartbeat period that the node is sent. Until its next heartbeat the longer of the two periods
     /// counts.
     pub(super) fn set_heartbeat(&self, node: NodeId, session: u64, heartbeat: Duration) {
-        if let Some(session) = lock(&self.sessions).get_mut(&node).filter(|s| s.id == session) {
-            session.heartbeat = session.heartbeat.max(heartbeat);
-        }
-        self.extend_deadline(node);
-        if let Some(session) = lock(&self.sessions).get_mut(&node).filter(|s| s.id == session) {
-            session.heartbeat = heartbeat;
-        }
+        let mut sessions = lock(&self.sessions);
+        let Some(session) = sessions.get_mut(&node).filter(|s| s.id == session) else { return };
+        let before = std::mem::replace(&mut session.heartbeat, heartbeat);
+        drop(sessions);
+        self.heard(node, before.max(heartbeat));
     }
 
     /// Queues a status for the next proposal.
@@ -288,9 +257,20 @@ impl LeaderState {
         }
     }
 
-    /// Records whether a task accepts new connections, and informs the nodes that route to it when that changed.
-    pub(super) fn set_ready(&self, view: &dyn ClusterView, task: TaskId, ready: bool) {
-        if !self.unready.set(task, !ready) {
+    /// Records whether a task of a node with a session here accepts new connections.
+    pub(super) fn set_ready(&self, view: &dyn ClusterView, node: NodeId, task: TaskId, ready: bool) {
+        let fact = Fact::Unready(node, task);
+        if ready {
+            lock(&self.router).facts.remove(fact);
+        } else {
+            lock(&self.router).facts.insert(fact);
+        }
+        self.set_unready(view, task, self.managers.own(), !ready);
+    }
+
+    /// Records what `manager` knows of a task, and informs the nodes that route to it when that changed.
+    pub(super) fn set_unready(&self, view: &dyn ClusterView, task: TaskId, manager: NodeId, unready: bool) {
+        if !self.unready.set(task, manager, unready) {
             return;
         }
         let Some(task) = view.task(task) else { return };
@@ -300,7 +280,8 @@ impl LeaderState {
     }
 
     pub(super) fn drop_vitals(&self, node: NodeId, session: u64, gone: &[TaskId]) {
-        self.unready.forget(gone);
+        let view = self.store.view();
+        gone.iter().for_each(|task| self.set_ready(&*view, node, *task, true));
         if let Some(session) = lock(&self.sessions).get_mut(&node).filter(|s| s.id == session) {
             gone.iter().for_each(|task| {
                 session.vitals.remove(task);
@@ -335,18 +316,45 @@ impl LeaderState {
                 }
             };
             let nodes = match &changes {
-                Changes::All => self.connected(),
+                Changes::All => directory.view.nodes().iter().chain(&view.nodes()).map(|node| node.id).collect(),
                 Changes::Some(touched) => touched.nodes.clone(),
             };
-            nodes.into_iter().filter(|node| view.node(*node).is_none()).for_each(|removed| self.dismiss(removed));
+            nodes.into_iter().for_each(|node| self.follow_state(node, &*directory.view, &*view));
             let update = directory.update(view, &changes, &self.unready);
             lock(&self.router).publish(directory.clone(), &changes, update);
             self.published.send_replace(directory.view.index());
+            self.choose_partners(&directory);
+        }
+    }
+
+    fn follow_state(&self, node: NodeId, before: &dyn ClusterView, now: &dyn ClusterView) {
+        match [before, now].map(|view| view.node(node).map(|node| node.state)) {
+            [_, None] => self.dismiss(node),
+            [before, now] if before == now => {}
+            [_, Some(NodeState::Ready)] => self.ensure_deadline(node),
+            // The leader has ended its session before, so one that it has now is a new one.
+            [_, Some(NodeState::Down)] if !(self.leads() && self.has_session(node)) => self.dismiss(node),
+            _ => {}
+        }
+    }
+
+    /// The node has applied a set from another manager.
+    pub(super) fn hand_over(&self, view: &dyn ClusterView, node: NodeId) {
+        self.dismiss(node);
+        let unready = {
+            let mut router = lock(&self.router);
+            router.hand_over(node);
+            router.facts.remove_about(|task| Fact::Unready(node, task))
+        };
+        for fact in unready {
+            if let Fact::Unready(_, task) = fact {
+                self.set_unready(view, task, self.managers.own(), false);
+            }
         }
     }
 
     /// Ends the session of a node, and stops waiting for it to withdraw its routes.
-    fn dismiss(&self, node: NodeId) {
+    pub(super) fn dismiss(&self, node: NodeId) {
         if let Some(session) = lock(&self.sessions).get(&node) {
             session.end.cancel();
         }
@@ -354,8 +362,8 @@ impl LeaderState {
     }
 
     /// Whether all nodes that count know `key` as the next key of `node`.
-    pub(super) fn is_key_known(&self, view: &dyn ClusterView, node: NodeId, key: &[u8; 32]) -> bool {
-        lock(&self.router).keys.is_known(node, key, view, self.clock.now(), self.timing.down_counts)
+    pub(super) fn is_key_known(&self, node: NodeId, key: Key) -> bool {
+        lock(&self.router).is_key_known(node, key, self.clock.now(), self.timing.down_counts)
     }
 
     /// Makes sessions check regularly whether their node's next key is known: that a node has been down long enough not
@@ -364,44 +372,7 @@ impl LeaderState {
         loop {
             sleep(self.timing.down_counts / KEY_CHECKS).await;
             lock(&self.router).check_keys();
-        }
-    }
-
-    /// Marks nodes down whose deadline has passed.
-    async fn watch_nodes(&self) {
-        let until = lock(&self.returning).ends();
-        for node in self.store.view().nodes().iter().filter(|node| counts_as_alive(node)) {
-            lock(&self.deadlines).set_if_absent(node.id, until);
-        }
-        loop {
-            let next = lock(&self.deadlines).next();
-            tokio::select! {
-                () = self.deadlines_changed.notified() => {}
-                () = sleep_until_or_never(next) => {}
-            }
-            let until = lock(&self.returning).ends();
-            if Instant::now() < until {
-                lock(&self.deadlines).postpone(until);
-                continue;
-            }
-            let expired = lock(&self.deadlines).take_expired(Instant::now());
-            // Together: when many nodes are lost at once, their records become few entries of the log.
-            join_all(expired.into_iter().map(|node| self.mark_down(node, HEARTBEAT_FAILURE, false))).await;
-        }
-    }
-
-    pub(super) async fn mark_down(&self, node: NodeId, message: &str, has_left: bool) {
-        self.dismiss(node);
-        let Some(own) = self.store.view().node(node).filter(|own| own.state != NodeState::Down) else { return };
-        // A node that left no longer takes part in the network; one that is lost may still run its tasks.
-        let description = has_left.then(|| NodeDescription { wireguard: None, ..own.description.clone() });
-        let change =
-            NodeChange { node, state: NodeState::Down, message: message.to_owned(), description, address: None };
-        tracing::info!(node.id = %node, "node is down: {message}");
-        if let Err(error) = self.store.change_node(change).await {
-            tracing::warn!(node.id = %node, error = %chain(&error), "cannot mark the node down");
-            lock(&self.deadlines).set_if_absent(node, Instant::now() + self.timing.retry);
-            self.deadlines_changed.notify_one();
+            self.prune_redirects();
         }
     }
 

@@ -1,0 +1,67 @@
+//! Calls to the dispatchers of other managers.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+
+use async_trait::async_trait;
+use skep_identity::{Connector, Expect};
+use skep_proto::model::{NodeId, NodeRole};
+use skep_proto::wire::dispatch as wire;
+use skep_proto::wire::dispatch::relay_client::RelayClient;
+use tonic::transport::Channel;
+
+use super::facts::Report;
+use crate::dispatcher::serving::lock;
+
+const MAX_ANSWER: usize = 64 << 20;
+
+/// The other managers.
+#[async_trait]
+pub trait Managers: Send + Sync + 'static {
+    /// The node of this one.
+    fn own(&self) -> NodeId;
+
+    /// See [`crate::dispatcher::Dispatcher::report`]. `None` if the manager does not answer, or serves no sessions.
+    async fn report(&self, manager: SocketAddr, last: u64, leads: bool) -> Option<Report>;
+
+    /// See [`crate::dispatcher::Dispatcher::delivered_here`].
+    async fn delivered(&self, manager: SocketAddr, index: u64);
+}
+
+/// One connection to each manager that is called.
+pub struct Links {
+    connector: Connector,
+    channels: Mutex<HashMap<SocketAddr, Channel>>,
+}
+
+impl Links {
+    pub fn new(connector: Connector) -> Self {
+        Self { connector, channels: Mutex::default() }
+    }
+
+    pub(in crate::dispatcher) fn client(&self, manager: SocketAddr) -> RelayClient<Channel> {
+        let connect = || self.connector.channel(manager, Expect::Role(NodeRole::Manager));
+        let channel = lock(&self.channels).entry(manager).or_insert_with(connect).clone();
+        RelayClient::new(channel).max_decoding_message_size(MAX_ANSWER)
+    }
+}
+
+#[async_trait]
+impl Managers for Links {
+    fn own(&self) -> NodeId {
+        self.connector.live().identity().node
+    }
+
+    async fn report(&self, manager: SocketAddr, last: u64, leads: bool) -> Option<Report> {
+        let answer = self.client(manager).report(wire::ReportRequest { last, leads }).await;
+        let answer = answer.inspect_err(|status| tracing::debug!(%manager, "no report: {}", status.message()));
+        Some(answer.ok()?.into_inner().into())
+    }
+
+    async fn delivered(&self, manager: SocketAddr, index: u64) {
+        if let Err(status) = self.client(manager).delivered(wire::DeliveredRequest { index }).await {
+            tracing::debug!(%manager, "not waiting for the gateways of a manager: {}", status.message());
+        }
+    }
+}
