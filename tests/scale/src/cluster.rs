@@ -20,6 +20,8 @@ const POLL: Duration = Duration::from_millis(50);
 /// Clients that create stacks at the same time.
 const CLIENTS: usize = 16;
 const IMAGE: &str = "skep/whoami:latest";
+/// The default range has addresses for 4,063 nodes.
+const INFRA: &str = "--daemon-arg=--infra-subnet=240.0.0.0/8";
 const PORT: u16 = 2377;
 /// Tasks of a service in a stack, and services in a stack.
 const REPLICAS: usize = 20;
@@ -30,16 +32,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts managers that get no tasks themselves.
+    /// Starts the managers and one real worker, all drained.
     ///
     /// # Errors
-    /// When a manager cannot be drained.
+    /// When a node cannot be drained.
     pub fn up(managers: u16) -> anyhow::Result<Self> {
-        let cluster = Self { lab: Lab::up(managers, 0, &[]) };
+        let cluster = Self { lab: Lab::up(managers, 1, &[INFRA]) };
         for name in cluster.lab.nodes() {
             cluster.lab.docker("m1", &format!("node update --availability drain {name}"))?;
         }
         Ok(cluster)
+    }
+
+    pub fn managers(&self) -> Vec<String> {
+        self.lab.nodes().into_iter().filter(|name| name.starts_with('m')).collect()
     }
 
     /// How workers join.
@@ -48,7 +54,7 @@ impl Cluster {
     /// When a manager does not answer.
     pub fn access(&self) -> anyhow::Result<Access> {
         let token = self.lab.docker("m1", "swarm join-token -q worker")?;
-        let nodes: Vec<String> = self.lab.nodes().into_iter().filter(|name| name.starts_with('m')).collect();
+        let nodes = self.managers();
         let addresses = nodes.iter().map(|name| Ok(self.lab.address(name).parse()?));
         let addresses: Vec<IpAddr> = addresses.collect::<anyhow::Result<_>>()?;
         let namespaces: Vec<PathBuf> = nodes.iter().map(|name| self.lab.namespace(name)).collect();
@@ -69,7 +75,7 @@ impl Cluster {
     /// When no manager answers.
     pub fn leader(&self) -> anyhow::Result<String> {
         let mut last = None;
-        for manager in self.lab.nodes() {
+        for manager in self.managers() {
             match self.api(&manager).get(&format!("/nodes?{}", filter("role", "manager"))) {
                 Ok(nodes) => {
                     let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -225,7 +231,7 @@ fn filter(key: &str, value: &str) -> String {
     format!("filters=%7B%22{key}%22%3A%5B%22{value}%22%5D%7D")
 }
 
-fn spec(name: &str, replicas: usize) -> Value {
+pub fn spec(name: &str, replicas: usize) -> Value {
     json!({
         "Name": name,
         "TaskTemplate": {

@@ -36,19 +36,19 @@ impl Fleet {
         Ok(Self { runtime, nodes, next: AtomicUsize::new(0) })
     }
 
-    /// Waits until every node has a session with `manager`.
+    /// Waits until every node has a session with another manager than `lost`.
     ///
     /// # Errors
     /// When that takes longer than `limit`.
-    pub fn wait_for_sessions(&self, manager: SocketAddr, limit: Duration) -> anyhow::Result<()> {
+    pub fn wait_for_sessions(&self, lost: SocketAddr, limit: Duration) -> anyhow::Result<()> {
         let all = async {
             for node in &self.nodes {
-                node.session().wait_for(|status| status.manager == Some(manager)).await?;
+                node.session().wait_for(|status| status.manager.is_some_and(|manager| manager != lost)).await?;
             }
             anyhow::Ok(())
         };
         let waited = self.runtime.block_on(async { tokio::time::timeout(limit, all).await });
-        waited.with_context(|| format!("not every node has a session with {manager} after {limit:?}"))?
+        waited.with_context(|| format!("not every node has a session after {limit:?}"))?
     }
 
     /// Waits until the nodes run so many tasks. Polling the managers' lists instead would keep them busy.

@@ -7,6 +7,7 @@ mod fleet;
 mod light;
 mod node;
 mod process;
+mod real_node;
 mod sockets;
 mod stopwatch;
 
@@ -92,6 +93,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<Report> {
     cluster.update(&leader, UPDATED)?;
     report.time(format!("rolling update of {replicas} tasks, 10 at a time"), &watch);
 
+    real_node::measure(&mut report, &mut cluster, &leader, settings.measured)?;
     if settings.managers > 1 {
         fail_over(&mut report, &mut cluster, &fleet, &leader)?;
     }
@@ -105,7 +107,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<Report> {
 }
 
 fn idle(report: &mut Report, cluster: &mut Cluster, leader: &str, time: Duration) {
-    let managers = cluster.lab.nodes();
+    let managers = cluster.managers();
     let pids: Vec<u64> = managers.iter().map(|name| cluster.lab.pid(name)).collect();
     let before: Vec<f64> = pids.iter().map(|pid| process::cpu(*pid)).collect();
     std::thread::sleep(time);
@@ -170,8 +172,8 @@ fn fail_over(report: &mut Report, cluster: &mut Cluster, fleet: &Fleet, leader: 
     cluster.create(&next, "after", 1, None)?;
     cluster.wait_for_service(&next, "after", 1)?;
     report.time("leader killed: a new task runs", &watch);
-    fleet.wait_for_sessions(format!("{}:2377", cluster.lab.address(&next)).parse()?, LIMIT)?;
-    report.time("leader killed: it has a session with every node", &watch);
+    fleet.wait_for_sessions(format!("{}:2377", cluster.lab.address(leader)).parse()?, LIMIT)?;
+    report.time("leader killed: every node has a session", &watch);
     // A new leader gives nodes 11 s to return: then it marks those down that did not.
     std::thread::sleep(Duration::from_secs(15).saturating_sub(watch.began().elapsed()));
     let down = cluster.nodes(&next)?.into_iter().filter(|(name, state)| state != "ready" && name != leader);

@@ -17,3 +17,10 @@ pub fn memory(pid: u64) -> u64 {
     let kib = text.lines().find_map(|line| line.strip_prefix("Pss:")?.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0) * 1024
 }
+
+/// The process whose command line contains `text`; 0 if there is none.
+pub fn find(text: &str) -> u64 {
+    let pids = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let has_text = |pid: &u64| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(text));
+    pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(has_text).unwrap_or(0)
+}

@@ -15,7 +15,7 @@ pub struct Stopwatch {
 
 impl Stopwatch {
     pub fn start(cluster: &mut Cluster) -> Self {
-        let pids = cluster.lab.nodes().into_iter().map(|name| cluster.lab.pid(&name));
+        let pids = cluster.managers().into_iter().map(|name| cluster.lab.pid(&name));
         let managers = pids.map(|pid| (pid, process::cpu(pid))).collect();
         Self { managers, own: process::cpu(std::process::id().into()), began: Instant::now() }
     }
