@@ -231,7 +231,7 @@ impl Dispatcher {
                 self.last_led.send_replace(Instant::now());
                 continue;
             }
-            // Without a leader that hears of them, the nodes would be marked as down.
+            // Without a leader that gets their heartbeats, the nodes would be marked as down.
             let until = *self.last_led.borrow() + self.timing.grace;
             if until <= Instant::now() {
                 return;

@@ -65,7 +65,7 @@ impl ChangeRouter {
         self.cells.len()
     }
 
-    /// All that other managers are told.
+    /// All facts that are reported to other managers.
     pub fn facts(&self) -> [Facts; 2] {
         [self.facts.clone(), self.routing.facts().clone()]
     }

@@ -1,4 +1,4 @@
-//! The leader's part: marks nodes as down that no manager has heard for too long.
+//! The leader's part: marks nodes as down whose heartbeats reach no manager.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a manager tells the others about its nodes. Pure.
+//! What a manager reports to the others about its nodes. Pure.
 
 use imbl::OrdSet;
 use skep_proto::model::traffic::Usage;

@@ -1,7 +1,7 @@
 //! In a large cluster every manager serves sessions, and asks each other one for reports about theirs.
 //!
 //! A report has the [facts](facts::Fact) that changed since the one before. For the leader it also names the nodes that
-//! were heard, and has their measurements. Statuses and records of nodes are proposed like any other change.
+//! sent a message, with their metrics. Statuses and records of nodes are proposed like any other change.
 
 pub mod facts;
 pub mod links;
