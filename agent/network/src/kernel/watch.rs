@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use skep_proto::model::NetworkId;
+use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -33,13 +34,22 @@ const INTERVAL_PER_SANDBOX: Duration = Duration::from_millis(5);
 /// Delay from the first change after a quiet period to the check: changes often come in groups.
 const COLLECTION_TIME: Duration = Duration::from_millis(50);
 
+/// What is to be checked. A sandbox that another task holds is skipped, and stays in here until the next check.
 #[derive(Debug, Default)]
 struct Changed {
     node: bool,
+    /// The links of all sandboxes.
+    links: bool,
     switches: BTreeSet<NetworkId>,
     sandboxes: BTreeSet<SandboxId>,
-    /// Something could not be checked because it is being created or removed.
+    /// The notifications of a sandbox or a switch were not read, because another task holds it.
     is_partial: bool,
+}
+
+impl Changed {
+    fn is_empty(&self) -> bool {
+        !self.node && !self.links && self.switches.is_empty() && self.sandboxes.is_empty()
+    }
 }
 
 /// The current links, addresses and routes in the node's namespace.
@@ -83,6 +93,7 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
     let mut last = Instant::now();
     // When to check what has changed.
     let mut due = None;
+    let mut changed = Changed::default();
     loop {
         let was_notified = tokio::select! {
             () = stop.cancelled() => return,
@@ -112,14 +123,11 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
         let changes =
             if subscription.is_due(&listener) { listener.changed(&inner.netns, true) } else { Changes::default() };
         subscription.attach(&mut listener);
-        let changed = inner.changed_namespaces(changes, &subscription, !last_failure.is_empty());
-        if changed.is_partial {
+        inner.collect_changes(&mut changed, changes, &subscription, !last_failure.is_empty());
+        let restored = if changed.is_empty() { Ok(()) } else { inner.restore(&mut changed).await };
+        if changed.is_partial || !changed.is_empty() {
             due = due.or(Some(last + inner.check_interval()));
         }
-        if !changed.node && changed.switches.is_empty() && changed.sandboxes.is_empty() {
-            continue;
-        }
-        let restored = inner.restore(&changed).await;
         // A failed restoration is checked again, together with everything else.
         let text = restored.as_ref().err().map(ToString::to_string).unwrap_or_default();
         if let Err(error) = restored
@@ -167,40 +175,41 @@ impl Inner {
         MIN_INTERVAL.max(INTERVAL_PER_SANDBOX * sandboxes)
     }
 
-    /// Namespaces that changed since the last check; all of them if `all`. Sandboxes and switches that are being
-    /// created or removed are skipped and checked next time.
-    fn changed_namespaces(&self, changes: Changes, subscription: &Subscription<'_>, all: bool) -> Changed {
+    /// Adds the namespaces that changed since the last check; all of them if `all`.
+    fn collect_changes(&self, changed: &mut Changed, changes: Changes, subscription: &Subscription<'_>, all: bool) {
         let are_rules_ours = |mut node: MutexGuard<'_, Node>| node.is_last_change_ours(&self.netns);
         // While another task changes the rules, that change may not be ours.
         let rules = changes.rules && !self.node.try_lock().is_ok_and(are_rules_ours);
-        let mut changed = Changed { node: changes.links || rules || all, ..Changed::default() };
+        (changed.node, changed.is_partial) = (changes.links || rules || all, false);
         for (id, cell) in self.switches.all() {
+            changed.switches.extend(all.then_some(id));
             let Ok(mut switch) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
             };
             let Some(switch) = switch.as_mut() else { continue };
-            if (subscription.is_due(&switch.listener) && switch.is_changed()) || all {
+            if subscription.is_due(&switch.listener) && switch.is_changed() {
                 changed.switches.insert(id);
             }
             subscription.attach(&mut switch.listener);
         }
         for (id, cell) in self.live.all() {
+            changed.sandboxes.extend(all.then(|| id.clone()));
             let Ok(mut live) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
             };
             let Some(live) = live.as_mut() else { continue };
-            if (subscription.is_due(&live.listener) && live.is_changed()) || all {
+            if subscription.is_due(&live.listener) && live.is_changed() {
                 changed.sandboxes.insert(id);
             }
             subscription.attach(&mut live.listener);
         }
-        changed
     }
 
-    /// Restores what is missing in the changed namespaces.
-    async fn restore(self: &Arc<Self>, changed: &Changed) -> Result<(), NetworkError> {
+    /// Restores what is missing in the changed namespaces. Leaves in `left` what it has skipped.
+    async fn restore(self: &Arc<Self>, left: &mut Changed) -> Result<(), NetworkError> {
+        let changed = std::mem::replace(left, Changed { is_partial: left.is_partial, ..Changed::default() });
         let _one = self.applying.lock().await;
         let mut result = Ok(());
         if changed.node {
@@ -215,15 +224,15 @@ impl Inner {
         }
         let (inner, switches) = (self.clone(), changed.switches.clone());
         result = result.and(blocking(move || inner.restore_switches(&switches)).await);
-        if changed.node || !changed.switches.is_empty() {
-            result = result.and(self.restore_links().await);
+        if changed.node || changed.links || !changed.switches.is_empty() {
+            result = result.and(self.restore_links(left).await);
         }
-        for (id, cell) in self.live.all() {
-            if !changed.sandboxes.contains(&id) {
-                continue;
+        for id in changed.sandboxes {
+            match self.live.get(&id).map(AsyncMutex::try_lock_owned) {
+                Some(Ok(live)) => result = result.and(self.reload_rules(&id, live).await),
+                Some(Err(_)) => left.sandboxes.extend([id]),
+                None => {}
             }
-            let Ok(live) = cell.try_lock_owned() else { continue };
-            result = result.and(self.reload_rules(&id, live).await);
         }
         result
     }
@@ -263,9 +272,10 @@ impl Inner {
     }
 
     /// Creates missing links of sandboxes again.
-    async fn restore_links(self: &Arc<Self>) -> Result<(), NetworkError> {
-        // A locked sandbox is being created or removed by another task.
-        let locked = |(id, cell): (SandboxId, LiveCell)| Some((id, cell.try_lock_owned().ok()?));
+    async fn restore_links(self: &Arc<Self>, left: &mut Changed) -> Result<(), NetworkError> {
+        let locked = |(id, cell): (SandboxId, LiveCell)| {
+            Some((id, cell.try_lock_owned().inspect_err(|_| left.links = true).ok()?))
+        };
         let sandboxes: Vec<_> = self.live.all().into_iter().filter_map(locked).collect();
         let inner = self.clone();
         blocking(move || {
