@@ -13,11 +13,12 @@ use super::directory::{Directory, Key, Update};
 use super::nodes::keys::{self, Keys};
 use super::nodes::routing::{Released, Routing, Topic};
 use super::session::assignments::AssignmentSet;
-use super::session::dirty::{Delay, DirtyCell, DirtyKeys};
+use super::session::derive;
+use super::session::dirty::{Backlog, Delay, DirtyCell, DirtyKeys};
 use super::session::subscriptions::SubscriptionChanges;
 use super::sharing::facts::{Difference, Fact, Facts};
 use super::sharing::others::Others;
-use super::store_api::{Changes, Touched};
+use super::store_api::{Changes, ClusterView, Touched};
 
 /// A node, and the number of its session.
 pub type SessionId = (NodeId, u64);
@@ -25,6 +26,7 @@ pub type SessionId = (NodeId, u64);
 pub struct ChangeRouter {
     directory: Arc<Directory>,
     cells: HashMap<NodeId, Arc<DirtyCell>>,
+    backlog: Backlog,
     pub routing: Routing,
     pub keys: Keys,
     pub others: Others,
@@ -48,6 +50,7 @@ impl ChangeRouter {
         let mut router = Self {
             directory: Arc::new(directory),
             cells: HashMap::new(),
+            backlog: Backlog::default(),
             routing,
             keys: Keys::default(),
             others: Others::default(),
@@ -72,8 +75,8 @@ impl ChangeRouter {
 
     /// Adds a session; it replaces an older one of the node.
     pub fn insert(&mut self, (node, session): SessionId) -> Arc<DirtyCell> {
-        let cell = Arc::new(DirtyCell::default());
-        cell.mark(Delay::SHORTEST, |dirty| dirty.all = true);
+        let cell = Arc::new(DirtyCell::new(&self.backlog));
+        cell.mark(Delay::Urgent, |dirty| dirty.all = true);
         self.routing.begin(node, session);
         self.cells.insert(node, Arc::clone(&cell));
         cell
@@ -165,11 +168,11 @@ impl ChangeRouter {
 
     /// `changes` have led to `directory`, with the result `update`.
     pub fn publish(&mut self, directory: Directory, changes: &Changes, update: Update) {
-        self.directory = Arc::new(directory);
+        let before = std::mem::replace(&mut self.directory, Arc::new(directory));
         match changes {
-            Changes::All => self.mark_all(Delay::SHORTEST, |dirty| dirty.all = true),
+            Changes::All => self.mark_all(Delay::Urgent, |dirty| dirty.all = true),
             Changes::Some(touched) => {
-                self.mark_tasks(touched);
+                self.mark_tasks(&*before.view, touched);
                 self.mark_objects(touched, &update);
             }
         }
@@ -180,15 +183,18 @@ impl ChangeRouter {
         update.next_keys.into_iter().for_each(|(subject, next)| self.announce(subject, next));
     }
 
-    fn mark_tasks(&self, touched: &Touched) {
+    fn mark_tasks(&self, before: &dyn ClusterView, touched: &Touched) {
         for task in &touched.tasks {
-            let former = task.old_node.filter(|node| task.new_node != Some(*node));
-            self.wake(former.into_iter().chain(task.new_node).map(|node| (node, task.handle)));
+            self.wake(task.old_node.filter(|node| task.new_node != Some(*node)).map(|node| (node, task.handle)));
+            let Some(cell) = task.new_node.and_then(|node| self.cells.get(&node)) else { continue };
+            let versions = before.task_at(task.handle).zip(self.directory.view.task_at(task.handle));
+            let is_echo = versions.is_some_and(|(old, new)| derive::is_echo(&old, &new));
+            cell.mark(if is_echo { Delay::among(1) } else { Delay::Urgent }, |dirty| dirty.own.extend([task.handle]));
         }
     }
 
     fn mark_objects(&self, touched: &Touched, update: &Update) {
-        let (view, everybody) = (&self.directory.view, Delay::among(self.cells.len()));
+        let (view, everybody) = (&self.directory.view, Delay::among(self.directory.peers.all.len()));
         for &id in &touched.services {
             self.mark_topic(Topic::of_service(id), false, |dirty| dirty.services.extend([id]));
         }
@@ -220,7 +226,7 @@ impl ChangeRouter {
             });
         }
         if touched.cluster || touched.volumes || touched.pod_documents || !touched.certificates.is_empty() {
-            self.mark_all(Delay::SHORTEST, |dirty| {
+            self.mark_all(Delay::Urgent, |dirty| {
                 dirty.cluster |= touched.cluster;
                 dirty.volumes |= touched.volumes;
                 dirty.pod_documents |= touched.pod_documents;
@@ -261,18 +267,18 @@ impl ChangeRouter {
     /// Marks tasks on the sessions of their nodes.
     fn wake(&self, tasks: impl IntoIterator<Item = Released>) {
         for (node, handle) in tasks {
-            self.cells.get(&node).inspect(|cell| cell.mark(Delay::SHORTEST, |dirty| dirty.own.extend([handle])));
+            self.cells.get(&node).inspect(|cell| cell.mark(Delay::Urgent, |dirty| dirty.own.extend([handle])));
         }
     }
 
     /// Marks a node's own record on its session.
     fn mark_node(&self, node: NodeId) {
-        self.cells.get(&node).inspect(|cell| cell.mark(Delay::SHORTEST, |dirty| dirty.nodes.extend([node])));
+        self.cells.get(&node).inspect(|cell| cell.mark(Delay::Urgent, |dirty| dirty.nodes.extend([node])));
     }
 
     fn mark_topic(&self, topic: Topic, is_urgent: bool, mark: impl Fn(&mut DirtyKeys)) {
         let nodes = self.routing.subscribers(topic);
-        let delay = if is_urgent { Delay::SHORTEST } else { Delay::among(nodes.len()) };
+        let delay = if is_urgent { Delay::Urgent } else { Delay::among(nodes.len()) };
         nodes.filter_map(|node| self.cells.get(&node)).for_each(|cell| cell.mark(delay, &mark));
     }
 

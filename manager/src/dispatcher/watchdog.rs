@@ -7,6 +7,7 @@ use skep_proto::model::{Node, NodeDescription, NodeId, NodeState};
 use tokio::time::Instant;
 
 use super::chain;
+use super::nodes::congestion::Congestion;
 use super::nodes::liveness::{Deadlines, Return};
 use super::serving::{Serving, lock, sleep_until_or_never};
 use super::sharing::LOSS_NOTICED;
@@ -14,11 +15,14 @@ use super::store_api::NodeChange;
 
 /// Message of a node that missed its heartbeats (Docker's text).
 const HEARTBEAT_FAILURE: &str = "heartbeat failure";
+/// If a deadline is noticed so much too late, this manager itself did not run, and messages wait to be read.
+const STALL: Duration = Duration::from_millis(500);
 
 /// Exists for one term.
 pub(super) struct Watchdog {
     deadlines: Deadlines,
     returning: Return,
+    congestion: Congestion,
 }
 
 struct EndOfTerm<'a>(&'a Serving);
@@ -38,7 +42,8 @@ impl Serving {
     pub(super) fn lead(&self) -> impl Future<Output = ()> + '_ {
         let (nodes, until) = (self.store.view().nodes(), self.end_of_grace());
         let is_alive = |node: &Node| matches!(node.state, NodeState::Ready | NodeState::Unknown);
-        let mut watchdog = Watchdog { deadlines: Deadlines::default(), returning: Return::new(self.timing.grace) };
+        let returning = Return::new(self.timing.grace);
+        let mut watchdog = Watchdog { deadlines: Deadlines::default(), returning, congestion: Congestion::default() };
         let alive = Vec::from_iter(nodes.iter().filter(|node| is_alive(node)).map(|node| node.id));
         alive.iter().for_each(|node| watchdog.deadlines.set(*node, until));
         watchdog.returning.expect(alive, Instant::now(), until);
@@ -82,6 +87,7 @@ impl Serving {
     pub(super) fn remove_deadline(&self, node: NodeId) {
         if let Some(watchdog) = &mut *lock(&self.watchdog) {
             watchdog.deadlines.remove(node);
+            watchdog.congestion.forget(node);
         }
     }
 
@@ -108,6 +114,7 @@ impl Serving {
         let now = Instant::now();
         self.change_deadlines(|watchdog| {
             watchdog.returning.arrived(node, now);
+            watchdog.congestion.heard(node, now, patience);
             watchdog.deadlines.set(node, now + patience);
         })
     }
@@ -130,9 +137,14 @@ impl Serving {
     async fn watch_nodes(&self) {
         loop {
             let next = lock(&self.watchdog).as_ref().and_then(|watchdog| watchdog.deadlines.next());
+            let due = next.map(|next| next.max(Instant::now()));
             tokio::select! {
                 () = self.deadlines_changed.notified() => {}
                 () = sleep_until_or_never(next) => {}
+            }
+            if due.is_some_and(|due| due.elapsed() > STALL) {
+                let until = Instant::now() + self.timing.patience(self.heartbeat());
+                self.change_deadlines(|watchdog| watchdog.congestion.last_until(until));
             }
             let lost = lock(&self.watchdog).as_mut().map(Watchdog::take_lost).unwrap_or_default();
             // Together: when many nodes are lost at once, their records become few entries of the log.
@@ -146,8 +158,10 @@ impl Watchdog {
         let now = Instant::now();
         let mut expired = self.deadlines.take_expired(now);
         expired.retain(|node| {
-            self.returning.excuses(*node, now).inspect(|until| self.deadlines.set(*node, *until)).is_none()
+            let excuse = self.returning.excuses(*node, now).max(self.congestion.excuses(*node, now));
+            excuse.inspect(|until| self.deadlines.set(*node, *until)).is_none()
         });
+        expired.iter().for_each(|node| self.congestion.forget(*node));
         expired
     }
 }

@@ -1,5 +1,6 @@
 //! What the leader keeps of each node: deadlines, readiness, routes and WireGuard keys. Each part decides without I/O.
 
+pub mod congestion;
 pub mod drain;
 pub mod keys;
 pub mod liveness;

@@ -42,6 +42,13 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
     })
 }
 
+/// Whether a change of a task only tells its node the progress that it has reported itself.
+pub fn is_echo(old: &TaskFacts, new: &TaskFacts) -> bool {
+    (old.id, old.node, old.desired, old.spec_version) == (new.id, new.node, new.desired, new.spec_version)
+        && (TaskState::Assigned..new.state).contains(&old.state)
+        && !new.state.is_terminal()
+}
+
 /// Whether the task has not ended and is not to stop. Only then does its node need the task's secrets.
 pub fn is_live(task: &AssignedTask) -> bool {
     task.desired <= TaskState::Running && !task.observed.is_terminal()

@@ -1,7 +1,8 @@
 //! Which keys a session must send again, and how soon.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use skep_proto::model::{DocumentId, NetworkId, NodeId, ServiceId};
@@ -14,6 +15,8 @@ use crate::dispatcher::directory::Owner;
 const NODES_PER_PERIOD: usize = 10;
 /// The most periods: a second.
 const LONGEST: u32 = 200;
+/// With more dirty sessions than this, changes that can wait are collected for one more period for each of them.
+const SHORT_BACKLOG: usize = 128;
 
 /// Keys that may have changed for one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -33,31 +36,62 @@ pub struct DirtyKeys {
     pub certificates: BTreeSet<DocumentId>,
 }
 
-/// For how many debounce periods after a session's last step a change is collected.
+/// For how long after a session's last step a change is collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Delay(u32);
+pub enum Delay {
+    /// One debounce period.
+    Urgent,
+    /// So many periods, or more while the [`Backlog`] is long.
+    Periods(u32),
+}
 
 impl Delay {
-    pub const SHORTEST: Self = Self(1);
-
     /// For a change that `nodes` get. Without this, a burst would cost a message for each change and node.
     pub fn among(nodes: usize) -> Self {
-        Self(u32::try_from(nodes / NODES_PER_PERIOD).unwrap_or(LONGEST).clamp(1, LONGEST))
+        Self::Periods(periods(nodes / NODES_PER_PERIOD))
+    }
+
+    fn periods(self, backlog: &Backlog) -> u32 {
+        match self {
+            Self::Urgent => 1,
+            Self::Periods(own) => own.max(periods(backlog.0.load(Ordering::Relaxed).saturating_sub(SHORT_BACKLOG))),
+        }
     }
 }
 
+fn periods(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(LONGEST).clamp(1, LONGEST)
+}
+
+/// The number of a manager's sessions that have dirty keys. Many changes that each concern few nodes add up in it.
+#[derive(Debug, Clone, Default)]
+pub struct Backlog(Arc<AtomicUsize>);
+
 /// The dirty keys of one session. The lock is held for updates only and never across an await.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DirtyCell {
     /// With the shortest delay of the keys; `None` without any.
     dirty: Mutex<(DirtyKeys, Option<Delay>)>,
     wake: Notify,
+    backlog: Backlog,
+}
+
+impl Drop for DirtyCell {
+    fn drop(&mut self) {
+        self.take();
+    }
 }
 
 impl DirtyCell {
+    pub fn new(backlog: &Backlog) -> Self {
+        Self { dirty: Mutex::default(), wake: Notify::new(), backlog: backlog.clone() }
+    }
+
     /// Takes all dirty keys.
     pub fn take(&self) -> DirtyKeys {
-        std::mem::take(&mut *self.lock()).0
+        let (keys, delay) = std::mem::take(&mut *self.lock());
+        self.backlog.0.fetch_sub(delay.is_some().into(), Ordering::Relaxed);
+        keys
     }
 
     /// Waits until a key is dirty, and its delay after `last_step` has passed. So a change after a pause is sent at once.
@@ -66,7 +100,7 @@ impl DirtyCell {
     /// Safe.
     pub async fn wait(&self, last_step: Instant, debounce: Duration) {
         loop {
-            let due = self.lock().1.map(|Delay(periods)| last_step + debounce * periods);
+            let due = self.lock().1.map(|delay| last_step + debounce * delay.periods(&self.backlog));
             match due {
                 None => self.wake.notified().await,
                 Some(due) if Instant::now() < due => tokio::select! {
@@ -82,7 +116,7 @@ impl DirtyCell {
         let mut dirty = self.lock();
         mark(&mut dirty.0);
         if dirty.1.is_none_or(|before| delay < before) {
-            dirty.1 = Some(delay);
+            self.backlog.0.fetch_add(dirty.1.replace(delay).is_none().into(), Ordering::Relaxed);
             drop(dirty);
             self.wake.notify_one();
         }
@@ -101,7 +135,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_many_nodes_get_is_collected_until_it_is_due_or_an_urgent_key_is_dirty() {
-        let (cell, began, debounce) = (DirtyCell::default(), Instant::now(), Duration::from_millis(5));
+        let (cell, began, debounce) = (DirtyCell::new(&Backlog::default()), Instant::now(), Duration::from_millis(5));
         let mark_node = |id| cell.mark(Delay::among(10_000), |dirty| dirty.nodes.extend([NodeId(id)]));
         mark_node(1);
         cell.wait(began, debounce).await;
@@ -111,9 +145,26 @@ mod tests {
         let last_step = Instant::now() - debounce;
         mark_node(2);
         assert!(cell.wait(last_step, debounce).now_or_never().is_none());
-        cell.mark(Delay::SHORTEST, |dirty| dirty.cluster = true);
+        cell.mark(Delay::Urgent, |dirty| dirty.cluster = true);
         assert!(cell.wait(last_step, debounce).now_or_never().is_some());
         assert_eq!(cell.take().nodes, BTreeSet::from([NodeId(2)]));
         assert!(cell.wait(last_step, debounce).now_or_never().is_none(), "nothing is dirty");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_backlog_delays_all_but_urgent_changes() {
+        let (backlog, debounce) = (Backlog::default(), Duration::from_millis(5));
+        let mut cells = Vec::from_iter((0..400).map(|_| DirtyCell::new(&backlog)));
+        cells.iter().for_each(|cell| cell.mark(Delay::among(1), |dirty| dirty.cluster = true));
+        cells[1].mark(Delay::Urgent, |dirty| dirty.volumes = true);
+        let wait = async |cell: &DirtyCell| {
+            let began = Instant::now();
+            cell.wait(began, debounce).await;
+            began.elapsed()
+        };
+        assert_eq!([wait(&cells[0]).await, wait(&cells[1]).await], [Duration::from_secs(1), debounce]);
+        cells.truncate(200);
+        cells[100..].iter().for_each(|cell| drop(cell.take()));
+        assert_eq!(wait(&cells[0]).await, debounce, "sessions that have ended or had their step do not count");
     }
 }

@@ -309,7 +309,7 @@ impl AgentSession {
                             "tasks are stopped although a node may still route to them: it did not answer in time"
                         );
                     }
-                    cell.mark(Delay::SHORTEST, |dirty| dirty.own.extend(expired));
+                    cell.mark(Delay::Urgent, |dirty| dirty.own.extend(expired));
                     Ok(())
                 }
             };
