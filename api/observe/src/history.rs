@@ -64,7 +64,7 @@ fn entry(at: Timestamp, subject: Subject, text: impl Into<String>) -> Entry {
 fn of_event(overview: &Overview, event: &Event) -> Option<Entry> {
     let name = event.attributes.get("name").filter(|name| !name.is_empty()).cloned();
     // A node joins before it reports its name.
-    let known = || overview.nodes.iter().find(|node| node.node.id.to_string() == event.id);
+    let known = || overview.node_of(event.id.parse().ok()?);
     let name = name.or_else(|| known().map(|node| node.name().to_owned())).unwrap_or_else(|| event.id.clone());
     let of = |key: &str| {
         let value = |end: &str| event.attributes.get(&format!("{key}.{end}")).map(String::as_str);
