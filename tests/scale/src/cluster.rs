@@ -239,7 +239,8 @@ pub fn spec(name: &str, replicas: usize) -> Value {
             "Resources": {"Reservations": {"NanoCPUs": 50_000_000, "MemoryBytes": 64 << 20}},
         },
         "Mode": {"Replicated": {"Replicas": replicas}},
-        "UpdateConfig": {"Parallelism": 10, "Delay": 0, "Monitor": 0, "Order": "stop-first"},
+        // A monitoring period of 0 would stand for five seconds.
+        "UpdateConfig": {"Parallelism": 10, "Delay": 0, "Monitor": 1, "Order": "stop-first"},
     })
 }
 
