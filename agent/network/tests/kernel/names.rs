@@ -279,22 +279,21 @@ async fn no_patch_is_lost_during_a_handover_between_processes() {
     let netd = Netd::new(&w.nodes[0].netns);
     let client = netd.client().await;
     let port = serve(&w, &client).await;
-    let replacing = client.clone();
-    let taking_over = tokio::spawn(async move {
-        for _ in 0..8 {
-            replacing.replace().await.unwrap();
-        }
-    });
     let mut number = 0;
-    while !taking_over.is_finished() {
-        number += 1;
-        assert!(client.patch_zones(patch(number)).await.unwrap(), "patch {number} was not applied");
-        // The old process may still answer.
-        eventually("the change", || ask(&w.nodes[0].netns, port, "web") == Some([address(number)].into()));
+    for _ in 0..8 {
+        let replacing = client.clone();
+        let taking_over = tokio::spawn(async move { replacing.replace().await.unwrap() });
+        let mut has_ended = false;
+        // Patches are sent during each handover, and one after it.
+        while !has_ended {
+            has_ended = taking_over.is_finished();
+            number += 1;
+            assert!(client.patch_zones(patch(number)).await.unwrap(), "patch {number} was not applied");
+            // The old process may still answer.
+            eventually("the change", || ask(&w.nodes[0].netns, port, "web") == Some([address(number)].into()));
+        }
+        taking_over.await.unwrap();
     }
-    taking_over.await.unwrap();
-    println!("{number} changes");
-    assert!(number > 8);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
