@@ -28,9 +28,10 @@ use crate::sys::netns::Netns;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Shortest time between two checks, however much changes.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// A check reads the links of all sandboxes. The time between two checks grows by this for each, so that checks take
-/// the same share of a burst of starts on a full node as on an empty one.
+/// A check reads the links of all sandboxes and the routes to all peers. The time between two checks grows with both,
+/// so that checks take the same share of a burst of changes at any size.
 const INTERVAL_PER_SANDBOX: Duration = Duration::from_millis(5);
+const INTERVAL_PER_PEER: Duration = Duration::from_millis(2);
 /// Delay from the first change after a quiet period to the check: changes often come in groups.
 const COLLECTION_TIME: Duration = Duration::from_millis(50);
 
@@ -171,8 +172,10 @@ impl Subscription<'_> {
 
 impl Inner {
     fn check_interval(&self) -> Duration {
-        let sandboxes = u32::try_from(self.state().records.len()).unwrap_or(u32::MAX);
-        MIN_INTERVAL.max(INTERVAL_PER_SANDBOX * sandboxes)
+        let state = self.state();
+        let times = |each: Duration, count| each * u32::try_from(count).unwrap_or(u32::MAX);
+        let sandboxes = times(INTERVAL_PER_SANDBOX, state.records.len());
+        MIN_INTERVAL.max(sandboxes).max(times(INTERVAL_PER_PEER, state.view.peers.len()))
     }
 
     /// Adds the namespaces that changed since the last check; all of them if `all`.

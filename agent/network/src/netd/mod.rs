@@ -20,6 +20,7 @@ mod api;
 mod client;
 mod fake;
 mod fd_passing;
+mod handshakes;
 mod journal;
 mod kernel_wireguard;
 mod process;

@@ -5,14 +5,14 @@
 //! and has its routes. When the process ends, a userspace link is gone, and the daemon's rules block the traffic that
 //! it would have carried.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ipnet::{IpNet, Ipv4Net};
 use skep_wireguard::{Config, Device, Handover, Options, Peer, PublicKey, Status};
 
+use super::handshakes::Handshakes;
 use super::kernel_wireguard::KernelDevice;
 use crate::keys;
 use crate::netlink::{Requests, Rtnl, Via};
@@ -43,6 +43,7 @@ struct Open {
     link: Link,
     /// The key that each peer currently uses.
     active_keys: Vec<Key>,
+    handshakes: Handshakes,
 }
 
 /// The link during a handover: its desired state, and the device if it runs in this process.
@@ -58,7 +59,8 @@ impl TunnelOwner {
             Some(device) => Link::Userspace(Device::adopt(device).map_err(io::Error::other)?),
             None => Link::Kernel(KernelDevice::find(&handover.wanted.link)?),
         };
-        let mut open = Open { active_keys: Vec::new(), wanted: handover.wanted, link };
+        let mut open =
+            Open { active_keys: Vec::new(), wanted: handover.wanted, link, handshakes: Handshakes::default() };
         open.configure()?;
         Ok(Self { open: Some(open) })
     }
@@ -84,8 +86,9 @@ impl TunnelOwner {
         if configured.is_err() {
             open.wanted = before;
         } else {
-            let known: BTreeSet<Key> = before.peers.iter().filter(|_| !is_new).map(|peer| peer.key).collect();
-            open.start_handshakes(&known);
+            let before = if is_new { None } else { Some(&before.peers[..]) };
+            let due = open.handshakes.due(before, &open.wanted.peers, Instant::now());
+            open.start_handshakes(due);
         }
         let open = self.open.insert(open);
         configured?;
@@ -163,7 +166,7 @@ impl Open {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Link::Userspace(open_device(wanted)?),
             Err(error) => return Err(error),
         };
-        let open = Self { wanted: wanted.clone(), link, active_keys: Vec::new() };
+        let open = Self { wanted: wanted.clone(), link, active_keys: Vec::new(), handshakes: Handshakes::default() };
         set_up(&mut rtnl, wanted)?;
         Ok(open)
     }
@@ -213,14 +216,12 @@ impl Open {
         }
     }
 
-    /// Starts handshakes with all nodes except the known ones. Their sessions with a former key or process of this node
-    /// no longer work, and until a handshake their packets would be lost.
-    fn start_handshakes(&self, known: &BTreeSet<Key>) {
+    fn start_handshakes(&self, peers: Vec<Ipv4Addr>) {
         let Ok(socket) = UdpSocket::bind((self.wanted.address, 0)) else { return };
         // Never blocks. If the queue is full, the first packet to the node starts the handshake.
         let _ = socket.set_nonblocking(true);
-        for peer in self.wanted.peers.iter().filter(|peer| !known.contains(&peer.key)) {
-            let _ = socket.send_to(&[0], (peer.address, DISCARD));
+        for peer in peers {
+            let _ = socket.send_to(&[0], (peer, DISCARD));
         }
     }
 }

@@ -19,6 +19,10 @@ use crate::spec::{LinkKind, SandboxLink};
 /// Time that a draining task has to answer a new connection. After that the first packet is considered lost. The client
 /// sends it again after 1 s at the earliest (RFC 6298 section 2), and the retry is routed to another task.
 const ANSWER_TIME: Duration = Duration::from_millis(300);
+/// A search walks the kernel's whole table, for one address as for many. So after each one, requests are collected for
+/// a multiple of the time that it took, but for less than a client waits after [`ANSWER_TIME`].
+const PAUSE_FACTOR: u32 = 9;
+const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Connections to delete, collected until the background task handles them.
 #[derive(Debug, Default)]
@@ -103,9 +107,11 @@ impl Inner {
             let next = lock(&self.cleanup.pending).next(Instant::now());
             match next {
                 Next::Delete(due) => {
+                    let began = Instant::now();
                     if let Err(error) = self.delete_stale_connections(due).await {
                         tracing::warn!(%error, "connections to removed tasks may hang until they time out");
                     }
+                    tokio::time::sleep(MAX_PAUSE.min(began.elapsed() * PAUSE_FACTOR)).await;
                 }
                 Next::Wait(until) => tokio::select! {
                     () = tokio::time::sleep_until(until) => {}
