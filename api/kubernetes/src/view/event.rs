@@ -11,6 +11,7 @@ use super::World;
 use super::meta::{time, uid};
 use super::node;
 use super::origin::Origin;
+use super::pod_status::bound_node;
 use crate::kinds::known;
 use crate::planner::PROBLEMS;
 
@@ -47,7 +48,7 @@ impl World {
             show(&pod, reason, &message, (at, task.meta.version), task.id.0)
         };
         let mut events = Vec::new();
-        let node = task.node.and_then(|id| self.0.node(id));
+        let node = bound_node(task).and_then(|id| self.0.node(id));
         if let Some(node) = &node {
             let text =
                 format!("Successfully assigned {}/{} to {}", origin.namespace, origin.pod_name(task), node::name(node));

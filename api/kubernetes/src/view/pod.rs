@@ -247,7 +247,7 @@ impl World {
 
     fn show_pod(&self, task: &Task, origin: &Origin, mut pod: Value) -> Value {
         let name = origin.pod_name(task);
-        let node = task.node.and_then(|id| self.0.node(id));
+        let node = pod_status::bound_node(task).and_then(|id| self.0.node(id));
         if let Some(node) = &node {
             pod["spec"]["nodeName"] = json!(super::node::name(node));
         }

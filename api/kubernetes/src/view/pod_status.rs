@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use skep_proto::model::kube::progress::{End, Phase, Progress};
 use skep_proto::model::pod::Role;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{ContainerId, ContainerSpec, Task, TaskState, Timestamp};
+use skep_proto::model::{ContainerId, ContainerSpec, NodeId, Task, TaskState, Timestamp};
 
 use super::image::name_and_id;
 use super::meta::{self, time};
@@ -13,6 +13,11 @@ use super::origin::Origin;
 /// When the pod of a task was created.
 pub fn created_at(task: &Task) -> Timestamp {
     task.restart.map_or(task.meta.created_at, |restart| restart.created_at)
+}
+
+/// The node that a pod is bound to. The task of a DaemonSet names its node before the scheduler has accepted it.
+pub fn bound_node(task: &Task) -> Option<NodeId> {
+    task.node.filter(|_| task.status.state > TaskState::Pending || task.status.error.is_empty())
 }
 
 /// What the status of a pod shows besides its task.
@@ -92,9 +97,9 @@ pub fn of(task: &Task, context: &Context) -> Value {
         condition("Initialized", is_initialized || is_ended || restarts > 0),
         condition("Ready", is_ready),
         condition("ContainersReady", is_ready),
-        condition("PodScheduled", task.node.is_some()),
+        condition("PodScheduled", bound_node(task).is_some()),
     ];
-    if task.node.is_none() && !task.status.message.is_empty() {
+    if bound_node(task).is_none() && !task.status.message.is_empty() {
         conditions[3]["reason"] = json!("Unschedulable");
         conditions[3]["message"] =
             json!(if task.status.error.is_empty() { &task.status.message } else { &task.status.error });
@@ -104,7 +109,7 @@ pub fn of(task: &Task, context: &Context) -> Value {
     addresses
         .extend(context.host.clone().filter(|_| task.spec.networks.iter().any(|network| network.target == "host")));
     let mut status = json!({"phase": phase, "conditions": conditions, "startTime": created});
-    if task.node.is_none() && restarts == 0 {
+    if bound_node(task).is_none() && restarts == 0 {
         return status;
     }
     status["containerStatuses"] = json!(statuses(true));

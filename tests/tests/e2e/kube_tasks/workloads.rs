@@ -71,6 +71,12 @@ fn members_start_stop_and_change_in_their_order() {
     cluster.shows("get pod picky -o jsonpath={.status.phase}/{.spec.nodeName}", "Running/w1");
     cluster.run("taint node w1 broken:NoExecute");
     cluster.shows("get daemonsets", "tolerating 1 1 1");
+
+    // Its task names a node from the start, but that node does not allow it.
+    let privileged = running(IDLE, json!({"hostPID": true}));
+    cluster.apply("default", &[workload("DaemonSet", "host", privileged, json!({}))]);
+    cluster.shows("get events", "FailedScheduling pod/host-");
+    cluster.shows("get pods -l app=host", "0/1 Pending");
 }
 
 #[test]
