@@ -17,7 +17,7 @@ const MAX_PATIENCES: u32 = 10;
 
 #[derive(Debug, Default)]
 pub struct Congestion {
-    /// When each node was last heard, and how long it may then be silent.
+    /// The time of each node's last message, and its timeout.
     heard: HashMap<NodeId, (Instant, Duration)>,
     /// Until when each late message counts, in order of arrival.
     late: VecDeque<Instant>,

@@ -42,7 +42,7 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
     })
 }
 
-/// Whether a change of a task only tells its node the progress that it has reported itself.
+/// Whether a change of a task only records progress that its node has reported.
 pub fn is_echo(old: &TaskFacts, new: &TaskFacts) -> bool {
     (old.id, old.node, old.desired, old.spec_version) == (new.id, new.node, new.desired, new.spec_version)
         && (TaskState::Assigned..new.state).contains(&old.state)
