@@ -368,7 +368,8 @@ impl Inner {
             Some(index) => Some(MeshConfig { index, path: self.mesh_path(index, mtu)?, ipv6, infra }),
             None => None,
         };
-        node.sync(&self.config, &self.netns, own, &facts)
+        node.sync(&self.config, &self.netns, own, &facts)?;
+        sysctl::write(&self.netns, &[sysctl::ANY_WINDOW]).step("set up connection tracking")
     }
 
     pub(super) fn load_node_rules(&self) -> Result<(), NetworkError> {

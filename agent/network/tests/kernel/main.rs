@@ -24,3 +24,4 @@ mod publish;
 mod reshape;
 mod shared;
 mod watch;
+mod window;

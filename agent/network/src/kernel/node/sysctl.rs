@@ -14,10 +14,14 @@ pub const SWITCH: [(&str, &str); 3] = [
 ];
 
 /// For a sandbox: links have no IPv6, as with Docker, unless they are assigned an IPv6 address. See [`STATIC_IPV6`].
-pub const SANDBOX: [(&str, &str); 1] = [("ipv6/conf/default/disable_ipv6", "1")];
+pub const SANDBOX: [(&str, &str); 2] = [("ipv6/conf/default/disable_ipv6", "1"), ANY_WINDOW];
 
 /// For the node.
 pub const NODE: [(&str, &str); 1] = [("ipv4/ip_forward", "1")];
+
+/// For every namespace that translates addresses. Otherwise conntrack leaves a TCP segment outside the window
+/// untranslated, and the host that then gets it resets the connection. It exists once a rule has loaded conntrack.
+pub const ANY_WINDOW: (&str, &str) = ("netfilter/nf_conntrack_tcp_be_liberal", "1");
 
 /// For a link with IPv6, which has only the addresses that we assign: no generated addresses (`addr_gen_mode` 1), no
 /// routes from router advertisements, no duplicate address detection. Like IPv4 addresses, they also stay while the
