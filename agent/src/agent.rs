@@ -78,8 +78,9 @@ impl Agent {
             executor: Arc::clone(&executor),
             clock: Arc::clone(&clock),
             reports: Arc::clone(&reports),
+            desired: Arc::clone(&desired),
         };
-        let tasks = Tasks::new(Arc::new(worker_deps), Arc::clone(&desired), loaded.statuses.into_values());
+        let tasks = Tasks::new(Arc::new(worker_deps), loaded.statuses.into_values());
         let (status, status_receiver) = watch::channel(SessionStatus::default());
         let (leaving, left) = watch::channel(false);
         let session_deps = session::Deps {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_proto::model::view::NetworkView;
+use skep_proto::model::view::{FULL_MESH, NetworkView};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -13,6 +13,10 @@ use crate::state::desired::Desired;
 
 /// Time between two passes, in which changes are collected.
 const GATHER: Duration = Duration::from_millis(20);
+/// A pass for a new peer goes through all peers. So while nodes join a large cluster, new peers alone are collected for
+/// a multiple of the time that the last pass took.
+const PEERS_PAUSE_FACTOR: u32 = 19;
+const MAX_PEERS_PAUSE: Duration = Duration::from_secs(5);
 /// First pause after a failure; doubled each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LAST_PAUSE: Duration = Duration::from_secs(15);
@@ -39,20 +43,23 @@ pub async fn run(network: Arc<dyn Network>, desired: Arc<Desired>, cancel: Cance
     let mut revisions = desired.revisions();
     let mut pause = FIRST_PAUSE;
     let mut applied: Option<Arc<NetworkView>> = None;
-    let mut last = Instant::now();
+    let (mut last, mut peers_due) = (Instant::now(), Instant::now());
     loop {
         // Read before the view, which then is of this revision or a later one.
         let revision = *revisions.borrow_and_update();
-        let view = desired.view();
+        let (view, began) = (desired.view(), Instant::now());
         let next = if applied.as_ref().is_some_and(|applied| Arc::ptr_eq(applied, &view)) {
-            desired.applied_to_network(revision);
+            desired.applied_to_network(revision, &view);
             SWEEP
+        } else if began < peers_due && applied.as_ref().is_some_and(|applied| only_adds_to_many_peers(applied, &view)) {
+            peers_due - began
         } else {
             match network.apply(Arc::clone(&view)).await {
                 Ok(()) => {
-                    desired.applied_to_network(revision);
+                    desired.applied_to_network(revision, &view);
                     applied = Some(view);
                     pause = FIRST_PAUSE;
+                    peers_due = Instant::now() + MAX_PEERS_PAUSE.min(began.elapsed() * PEERS_PAUSE_FACTOR);
                     SWEEP
                 }
                 Err(error) => {
@@ -76,3 +83,12 @@ pub async fn run(network: Arc<dyn Network>, desired: Arc<Desired>, cancel: Cance
         }
     }
 }
+
+fn only_adds_to_many_peers(before: &NetworkView, after: &NetworkView) -> bool {
+    (FULL_MESH..after.peers.len()).contains(&before.peers.len())
+        && *after == NetworkView { peers: after.peers.clone(), ..before.clone() }
+        && before.peers.iter().all(|(node, peer)| after.peers.get(node) == Some(peer))
+}
+
+#[cfg(test)]
+mod tests;

@@ -38,6 +38,7 @@ async fn echo_path(request: Request<Incoming>) -> Result<Response<String>, Infal
 pub(crate) struct World {
     pub(crate) managers: Arc<FakeManagers>,
     pub(crate) node: Arc<FakeNode>,
+    network: Arc<dyn Network>,
     database: Arc<Database>,
     agent: Option<Agent>,
     cancel: CancellationToken,
@@ -47,10 +48,15 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(slowness: Duration) -> Self {
+        Self::with_network(slowness, Arc::new(NoNetwork))
+    }
+
+    pub(crate) fn with_network(slowness: Duration, network: Arc<dyn Network>) -> Self {
         let (description, described) = watch::channel(NodeDescription::default());
         let mut world = Self {
             managers: FakeManagers::new(),
             node: FakeNode::new(slowness),
+            network,
             database: database(),
             agent: None,
             cancel: CancellationToken::new(),
@@ -65,7 +71,7 @@ impl World {
         let state = state::with_database(Arc::clone(&self.database), "memory", Workers::INLINE).unwrap();
         let deps = AgentDeps {
             executor: Arc::clone(&self.node) as _,
-            network: Arc::new(NoNetwork),
+            network: Arc::clone(&self.network),
             transport: Arc::new(Arc::clone(&self.managers)),
             streams: Arc::new(Http(tower::service_fn(echo_path))),
             description: self.described.clone(),

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use skep_proto::model::ServiceId;
 use skep_proto::model::TaskId;
 use skep_proto::model::gateway::GatewayOrders;
-use skep_proto::model::session::{AssignmentChange, Assignments, ManagerPeer, Position};
+use skep_proto::model::session::{AssignedTask, AssignmentChange, Assignments, ManagerPeer, Position};
 use skep_proto::model::traffic::Usage;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
@@ -41,7 +41,10 @@ pub struct Desired {
     volumes: watch::Sender<Option<Arc<VolumeOrders>>>,
     /// The latest revision that is applied to the node's network.
     in_network: watch::Sender<u64>,
-    /// The same for its gateway, with the withdrawn tasks that it still uses. An agent without one has every revision.
+    /// The view that the node's network has; `None` until this process has applied one.
+    routed: watch::Sender<Option<Arc<NetworkView>>>,
+    /// The latest revision that is applied to its gateway, with the withdrawn tasks that it still uses. An agent without
+    /// one has every revision.
     in_gateway: watch::Sender<(u64, Vec<TaskId>)>,
     /// Measurements on their way to the session.
     usage: broadcast::Sender<Usage>,
@@ -60,6 +63,7 @@ impl Desired {
             files,
             volumes: watch::Sender::default(),
             in_network: watch::Sender::new(0),
+            routed: watch::Sender::default(),
             in_gateway: watch::Sender::new((u64::MAX, Vec::new())),
             usage: broadcast::Sender::new(16),
         }
@@ -116,9 +120,19 @@ impl Desired {
         Ok(writes)
     }
 
-    /// The view of `revision` is applied to the node's network.
-    pub fn applied_to_network(&self, revision: u64) {
+    /// `view`, which is that of `revision`, is applied to the node's network.
+    pub fn applied_to_network(&self, revision: u64, view: &Arc<NetworkView>) {
+        self.routed.send_if_modified(|now| now.replace(Arc::clone(view)).is_none_or(|old| !Arc::ptr_eq(&old, view)));
         self.in_network.send_if_modified(|now| std::mem::replace(now, revision) != revision);
+    }
+
+    /// If the managers have withdrawn a task of a service that stays, waits until the node's own network has that too.
+    pub async fn wait_until_withdrawn(&self, task: &AssignedTask) {
+        let serves = |view: &NetworkView| view.endpoints.get(&task.id).is_some_and(|endpoint| endpoint.serving);
+        let latest = self.view();
+        if latest.services.contains_key(&task.spec.service) && !serves(&latest) {
+            _ = self.routed.subscribe().wait_for(|view| view.as_deref().is_some_and(|view| !serves(view))).await;
+        }
     }
 
     /// The latest revision that is applied to the node's network.

@@ -15,14 +15,12 @@ use tracing::{error, warn};
 use super::step::Goal;
 use super::worker::{Deps, Worker};
 use crate::executor::TaskUnit;
-use crate::state::desired::Desired;
 
 /// Pause before a worker that has panicked is replaced.
 const REPLACE_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Tasks {
     deps: Arc<Deps>,
-    desired: Arc<Desired>,
     workers: BTreeMap<TaskId, watch::Sender<Goal>>,
     running: JoinSet<()>,
     names: HashMap<Id, TaskId>,
@@ -32,14 +30,14 @@ pub struct Tasks {
 
 impl Tasks {
     /// `recorded` are statuses of an earlier process that the managers may not have.
-    pub fn new(deps: Arc<Deps>, desired: Arc<Desired>, recorded: impl IntoIterator<Item = StatusReport>) -> Self {
+    pub fn new(deps: Arc<Deps>, recorded: impl IntoIterator<Item = StatusReport>) -> Self {
         let recorded = recorded.into_iter().map(|report| (report.task, report.status)).collect();
-        Self { deps, desired, workers: BTreeMap::new(), running: JoinSet::new(), names: HashMap::new(), recorded }
+        Self { deps, workers: BTreeMap::new(), running: JoinSet::new(), names: HashMap::new(), recorded }
     }
 
     /// Follows the assignments until `cancel`. Then the workers end, and the containers continue.
     pub async fn run(mut self, cancel: CancellationToken) {
-        let mut revisions = self.desired.revisions();
+        let mut revisions = self.deps.desired.revisions();
         self.reconcile();
         loop {
             tokio::select! {
@@ -61,10 +59,10 @@ impl Tasks {
     }
 
     fn reconcile(&mut self) {
-        for (task, goal) in self.desired.goals() {
+        for (task, goal) in self.deps.desired.goals() {
             if let Some(worker) = self.workers.get(&task) {
                 worker.send_if_modified(|now| std::mem::replace(now, goal) != goal);
-            } else if let Some(unit) = self.desired.unit(task) {
+            } else if let Some(unit) = self.deps.desired.unit(task) {
                 self.spawn(unit, goal);
             }
         }
@@ -95,7 +93,7 @@ impl Tasks {
             tokio::time::sleep(REPLACE_AFTER).await;
         }
         // Together, so that they share a commit.
-        let stored = join_all(removed.iter().map(|task| self.desired.forget(*task))).await;
+        let stored = join_all(removed.iter().map(|task| self.deps.desired.forget(*task))).await;
         for (task, result) in removed.iter().zip(stored) {
             if let Err(error) = result {
                 warn!(task.id = %task, error = %skep_proto::chain(&error), "cannot store the removal of a task; it is checked again after a restart");

@@ -14,6 +14,7 @@ use crate::executor::fake::{FakeNode, Op};
 use crate::executor::{Containers, Executor, ExecutorError, Exit};
 use crate::reports::Reports;
 use crate::session::tests::World;
+use crate::state::desired::Desired;
 use crate::test_support::{NODE, address, database, noon, task, unit};
 
 const SLOW: Duration = Duration::from_secs(30);
@@ -269,14 +270,11 @@ proptest! {
 /// The writer of the local state never runs, as with a disk that does not answer.
 #[tokio::test(start_paused = true)]
 async fn containers_are_not_started_before_that_is_on_disk() {
-    let (state, _, _writer) = crate::state::with_database(database(), "memory", Workers::INLINE).unwrap();
+    let (state, loaded, _writer) = crate::state::with_database(database(), "memory", Workers::INLINE).unwrap();
     let node = FakeNode::new(Duration::from_millis(10));
-    let deps = Deps {
-        node: NODE,
-        executor: Arc::clone(&node) as _,
-        clock: Arc::new(noon),
-        reports: Arc::new(Reports::new(state, [])),
-    };
+    let reports = Arc::new(Reports::new(state.clone(), []));
+    let desired = Arc::new(Desired::new((&loaded).into(), state, Arc::clone(&reports), Default::default()));
+    let deps = Deps { node: NODE, executor: Arc::clone(&node) as _, clock: Arc::new(noon), reports, desired };
     let (_goal, goal) = watch::channel(Goal::Running);
     let worker = Worker::new(Arc::new(deps), unit(1), goal, None);
     assert!(tokio::time::timeout(Duration::from_secs(60), worker.run()).await.is_err());

@@ -16,6 +16,7 @@ use crate::executor::Running;
 use crate::executor::{Containers, Executor, ExecutorError, Seen, TaskUnit};
 use crate::reports::Reports;
 use crate::state::StateError;
+use crate::state::desired::Desired;
 
 /// First pause after an operation failed; doubled each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -23,12 +24,16 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LAST_PAUSE: Duration = Duration::from_secs(10);
 /// How long temporary failures before the start are retried. Then the task fails, and can be replaced on another node.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
+/// How long a stop waits until the node's own network has withdrawn the task. The managers wait for that too, but a node
+/// that was down gets the withdrawal and the stop together.
+const WITHDRAWAL: Duration = Duration::from_secs(5);
 
 pub struct Deps {
     pub node: NodeId,
     pub executor: Arc<dyn Executor>,
     pub clock: Clock,
     pub reports: Arc<Reports>,
+    pub desired: Arc<Desired>,
 }
 
 /// The worker of one task.
@@ -207,6 +212,7 @@ impl Worker {
     }
 
     async fn stop(&mut self) {
+        _ = tokio::time::timeout(WITHDRAWAL, self.deps.desired.wait_until_withdrawn(&self.unit.task)).await;
         match self.deps.executor.stop(&self.unit).await {
             Ok(exit) => {
                 self.retry = Retry::default();
