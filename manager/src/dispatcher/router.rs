@@ -189,7 +189,7 @@ impl ChangeRouter {
             let Some(cell) = task.new_node.and_then(|node| self.cells.get(&node)) else { continue };
             let versions = before.task_at(task.handle).zip(self.directory.view.task_at(task.handle));
             let is_echo = versions.is_some_and(|(old, new)| derive::is_echo(&old, &new));
-            cell.mark(if is_echo { Delay::among(1) } else { Delay::Urgent }, |dirty| dirty.own.extend([task.handle]));
+            cell.mark(if is_echo { Delay::among(1) } else { Delay::Orders }, |dirty| dirty.own.extend([task.handle]));
         }
     }
 
@@ -267,7 +267,7 @@ impl ChangeRouter {
     /// Marks tasks on the sessions of their nodes.
     fn wake(&self, tasks: impl IntoIterator<Item = Released>) {
         for (node, handle) in tasks {
-            self.cells.get(&node).inspect(|cell| cell.mark(Delay::Urgent, |dirty| dirty.own.extend([handle])));
+            self.cells.get(&node).inspect(|cell| cell.mark(Delay::Orders, |dirty| dirty.own.extend([handle])));
         }
     }
 

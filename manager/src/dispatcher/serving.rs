@@ -9,7 +9,7 @@ use std::time::Duration;
 use skep_proto::model::session::{ManagerPeer, OpenStream, TaskVitals};
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{NodeId, NodeState, TaskId, Timestamp};
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +17,7 @@ use super::directory::{Directory, Key};
 use super::nodes::readiness::Unready;
 use super::router::ChangeRouter;
 use super::session::dirty::DirtyCell;
+use super::session::turns::Turns;
 use super::sharing::Sharing;
 use super::sharing::facts::Fact;
 use super::status::{BATCH, COLLECT_TIME, StatusQueue};
@@ -42,8 +43,7 @@ pub struct Serving {
     /// The index of the router's directory.
     pub(super) published: watch::Sender<u64>,
     sessions: Mutex<HashMap<NodeId, Session>>,
-    /// One permit for each thread of the runtime. See [`Self::wait_for_turn`].
-    turns: Semaphore,
+    pub(super) turns: Turns,
     /// While this manager leads.
     pub(super) watchdog: Mutex<Option<Watchdog>>,
     pub(super) deadlines_changed: Notify,
@@ -119,7 +119,7 @@ impl Serving {
             router: Mutex::new(ChangeRouter::new(directory.clone(), update)),
             published: watch::Sender::new(view.index()),
             sessions: Mutex::default(),
-            turns: Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers()),
+            turns: Turns::new(tokio::runtime::Handle::current().metrics().num_workers()),
             watchdog: Mutex::default(),
             deadlines_changed: Notify::new(),
             managers: Arc::clone(&dispatcher.managers),
@@ -218,13 +218,6 @@ impl Serving {
             drop((router, sessions));
             self.lose_measurements(node);
         }
-    }
-
-    /// Sessions take their steps in turns, and other tasks run between two of them. Otherwise a change that concerns
-    /// all nodes would queue all their steps ahead of heartbeats, Raft and the API.
-    pub(super) async fn wait_for_turn(&self) {
-        let _turn = self.turns.acquire().await;
-        tokio::task::yield_now().await;
     }
 
     pub(super) fn has_session(&self, node: NodeId) -> bool {

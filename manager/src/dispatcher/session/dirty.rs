@@ -39,6 +39,8 @@ pub struct DirtyKeys {
 /// For how long after a session's last step a change is collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Delay {
+    /// Orders for the node's own tasks: as urgent, and with a queue of their own in [`Turns`](super::turns::Turns).
+    Orders,
     /// One debounce period.
     Urgent,
     /// So many periods, or more while the [`Backlog`] is long.
@@ -53,7 +55,7 @@ impl Delay {
 
     fn periods(self, backlog: &Backlog) -> u32 {
         match self {
-            Self::Urgent => 1,
+            Self::Orders | Self::Urgent => 1,
             Self::Periods(own) => own.max(periods(backlog.0.load(Ordering::Relaxed).saturating_sub(SHORT_BACKLOG))),
         }
     }
@@ -109,6 +111,13 @@ impl DirtyCell {
                 },
                 Some(_) => return,
             }
+        }
+    }
+
+    /// Waits until a key is marked with [`Delay::Orders`].
+    pub async fn wait_for_orders(&self) {
+        while self.lock().1 != Some(Delay::Orders) {
+            self.wake.notified().await;
         }
     }
 

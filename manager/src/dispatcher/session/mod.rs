@@ -10,6 +10,7 @@ mod namespaces;
 mod pod_data;
 pub(super) mod subscriptions;
 pub(super) mod transport;
+pub(super) mod turns;
 mod writer;
 
 use std::net::{IpAddr, SocketAddr};
@@ -309,7 +310,7 @@ impl AgentSession {
                             "tasks are stopped although a node may still route to them: it did not answer in time"
                         );
                     }
-                    cell.mark(Delay::Urgent, |dirty| dirty.own.extend(expired));
+                    cell.mark(Delay::Orders, |dirty| dirty.own.extend(expired));
                     Ok(())
                 }
             };

@@ -95,7 +95,7 @@ impl<'a> Writer<'a> {
     ) -> Result<(), Ended> {
         let (serving, node) = (&self.session.serving, self.session.peer.node);
         let session = (node, self.session.id);
-        serving.wait_for_turn().await;
+        serving.turns.wait(cell).await;
         self.last_step = Instant::now();
         let Step { directory, dirty, subscriptions, serial } =
             lock(&serving.router).begin_step(session, cell, &mut self.assignments);
