@@ -116,6 +116,9 @@ pub struct Params {
     pub rows: u32,
     #[prost(uint32, tag = "27")]
     pub columns: u32,
+    /// Log entries that are not UTF-8 also have their bytes.
+    #[prost(bool, tag = "28")]
+    pub log_bytes: bool,
 }
 
 /// A value for a file of a cgroup.

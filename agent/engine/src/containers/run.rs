@@ -213,6 +213,7 @@ fn params(
         log_max_files: log.files.map_or(0, |files| files.max_files),
         log_attributes: record.log_attributes()?,
         log_compress: log.files.is_some_and(|files| files.compress),
+        log_bytes: log.files.is_some_and(|files| files.keeps_bytes),
         log_line_numbers: log.receiver.is_some(),
         seccomp: profile.is_some() || !(record.config.privileged || record.config.isolation.seccomp_unconfined),
         seccomp_profile: profile.map(|profile| profile.to_string()).unwrap_or_default(),

@@ -42,6 +42,8 @@ pub struct LogFiles {
     pub max_files: u32,
     /// Compress old files.
     pub compress: bool,
+    /// Keep output that is not UTF-8 as it is.
+    pub keeps_bytes: bool,
 }
 
 impl Settings {
@@ -63,8 +65,8 @@ impl Settings {
         mode(&mut options)?;
         let (files, readable, receiver) = match kind {
             "json-file" => (files(&mut options, "", DEFAULT_LOG, false)?, true, None),
-            // The same format as `json-file`: only Docker reads its own `local` format.
-            "local" => (files(&mut options, "", LOCAL_LOG, true)?, true, None),
+            // The format of `json-file`: only Docker reads its own `local` format.
+            "local" => (LogFiles { keeps_bytes: true, ..files(&mut options, "", LOCAL_LOG, true)? }, true, None),
             _ => {
                 let receiver = match kind {
                     "syslog" => Receiver::Syslog(syslog::Syslog::read(&mut options)?),
@@ -140,7 +142,7 @@ fn files(
         }
         given => given.unwrap_or(compress) && has_old_files,
     };
-    Ok(LogFiles { max_size, max_files, compress })
+    Ok(LogFiles { max_size, max_files, compress, keeps_bytes: false })
 }
 
 /// Options that are taken one after the other; those that are left at the end are unknown.
@@ -205,7 +207,7 @@ mod tests {
     #[test]
     fn limits_are_read_as_in_docker() {
         let default = Settings::read(None).unwrap();
-        let files = LogFiles { max_size: DEFAULT_LOG.0, max_files: DEFAULT_LOG.1, compress: false };
+        let files = LogFiles { max_size: DEFAULT_LOG.0, max_files: DEFAULT_LOG.1, compress: false, keeps_bytes: false };
         assert_eq!(default, Settings { files: Some(files), readable: true, receiver: None });
         assert_eq!(Settings::read(Some(&driver("none", &[("x", "y")]))).unwrap().files, None);
         assert_eq!(files_of("json-file", &[("max-size", "100k"), ("max-file", "5")]), (102_400, 5, false));

@@ -6,6 +6,8 @@ use skep_proto::model::engine::{LogLine, OutputStream};
 #[derive(Deserialize)]
 struct Entry {
     log: String,
+    /// The original of a `log` that was not UTF-8.
+    hex: Option<String>,
     stream: String,
     #[serde(default)]
     attrs: BTreeMap<String, String>,
@@ -18,7 +20,7 @@ pub fn parse(text: &[u8]) -> Option<LogLine> {
     Some(LogLine {
         stream: if entry.stream == "stderr" { OutputStream::Stderr } else { OutputStream::Stdout },
         at_nanos: u64::try_from(entry.time.as_nanosecond()).ok()?,
-        bytes: entry.log.into_bytes().into(),
+        bytes: entry.hex.map_or(Ok(entry.log.into_bytes()), hex::decode).ok()?.into(),
         attributes: entry.attrs,
     })
 }

@@ -3,7 +3,8 @@
 //! Each line of output is one line of JSON:
 //! `{"log":"text\n","stream":"stdout","time":"2026-01-02T03:04:05.000000006Z"}`. A line longer than 16 KiB is split
 //! into several entries, of which only the last one ends in a line feed. If the disk is full, log lines are lost, but
-//! the container continues. Attributes of the container stand in each entry as `attrs`.
+//! the container continues. Attributes of the container stand in each entry as `attrs`. What is not UTF-8 is replaced;
+//! with [`Params::log_bytes`] such an entry also has the original, as `hex`.
 
 mod compressor;
 mod line_numbers;
@@ -34,6 +35,7 @@ pub struct Log {
     entries: Vec<u8>,
     /// A JSON object; empty for none.
     attributes: String,
+    keeps_bytes: bool,
     compressor: Option<Compressor>,
     numbers: Option<LineNumbers>,
 }
@@ -59,6 +61,7 @@ impl Log {
             partial: [Vec::new(), Vec::new()],
             entries: Vec::new(),
             attributes: params.log_attributes.clone(),
+            keeps_bytes: params.log_bytes,
             compressor: params.log_compress.then(|| Compressor::new(&path, max_files)),
             numbers: params.log_line_numbers.then(|| LineNumbers::open(&path, max_files)).transpose()?,
             path,
@@ -116,11 +119,11 @@ impl Log {
             numbers.add_line();
         }
         if partial.is_empty() {
-            put_entry(&mut self.entries, rest, name, &self.attributes, now);
+            put_entry(&mut self.entries, rest, name, &self.attributes, self.keeps_bytes, now);
         } else {
             let mut line = partial;
             line.extend_from_slice(rest);
-            put_entry(&mut self.entries, &line, name, &self.attributes, now);
+            put_entry(&mut self.entries, &line, name, &self.attributes, self.keeps_bytes, now);
         }
         if self.max_size > 0 && self.size + self.entries.len() as u64 >= self.max_size {
             self.flush();
@@ -177,7 +180,7 @@ fn compressed(log: &Path, number: u32) -> PathBuf {
     PathBuf::from(format!("{}.{number}.gz", log.display()))
 }
 
-fn put_entry(out: &mut Vec<u8>, line: &[u8], stream: &str, attributes: &str, at_nanos: u64) {
+fn put_entry(out: &mut Vec<u8>, line: &[u8], stream: &str, attributes: &str, keeps_bytes: bool, at_nanos: u64) {
     out.extend_from_slice(b"{\"log\":\"");
     for chunk in line.utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -186,6 +189,11 @@ fn put_entry(out: &mut Vec<u8>, line: &[u8], stream: &str, attributes: &str, at_
         if !chunk.invalid().is_empty() {
             out.extend_from_slice(b"\\ufffd");
         }
+    }
+    if keeps_bytes && std::str::from_utf8(line).is_err() {
+        out.extend_from_slice(b"\",\"hex\":\"");
+        let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+        out.extend(line.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
     }
     out.extend_from_slice(b"\",\"stream\":\"");
     out.extend_from_slice(stream.as_bytes());
@@ -235,7 +243,7 @@ mod tests {
     #[test]
     fn an_entry_has_exactly_dockers_format() {
         let mut out = Vec::new();
-        put_entry(&mut out, b"a<\"\x01\xff\n", "stderr", "", 1_700_000_000_000_000_120);
+        put_entry(&mut out, b"a<\"\x01\xff\n", "stderr", "", false, 1_700_000_000_000_000_120);
         assert_eq!(
             String::from_utf8(out).unwrap(),
             "{\"log\":\"a\\u003c\\\"\\u0001\\ufffd\\n\",\"stream\":\"stderr\",\"time\":\"2023-11-14T22:13:20.00000012Z\"}\n"
@@ -292,7 +300,7 @@ mod tests {
     #[test]
     fn attributes_stand_before_the_time_as_in_docker() {
         let mut out = Vec::new();
-        put_entry(&mut out, b"a", "stdout", r#"{"tag":"x"}"#, 0);
+        put_entry(&mut out, b"a", "stdout", r#"{"tag":"x"}"#, false, 0);
         let want = r#"{"log":"a","stream":"stdout","attrs":{"tag":"x"},"time":"1970-01-01T00:00:00Z"}"#;
         assert_eq!(String::from_utf8(out).unwrap(), format!("{want}\n"));
     }
