@@ -108,16 +108,36 @@ async fn write(sink: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::R
 /// # Errors
 /// An error message of the daemon, a lost connection, or a closed output.
 pub async fn print(response: Response<Incoming>) -> anyhow::Result<()> {
-    let mut streams = Demultiplexer::of(&response);
-    let mut body = response.into_body();
-    let mut sinks = own()?;
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame?.into_data() else { continue };
-        for (stream, bytes) in streams.feed(&data)? {
-            sinks.write(stream, &bytes).await?;
+    Ok(Printed::default().resume(response).await??)
+}
+
+/// How many bytes of standard output and of standard error are printed.
+#[derive(Debug, Default)]
+pub struct Printed([u64; 2]);
+
+impl Printed {
+    /// Prints the rest of a body that begins as the earlier ones did. The inner error is that of our own output.
+    ///
+    /// # Errors
+    /// An error message of the daemon, or a lost connection.
+    pub async fn resume(&mut self, response: Response<Incoming>) -> anyhow::Result<std::io::Result<()>> {
+        let mut streams = Demultiplexer::of(&response);
+        let mut body = response.into_body();
+        let (mut sinks, mut known) = (own()?, self.0);
+        while let Some(frame) = body.frame().await {
+            let Ok(data) = frame?.into_data() else { continue };
+            for (stream, bytes) in streams.feed(&data)? {
+                let index = usize::from(stream == OutputStream::Stderr);
+                let new = usize::try_from(known[index]).ok().and_then(|known| bytes.get(known..)).unwrap_or_default();
+                known[index] = known[index].saturating_sub(bytes.len() as u64);
+                if let Err(error) = sinks.write(stream, new).await {
+                    return Ok(Err(error));
+                }
+                self.0[index] += new.len() as u64;
+            }
         }
+        Ok(Ok(()))
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ fn commands_run_in_a_task_or_in_a_new_one_like_it() {
     lab.docker("m1", "network create -d overlay back").expect("the network is created");
     lab.docker("m1", "service create -d --name db --network back skep/whoami").expect("db is created");
     let web = "service create -d --name web --network name=back,alias=site --secret key -p 8080:80 --replicas 2 \
-        --constraint node.hostname==w1 -e SLOT={{.Task.Slot}} -e MODE=serve --stop-grace-period 0s busybox:test sleep 600";
+        --constraint node.hostname==w1 -e SLOT={{.Task.Slot}} -e MODE=serve --stop-grace-period 0s \
+        --log-driver json-file --log-opt max-size=10k --log-opt max-file=1 busybox:test sleep 600";
     lab.docker("m1", web).expect("web is created");
     lab.wait_for_running("m1", "web", 2);
     lab.wait_for_running("m1", "db", 1);
@@ -31,7 +32,21 @@ fn commands_run_in_a_task_or_in_a_new_one_like_it() {
     let script = "cat /run/secrets/key; echo \" $MODE\"; wget -qO /dev/null db && nslookup -type=a site | grep -c ^Name; echo bad >&2; exit 7";
     assert_eq!(run("service run -e MODE=migrate web", script), (Some(7), "opens migrate\n1\n".into(), "bad\n".into()));
     assert_eq!(run("service run web", "true"), (Some(0), String::new(), String::new()));
+    assert_eq!(run("service exec web --", "echo $SLOT").1, "1\n");
     assert!(run("service run --entrypoint /none web", "true").2.contains("/none"));
+
+    // More than the service's log holds, not UTF-8, and with a restart of the node's daemon halfway.
+    let script = "seq 20000 | gzip; seq 20000; sleep 3; seq 30000 | gzip";
+    let expected = lab
+        .skep_command("m1", ["service", "exec", "web", "sh", "-c", &script.replace("sleep", ":")].as_slice())
+        .output();
+    let mut command = lab.skep_command("m1", ["service", "run", "web", "sh", "-c", script].as_slice());
+    let mut running = command.stdout(Stdio::piped()).spawn().expect("skep runs");
+    let (mut stdout, mut output) = (running.stdout.take().expect("it is a pipe"), vec![0; 100_000]);
+    stdout.read_exact(&mut output).expect("it prints");
+    lab.lab(&["kill", "w1"]).and_then(|_| lab.lab(&["start", "w1"])).expect("w1 restarts");
+    stdout.read_to_end(&mut output).expect("it prints");
+    assert!(running.wait().expect("it ends").success() && output == expected.expect("skep runs").stdout);
     assert_eq!(lab.docker("m1", "service ls --format {{.Name}}").expect("they are listed"), "db\nweb\n");
 
     let mut dial = lab.skep_command("m1", "system dial-stdio");

@@ -1,6 +1,7 @@
 //! `skep service exec` and `skep service run`: a command in one of a service's tasks, or in a new one like them.
 
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -12,15 +13,18 @@ use skep_docker_json::types::task::Task;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{POLL, get};
-use crate::client::{Client, encode, output, parse, whole};
+use crate::client::output::Printed;
+use crate::client::{Client, encode, parse, whole};
 use crate::commands::container::exec::{ProcessFlags, execute};
 use crate::commands::{filters, text};
-use crate::output::Status;
+use crate::output::{Status, broken_pipe, chain};
 
 /// The label of a one-off's service, with the name of the original.
 const LABEL: &str = "skep.run-of";
 /// Characters of the original's name that are kept.
 const NAME: usize = 50;
+/// How long the output of a command that has ended is asked for again.
+const OUTPUT_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Run a command in a running task of a service, on whichever node it is
 #[derive(Debug, Args)]
@@ -58,7 +62,8 @@ pub struct RunFlags {
 }
 
 pub async fn exec(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
-    let [name, command @ ..] = flags.service_and_command.as_slice() else { bail!("a service is required") };
+    let (name, command) = split(&flags.service_and_command)?;
+    ensure!(!command.is_empty(), "a command is required");
     let mut wanted = vec![("service", [get(client, name).await?.id]), ("desired-state", ["running".to_owned()])];
     wanted.extend(flags.node.map(|node| ("node", [node])));
     let mut tasks: Vec<Task> = client.get(&format!("/tasks?filters={}", filters(&wanted))).await?;
@@ -71,15 +76,21 @@ pub async fn exec(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode>
     execute(flags.process, container, command, client).await
 }
 
+/// The service and the command, between which users of kubectl put `--`.
+fn split(words: &[String]) -> anyhow::Result<(&String, &[String])> {
+    let (service, command) = words.split_first().context("a service is required")?;
+    Ok((service, command.strip_prefix(&["--".to_owned()]).unwrap_or(command)))
+}
+
 fn container_of(task: &Task) -> Option<&str> {
     task.status.container_status.as_ref().map(|status| status.container_id.as_str()).filter(|id| !id.is_empty())
 }
 
 pub async fn run(flags: RunFlags, client: &Client) -> anyhow::Result<ExitCode> {
-    let name = flags.service_and_command.first().context("a service is required")?;
+    let (name, command) = split(&flags.service_and_command)?;
     // Untyped, so that settings of a later release are kept.
     let original: Value = client.get(&format!("/services/{}", encode(name))).await?;
-    let spec = one_off(&original["Spec"], &flags)?;
+    let spec = one_off(&original["Spec"], command, &flags)?;
     let signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
     let mut signals = signals.map(signal).into_iter().collect::<Result<Vec<_>, _>>()?;
     let id = parse::<CreatedId>(&client.post("/services/create", &spec).await?)?.id;
@@ -95,18 +106,20 @@ pub async fn run(flags: RunFlags, client: &Client) -> anyhow::Result<ExitCode> {
 }
 
 /// A job of one attempt, without ports, names and routes.
-fn one_off(original: &Value, flags: &RunFlags) -> anyhow::Result<Value> {
+fn one_off(original: &Value, command: &[String], flags: &RunFlags) -> anyhow::Result<Value> {
     let name = text(&original["Name"]);
     ensure!(original["Labels"]["skep.kubernetes"].is_null(), "{name} has pods: use kubectl debug --copy-to");
     let mut task = original["TaskTemplate"].clone();
     task["RestartPolicy"] = json!({"Condition": "none"});
+    // The output is read from the log, which therefore keeps every byte.
+    task["LogDriver"] = json!({"Name": "local", "Options": {"max-size": "-1", "compress": "false"}});
     for network in task.get_mut("Networks").and_then(Value::as_array_mut).into_iter().flatten() {
         network["Aliases"] = Value::Null;
     }
     let container = &mut task["ContainerSpec"];
     container["Healthcheck"] = json!({"Test": ["NONE"]});
     container["OpenStdin"] = json!(false);
-    let command = &flags.service_and_command[1..];
+    container["TTY"] = json!(false);
     if !command.is_empty() || flags.entrypoint.is_some() {
         container["Args"] = json!(command);
     }
@@ -123,25 +136,19 @@ fn one_off(original: &Value, flags: &RunFlags) -> anyhow::Result<Value> {
 /// Prints the output of the job's task until it has ended.
 async fn follow(client: &Client, service: &str) -> anyhow::Result<ExitCode> {
     let path = format!("/tasks?filters={}", filters(&[("service", [service.to_owned()])]));
-    let (mut is_printed, mut reported) = (false, String::new());
+    let (mut output, mut reported) = (Output::default(), String::new());
     loop {
         if let Some(task) = client.get::<Vec<Task>>(&path).await?.first() {
             let status = &task.status;
             let has_run = ["running", "complete", "failed"].contains(&status.state.as_str());
-            if let Some(container) = container_of(task).filter(|_| has_run && !is_printed) {
-                let logs = format!("/containers/{container}/logs?stdout=1&stderr=1&follow=1");
-                // The command is not stopped for the sake of its output.
-                let printed =
-                    async { output::print(client.open(Method::GET, &logs, &[], whole(Bytes::new())).await?).await };
-                if let Err(error) = printed.await {
-                    eprintln!("skep: the output is incomplete: {}", crate::output::chain(&error));
-                }
-                is_printed = true;
+            if let Some(container) = container_of(task).filter(|_| has_run) {
+                output.print(client, container).await;
             }
             let code = status.container_status.as_ref().and_then(|status| u8::try_from(status.exit_code).ok());
             match (status.state.as_str(), code) {
-                ("complete", _) => return Ok(ExitCode::SUCCESS),
-                ("failed", Some(code @ 1..)) if status.err.contains("non-zero exit") => return Ok(code.into()),
+                ("complete" | "failed", _) if output.is_retried() => {}
+                ("complete", _) => return output.finish(0),
+                ("failed", Some(code @ 1..)) if status.err.contains("non-zero exit") => return output.finish(code),
                 (state, _) if task.has_ended() => bail!("the task has ended as {state}: {}", status.err),
                 _ if status.err != reported && !status.err.is_empty() => {
                     eprintln!("skep: waiting: {}", skep_proto::text::printable(&status.err));
@@ -151,5 +158,42 @@ async fn follow(client: &Client, service: &str) -> anyhow::Result<ExitCode> {
             }
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// The command is not stopped for the sake of its output, which is resumed when its node can be reached again.
+#[derive(Default)]
+struct Output {
+    printed: Printed,
+    is_over: bool,
+    failure: Option<anyhow::Error>,
+    /// When the command was first seen to have ended.
+    ended: Option<Instant>,
+}
+
+impl Output {
+    async fn print(&mut self, client: &Client, container: &str) {
+        if self.is_over {
+            return;
+        }
+        let logs = format!("/containers/{container}/logs?stdout=1&stderr=1&follow=1");
+        let read =
+            async { self.printed.resume(client.open(Method::GET, &logs, &[], whole(Bytes::new())).await?).await };
+        let read = read.await;
+        self.is_over = read.is_ok();
+        self.failure = read.and_then(|written| Ok(written?)).err().filter(|error| !broken_pipe::is_cause(error));
+    }
+
+    fn is_retried(&mut self) -> bool {
+        !self.is_over
+            && self.failure.is_some()
+            && self.ended.get_or_insert_with(Instant::now).elapsed() < OUTPUT_PATIENCE
+    }
+
+    fn finish(self, code: u8) -> anyhow::Result<ExitCode> {
+        match self.failure {
+            Some(error) => bail!("the command has ended with {code}, but its output is incomplete: {}", chain(&error)),
+            None => Ok(code.into()),
+        }
     }
 }
