@@ -96,7 +96,7 @@ impl StackLimit {
             // A plan removes only objects with the stack's label.
             Object::NoService(_) | Object::NoNetwork(_) | Object::NoFile(..) => Ok(()),
         };
-        targets.iter().try_for_each(check).map_err(|what| forbidden(&what))
+        targets.iter().try_for_each(check).map_err(|what| forbidden(&format!("{what}, which an admin has set")))
     }
 }
 
@@ -173,7 +173,8 @@ impl<'a> Scope<'a> {
             read_network(name, body.clone())?;
         [name, &annotations.name].into_iter().try_for_each(|name| self.network_name(name))?;
         self.own_labels(&annotations.labels)?;
-        let is_plain = driver.name == "overlay" && driver.options.keys().all(|key| key == "encrypted") && !ingress;
+        let is_encrypted = driver.options.iter().all(|(key, value)| key == "encrypted" && value != "false");
+        let is_plain = driver.name == "overlay" && is_encrypted && !ingress;
         unless(is_plain, || format!("the network {name}: it may only be an overlay, without options"))?;
         unless(ipam.is_empty() && ipam_options.is_empty(), || format!("subnets of its choice for the network {name}"))
     }
@@ -252,6 +253,14 @@ impl<'a> Scope<'a> {
         unless(*oom_score_adj >= 0, || "a negative oom_score_adj".into())
     }
 
+    /// Whether a service of the stack has this volume already.
+    fn has(&self, wanted: &Mount) -> bool {
+        let services = self.state.services();
+        let own = services.iter().filter(|service| observe::is_of(&service.spec.annotations, self.stack));
+        let mut mounts = own.flat_map(|service| &service.spec.task.containers).flat_map(|container| &container.mounts);
+        mounts.any(|mount| mount.kind == wanted.kind && mount.source == wanted.source)
+    }
+
     fn mount(&self, mount: &Mount) -> Verdict {
         if mount.kind == MountKind::Tmpfs {
             let is_plain = |option: &String| {
@@ -271,8 +280,10 @@ impl<'a> Scope<'a> {
         if name.is_empty() {
             return Ok(());
         }
-        // The services of a removed stack are still named in the record.
-        let is_own_user = |service: &str| self.is_prefixed(service, &['_']);
+        // The services of a removed stack are still named in the record. But `shop_old_web` may be one of `shop_old`.
+        let is_own_user = |service: &str| {
+            self.is_prefixed(service, &['_']) && (!service[self.stack.len() + 1..].contains('_') || self.has(mount))
+        };
         let mut records = self.state.volumes().into_iter().filter(|record| record.name() == name);
         let is_foreign = records.any(|record| record.users.iter().any(|user| !is_own_user(&user.service)));
         self.name("volume", &name, is_foreign || !is_name(&name))

@@ -24,7 +24,7 @@ secrets: {key: {file: key}}
 volumes: {data: {}}";
 
 /// Keys of a service, the rest of its file, and a part of the refusal.
-const REFUSED: [(&str, &str, &str); 27] = [
+const REFUSED: [(&str, &str, &str); 28] = [
     ("volumes: ['/:/host']", "", "the mount of /"),
     ("volumes: [v:/v]", "volumes: {v: {driver_opts: {type: none, o: bind, device: /}}}", "a volume with a driver"),
     ("volumes: [v:/v]", "volumes: {v: {name: blog_data}}", "the volume blog_data"),
@@ -42,6 +42,7 @@ const REFUSED: [(&str, &str, &str); 27] = [
     ("network_mode: host", "", "the network host"),
     ("networks: [n]", "networks: {n: {name: blog_default, external: true}}", "the network blog_default"),
     ("networks: [n]", "networks: {n: {ipam: {config: [{subnet: 10.99.0.0/24}]}}}", "subnets"),
+    ("networks: [n]", "networks: {n: {driver_opts: {encrypted: 'false'}}}", "without options"),
     ("secrets: [s]", "secrets: {s: {name: blog_key, external: true}}", "the secret blog_key"),
     ("configs: [c]", "configs: {c: {name: blog.revision.1.1, external: true}}", "the config blog.revision"),
     ("ports: ['22:80']", "", "the port 22"),
@@ -121,6 +122,16 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
         let said = skep(&ci, "apply -f bad.yml --stack shop");
         assert!(said.contains("limited to stacks") && said.contains(refusal), "{keys} {rest}: {said}");
     }
+    shows(&ci, "build -t shop_old-web .", "limited to stacks");
+    // The volume of a removed stack, also for a service with the name of the one that had it.
+    shows(&admin, "stack rm shop_old", "");
+    eventually("shop_old is gone", || {
+        let left = ["service ls", "network ls", "config ls", "secret ls"].map(|words| skep(&admin, words)).concat();
+        anyhow::ensure!(!left.contains("shop_old"), "{left}");
+        Ok(())
+    });
+    write("bad.yml", "services: {old_web: {image: skep/whoami, volumes: [old_data:/v]}}\nvolumes: {old_data: {}}");
+    shows(&ci, "apply -f bad.yml --stack shop", "cannot use the volume shop_old_data");
     write("host", "FROM busybox:test\nRUN --network=host true");
     shows(&ci, "build -t shop-a -f host .", "network.host is not allowed");
     write("add", "FROM busybox:test\nADD https://127.0.0.1:7443/ /page");
@@ -130,7 +141,6 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
         "stack history blog",
         "stack export blog",
         "build -t busybox:test .",
-        "build -t shop_old-web .",
         "build -t shop-a --network host .",
         "build -t shop-a --build-arg http_proxy=x .",
         "run busybox:test true",

@@ -51,6 +51,9 @@ pub async fn answer(
     match (method.as_str(), parts.as_slice()) {
         ("GET" | "HEAD", ["_ping" | "version"]) | ("POST", ["skep", "stacks", "apply"]) => {}
         (_, ["skep", "stacks", stack, _, ..]) if limit.has(stack) => {}
+        (_, ["skep", "stacks", stack, _, ..]) => {
+            return Err(forbidden(&format!("the stack {stack}: take {} (--stack)", limit.0.join(" or "))));
+        }
         // Clients ask for the names of the nodes of tasks.
         ("GET", ["nodes"]) => return Ok(Json([(); 0]).into_response()),
         ("GET", ["services"]) => listed = Some("ID"),
@@ -108,7 +111,9 @@ fn build_query(query: &str, token: &str, limit: &StackLimit, state: &dyn Cluster
             (_, "" | "0" | "null" | "[]" | "{}" | "default") => continue,
             ("networkmode", "none") | ("version", _) => {}
             ("t", name) if limit.owns_image(name, state) => {}
-            ("t", name) => return Err(forbidden(&format!("the image name {name}: begin it with the stack's and -"))),
+            ("t", name) => {
+                return Err(forbidden(&format!("the image name {name}: begin it with {}-", limit.0.join("- or "))));
+            }
             ("buildargs", text) => {
                 arguments = serde_json::from_str(text).map_err(|error| ApiError::bad_request(error.to_string()))?;
                 continue;

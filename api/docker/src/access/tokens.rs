@@ -17,6 +17,9 @@ use crate::api_version::split_version;
 use crate::error::ApiError;
 use crate::peer::Peer;
 
+const NO_TOKEN: &str = "this address needs a valid token of `skep token create`: skep takes it from SKEP_TOKEN, and \
+                        docker from DOCKER_CUSTOM_HEADERS=Authorization=Bearer TOKEN";
+
 /// Serves `api` as far as a request's token allows, and `pages` at the paths that are not the API's.
 pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
     let viewers = read_only(api.clone());
@@ -37,7 +40,7 @@ async fn answer(
     backend: &Backend,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let refusal = || ApiError::unauthorized("this address needs a valid token of `skep token create`, in SKEP_TOKEN");
+    let refusal = || ApiError::unauthorized(NO_TOKEN);
     let header = request.headers_mut().remove(AUTHORIZATION);
     let text = header.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let text = text.filter(|text| is_token(text)).ok_or_else(refusal)?;
