@@ -122,8 +122,11 @@ impl Endpoint {
             }
             Self::Unix(path) => {
                 let stream = UnixStream::connect(path).await;
-                start(stream.with_context(|| format!("cannot reach the daemon at {self}: is `skep daemon` running?"))?)
-                    .await
+                let advice = match stream.as_ref().map_err(std::io::Error::kind) {
+                    Err(std::io::ErrorKind::PermissionDenied) => "use sudo, or join the group `skep`",
+                    _ => "is `skep daemon` running?",
+                };
+                start(stream.with_context(|| format!("cannot reach the daemon at {self}: {advice}"))?).await
             }
             Self::Tcp { host, port, tls } => {
                 let stream = TcpStream::connect((host.as_str(), *port)).await;

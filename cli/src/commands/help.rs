@@ -83,7 +83,7 @@ pub fn command() -> Command {
     let mut text = String::new();
     for (group, names) in GROUPS {
         let found = names.iter().filter_map(|name| Some((name, about(&command, name)?)));
-        let lines: Vec<String> = found.map(|(name, about)| format!("  {name:<11}{about}\n")).collect();
+        let lines: Vec<String> = found.map(|(name, about)| format!("  {name:<10} {about}\n")).collect();
         if !lines.is_empty() {
             let _ = write!(text, "{group}:\n{}\n", lines.concat());
         }

@@ -56,7 +56,7 @@ struct JoinFlags {
 pub async fn create(CreateFlags { managers, join }: CreateFlags) -> anyhow::Result<()> {
     let count = join.servers.len();
     let managers = managers.unwrap_or(if count >= 3 { 3 } else { 1 });
-    ensure!((1..=count).contains(&managers), "--managers is a number from 1 to {count}");
+    ensure!((1..=count).contains(&managers), "--managers must be at least 1, and at most the number of servers");
     if join.run(None, managers).await? {
         println!("\nThe cluster is ready. To use it from here: export DOCKER_HOST=ssh://{}", join.servers[0]);
     }

@@ -31,7 +31,7 @@ impl Sources {
     pub fn read(archives: &[PathBuf]) -> anyhow::Result<Self> {
         let of_archive = |path: &PathBuf| unpack(path).with_context(|| format!("reading {}", path.display()));
         let found = if archives.is_empty() {
-            vec![own()?]
+            vec![own().context("this machine's programs cannot be used: name an archive with --programs")?]
         } else {
             archives.iter().map(of_archive).collect::<Result<_, _>>()?
         };
