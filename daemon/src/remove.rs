@@ -27,9 +27,7 @@ pub async fn run(config: Config) -> anyhow::Result<ExitCode> {
     drop(gateway);
     network.layer().clear().await.context("removing the network")?;
     drop(network);
-    if let Some(netd) = Arc::into_inner(netd) {
-        netd.stop().await.context("stopping the name server (skep net)")?;
-    }
+    netd.stop().await.context("stopping the name server (skep net)")?;
     println!("Nothing of skep runs on this host any longer; its files are in {}", config.root.display());
     Ok(ExitCode::SUCCESS)
 }

@@ -29,6 +29,8 @@ mod zone_sync;
 
 /// Time limit for a call. A process that died is replaced long before.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A small machine that boots may take long to load the program.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -135,14 +137,14 @@ impl Client {
                 return Ok(now);
             }
             if Instant::now() > deadline {
-                return Err(self.shared.no_answer(io::ErrorKind::TimedOut.into()));
+                return Err(self.shared.no_answer(CALL_TIMEOUT, io::ErrorKind::TimedOut.into()));
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Stops the process and does not start it again. Its records stay.
-    pub async fn stop(self) -> Result<(), NetdError> {
+    pub async fn stop(&self) -> Result<(), NetdError> {
         self.supervising.cancel();
         self.done(Request::Stop).await
     }
@@ -239,7 +241,7 @@ impl Shared {
 
     /// Connects to the process, and starts it if it is not running. Returns the connection and the process id.
     async fn ensure(&self) -> Result<(UnixStream, u32), NetdError> {
-        let deadline = Instant::now() + CALL_TIMEOUT;
+        let deadline = Instant::now() + START_TIMEOUT;
         let (mut next_start, mut pause) = (Instant::now(), MIN_RESTART_INTERVAL);
         loop {
             let error = match timeout(ATTEMPT_TIMEOUT, self.watch()).await.map_err(io::Error::from).flatten() {
@@ -253,7 +255,7 @@ impl Shared {
                 (next_start, pause) = (Instant::now() + pause, pause * 4);
             }
             if Instant::now() > deadline {
-                return Err(self.no_answer(error));
+                return Err(self.no_answer(START_TIMEOUT, error));
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -301,7 +303,7 @@ impl Shared {
                 Err(error) => error,
             };
             if Instant::now() > deadline {
-                return Err(self.no_answer(error));
+                return Err(self.no_answer(CALL_TIMEOUT, error));
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -317,8 +319,8 @@ impl Shared {
         socket::path(&self.config.dir).display().to_string()
     }
 
-    fn no_answer(&self, source: io::Error) -> NetdError {
-        NetdError::NoAnswer { path: self.path(), seconds: CALL_TIMEOUT.as_secs(), source }
+    fn no_answer(&self, waited: Duration, source: io::Error) -> NetdError {
+        NetdError::NoAnswer { path: self.path(), seconds: waited.as_secs(), source }
     }
 
     fn unexpected(&self, reply: &Reply) -> NetdError {
