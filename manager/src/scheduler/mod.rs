@@ -2,7 +2,7 @@
 //!
 //! Tasks of one spec are placed as a batch. Filters ([`filter`], `columns`, `affinity`) select the nodes that can take a task,
 //! and a heap distributes the tasks evenly over them ([`rank`]). If no node fits, the numbers of nodes that each filter
-//! refused explain why.
+//! refused explain why. A `window` limits the rate to what the nodes accept.
 
 mod affinity;
 mod columns;
@@ -12,6 +12,7 @@ pub mod rank;
 pub mod targets;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use columns::{Bits, Columns, Refused};
 use filter::Filter;
 use rank::{Domain, Key};
 use skep_proto::model::{NodeState, TaskState, Timestamp};
+use window::Window;
 
 use crate::reconcile::{Env, Plan, Planner, isolate};
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, SharedSpec, State, TaskRow, Touched};
@@ -31,6 +33,8 @@ pub use columns::Cache;
 
 /// Placements of one spec in one round, so that a large service does not delay a small one.
 const ROUND: usize = 500;
+/// How often a full window is checked.
+const WINDOW_POLL: Duration = Duration::from_millis(20);
 /// How long a failure counts against its node (swarmkit's value).
 const FAILURE_MEMORY: Duration = Duration::from_secs(5 * 60);
 /// Failures from which on they take precedence over an even spread. swarmkit requires five. Here failures are counted
@@ -42,6 +46,7 @@ const MIN_FAILURES: u32 = 3;
 #[derive(Debug, Default)]
 pub struct Scheduler {
     cache: Cache,
+    window: Window,
 }
 
 impl Planner for Scheduler {
@@ -63,12 +68,22 @@ impl Planner for Scheduler {
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
-        plan(state, &mut self.cache, env.now)
+        let plan = plan_within(self.window.room(state, env.now), state, &mut self.cache, env.now);
+        self.window.record(&plan.groups, env.now);
+        plan
     }
 }
 
 /// Places tasks, and explains why the others wait.
 pub fn plan(state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
+    plan_within(usize::MAX, state, cache, now)
+}
+
+/// The same for about `room` tasks: the last spec may exceed it.
+fn plan_within(room: usize, state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
+    if room == 0 {
+        return Plan { groups: Vec::new(), recheck_at: Some(now.after(WINDOW_POLL)) };
+    }
     let mut specs: Vec<(u64, ServiceRef, u64)> = state
         .unplaced_specs()
         .map(|(service, version)| {
@@ -96,14 +111,12 @@ pub fn plan(state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
         cache,
         plan,
     };
-    for (_, service, version) in specs {
-        // One spec that cannot be placed because of a defect must not stop the others.
-        if let Err(defect) = isolate(|| round.place(service, version)) {
-            let text = format!("the scheduler failed, which is a defect of skep: {defect}");
-            if state.explanation(service, version).is_none_or(|known| **known != text) {
-                round.plan.groups.push(Group::of(Change::Explain { service, spec_version: version, text }));
-            }
-        }
+    let mut specs = specs.into_iter().map(|(_, service, version)| (service, version));
+    round.place_until(room - room / 4, specs.by_ref());
+    // A share for the newest tasks, so that a replacement does not wait for a whole burst.
+    round.place_until(room / 4, specs.by_ref().rev());
+    if specs.len() > 0 || window::assigned(&round.plan.groups).count() >= ROUND {
+        round.plan.recheck(now.after(WINDOW_POLL));
     }
     round.plan
 }
@@ -242,6 +255,23 @@ impl ServiceTasks {
 }
 
 impl Round<'_> {
+    fn place_until(&mut self, count: usize, mut specs: impl Iterator<Item = (ServiceRef, u64)>) {
+        let mut placed = 0;
+        while placed < count
+            && let Some((service, version)) = specs.next()
+        {
+            let before = self.plan.groups.len();
+            // One spec that cannot be placed because of a defect must not stop the others.
+            if let Err(defect) = isolate(|| self.place(service, version)) {
+                let text = format!("the scheduler failed, which is a defect of skep: {defect}");
+                if self.state.explanation(service, version).is_none_or(|known| **known != text) {
+                    self.plan.groups.push(Group::of(Change::Explain { service, spec_version: version, text }));
+                }
+            }
+            placed += window::assigned(&self.plan.groups[before..]).count();
+        }
+    }
+
     fn place(&mut self, service: ServiceRef, version: u64) {
         let state = self.state;
         let Some((spec, record)) = state.spec(service, version).zip(state.services().lookup(service)) else { return };

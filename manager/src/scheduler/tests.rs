@@ -8,7 +8,10 @@ use skep_proto::model::service::{EndpointSpec, PortConfig, Protocol, PublishMode
 use skep_proto::model::task::{Platform, Reservations};
 use skep_proto::model::{Availability, ServiceMode, ServiceSpec, TaskState};
 
-use super::{Cache, plan};
+use super::window::{self, EXPIRY, MIN_SIZE};
+use super::{Cache, Scheduler, plan};
+use crate::reconcile::{Env, Planner};
+use crate::store::Change;
 use crate::world::World;
 
 fn error_of(world: &World, id: skep_proto::model::ServiceId) -> String {
@@ -179,6 +182,65 @@ fn an_explanation_is_deleted_with_the_last_waiting_task() {
     world.update_service(id, |s| s.spec.mode = ServiceMode::Replicated { replicas: 0 });
     world.settle();
     assert_eq!(world.view().explanations().count(), 0);
+}
+
+/// Adds services whose tasks wait for the scheduler.
+fn add_waiting(world: &mut World, services: usize, replicas: u64) -> skep_proto::model::ServiceId {
+    let first = world.view().services().len();
+    let add = |n| world.add_service(&format!("s{n}"), ServiceMode::Replicated { replicas }, |_| {});
+    let last = Vec::from_iter((first..first + services).map(add)).pop().unwrap();
+    loop {
+        let mut groups = world.plans().groups;
+        groups.retain(|group| !matches!(group.changes[..], [Change::Assign { .. }]));
+        if groups.is_empty() {
+            return last;
+        }
+        world.propose(groups);
+    }
+}
+
+/// Lets `time` pass, and plans until nothing more is assigned. Returns the number of assigned tasks.
+fn schedule(world: &mut World, scheduler: &mut Scheduler, time: Duration) -> usize {
+    world.now = world.now.after(time);
+    let mut sum = 0;
+    loop {
+        let plan = scheduler.plan(&world.view(), (), &mut Env { now: world.now, rng: &mut rand::rng() });
+        let assigned = window::assigned(&plan.groups).count();
+        world.propose(plan.groups);
+        assert!(plan.recheck_at.is_some() || world.view().unplaced().next().is_none(), "tasks are forgotten");
+        if assigned == 0 {
+            return sum;
+        }
+        sum += assigned;
+    }
+}
+
+#[test]
+fn tasks_are_assigned_as_fast_as_nodes_accept_them() {
+    let (mut world, mut scheduler) = (World::new().nodes(3), Scheduler::default());
+    add_waiting(&mut world, 160, 32);
+    let mut step = |accept: bool, time| {
+        if accept {
+            world.propose(world.agent_reports());
+        }
+        schedule(&mut world, &mut scheduler, time) / MIN_SIZE
+    };
+    let second = Duration::from_secs(1);
+    assert_eq!([step(false, second), step(false, second)], [1, 0]);
+    assert_eq!(step(false, EXPIRY), 1, "a lost node does not stop the others");
+    assert_eq!([step(true, second), step(true, second), step(true, second)], [1, 2, 3]);
+    assert_eq!([step(false, second * 3), step(true, EXPIRY)], [0, 1], "the window shrinks again");
+}
+
+#[test]
+fn a_new_task_does_not_wait_for_a_whole_burst() {
+    for (services, replicas) in [(1, 2000), (100, 20)] {
+        let (mut world, mut scheduler) = (World::new().nodes(3), Scheduler::default());
+        add_waiting(&mut world, services, replicas);
+        let newest = add_waiting(&mut world, 1, 1);
+        assert!(schedule(&mut world, &mut scheduler, Duration::ZERO) < 1000);
+        assert_eq!(world.tasks(newest)[0].status.state, TaskState::Assigned);
+    }
 }
 
 proptest! {

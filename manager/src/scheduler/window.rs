@@ -1,0 +1,55 @@
+//! Back pressure: how many tasks may be assigned that their nodes have not accepted yet. Pure.
+//!
+//! Sending a task to its node, and its endpoint to the others, costs far more than placing it. Without a limit, a burst
+//! of tasks would delay heartbeats and Raft until sessions break, which adds to the load.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use skep_proto::model::{TaskState, Timestamp};
+
+use crate::store::{Change, Group, State, TaskRef};
+
+/// The smallest window, in tasks.
+pub(super) const MIN_SIZE: usize = 512;
+/// Beyond that, the window is the number of tasks that were accepted in this time. It exceeds the time for which that
+/// status is held back, so the window grows until the cluster is the limit.
+const TARGET_DELAY: Duration = Duration::from_secs(2);
+/// After this time a task no longer counts: its node may be lost.
+pub(super) const EXPIRY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    /// Tasks that are not accepted yet, with the time of their assignment.
+    open: Vec<(TaskRef, Timestamp)>,
+    /// How many were accepted, and when that was seen.
+    accepted: VecDeque<(usize, Timestamp)>,
+}
+
+impl Window {
+    /// How many tasks may be assigned now. None until a quarter of the window is free, because each plan reads all
+    /// waiting tasks.
+    pub(super) fn room(&mut self, state: &State, now: Timestamp) -> usize {
+        let mut accepted = 0;
+        self.open.retain(|(task, at)| {
+            let reached = state.row(*task).filter(|_| now.since(*at) < EXPIRY).map(|row| row.state);
+            accepted += usize::from(reached > Some(TaskState::Assigned));
+            reached == Some(TaskState::Assigned)
+        });
+        self.accepted.extend((accepted > 0).then_some((accepted, now)));
+        self.accepted.retain(|(_, at)| now.since(*at) < TARGET_DELAY);
+        let size = MIN_SIZE.max(self.accepted.iter().map(|(count, _)| count).sum());
+        size.checked_sub(self.open.len()).filter(|room| *room >= size / 4).unwrap_or_default()
+    }
+
+    pub(super) fn record(&mut self, groups: &[Group], now: Timestamp) {
+        self.open.extend(assigned(groups).map(|task| (task, now)));
+    }
+}
+
+pub(super) fn assigned(groups: &[Group]) -> impl Iterator<Item = TaskRef> + '_ {
+    groups.iter().flat_map(|group| &group.changes).filter_map(|change| match change {
+        Change::Assign { task, .. } => Some(*task),
+        _ => None,
+    })
+}
