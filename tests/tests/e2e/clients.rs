@@ -62,6 +62,7 @@ fn traefik_routes_to_healthy_containers_and_to_services(lab: &Lab) {
         });
     };
     docker("network create -d overlay --attachable front");
+    docker(&format!("run -d --name early --network front {} skep/whoami", labels("early")));
     let options = "--entrypoints.web.address=:80 --providers.docker.exposedbydefault=false --providers.docker.network=front \
                    --providers.swarm.exposedbydefault=false --providers.swarm.network=front --providers.swarm.refreshseconds=1";
     docker(&format!(
@@ -69,6 +70,15 @@ fn traefik_routes_to_healthy_containers_and_to_services(lab: &Lab) {
          busybox:test /traefik {options}",
         lab.socket("m1")
     ));
+    is_served("/early");
+    docker("rm -f early");
+    // Traefik lists the containers first and then subscribes to events, so it misses what happens in between.
+    eventually("Traefik follows the events", || {
+        docker("run --rm busybox:test true");
+        let text = answer("/early")?;
+        ensure!(text.contains("404 page not found"), "{text}");
+        Ok(())
+    });
 
     docker(&format!(
         "run -d --name sick --network front {} --health-cmd 'test -e /ok' --health-interval 200ms busybox:test \
@@ -77,7 +87,8 @@ fn traefik_routes_to_healthy_containers_and_to_services(lab: &Lab) {
     ));
     docker(&format!("run -d --name one --network front {} skep/whoami", labels("one")));
     is_served("/one");
-    assert!(answer("/sick").unwrap().contains("404 page not found"), "it is not healthy yet");
+    // It is not healthy yet, and stays so.
+    is_gone("/sick");
     docker("exec sick touch /ok");
     // No file has that name, so the answer is the program's own.
     eventually("Traefik serves the container once it is healthy", || {

@@ -33,8 +33,12 @@ async function outputs(stream) {
   assert.deepStrictEqual(await outputs(stream), ["typed", ""]);
   assert.strictEqual((await exec.inspect()).ExitCode, 0);
 
-  const logs = await box.logs({ stdout: true, stderr: true });
-  assert.ok(logs.includes("out\n") && logs.includes("err\n"), logs);
+  for (let attempt = 0; ; attempt++) {
+    const logs = await box.logs({ stdout: true, stderr: true });
+    if (logs.includes("out\n") && logs.includes("err\n")) break;
+    assert.ok(attempt < 300, logs);
+    await new Promise((resolve) => setTimeout(resolve, 100));
+  }
   const listed = await docker.listContainers({ filters: { label: ["by=node"] } });
   assert.deepStrictEqual(listed.map((one) => one.Names), [["/node-box"]]);
   const stats = await box.stats({ stream: false });

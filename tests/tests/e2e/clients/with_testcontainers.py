@@ -4,9 +4,9 @@ import urllib.request
 
 from testcontainers.core.container import DockerContainer
 from testcontainers.core.network import Network
-from testcontainers.core.wait_strategies import LogMessageWaitStrategy
+from testcontainers.core.wait_strategies import HttpWaitStrategy, LogMessageWaitStrategy
 
-with DockerContainer("skep/whoami").with_exposed_ports(80) as web:
+with DockerContainer("skep/whoami").with_exposed_ports(80).waiting_for(HttpWaitStrategy(80)) as web:
     address = f"http://{web.get_container_host_ip()}:{web.get_exposed_port(80)}"
     with urllib.request.urlopen(address, timeout=10) as answer:
         assert b"Hostname" in answer.read()
