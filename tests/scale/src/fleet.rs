@@ -1,4 +1,4 @@
-//! All simulated nodes, on one runtime.
+//! All simulated nodes, in one process.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,13 +9,15 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Runtime;
 
 use crate::cluster::wait;
-use crate::node::{Access, SimulatedNode};
+use crate::node::{Access, FULL, SimulatedNode};
 
 /// Nodes that join at the same time. A manager refuses more than 64.
 const PARALLEL: usize = 32;
 
 pub struct Fleet {
     runtime: Runtime,
+    /// Runs the nodes that are not light, so that only a manager can make their messages late.
+    _sample: Runtime,
     nodes: Vec<SimulatedNode>,
     /// The node whose task fails next.
     next: AtomicUsize,
@@ -28,12 +30,13 @@ impl Fleet {
     /// When one of them is not accepted.
     pub fn join(access: &Access, count: u16) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let sample = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let joining = stream::iter(1..=count).map(|number| {
-            let access = access.clone();
-            async move { tokio::spawn(async move { SimulatedNode::join(number, &access).await }).await? }
+            let (access, runtime) = (access.clone(), if number <= FULL { &sample } else { &runtime });
+            async move { runtime.spawn(async move { SimulatedNode::join(number, &access).await }).await? }
         });
         let nodes = runtime.block_on(joining.buffer_unordered(PARALLEL).try_collect())?;
-        Ok(Self { runtime, nodes, next: AtomicUsize::new(0) })
+        Ok(Self { runtime, _sample: sample, nodes, next: AtomicUsize::new(0) })
     }
 
     /// Waits until every node has a session with another manager than `lost`.

@@ -3,14 +3,16 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
-use skep_agent::session::grpc::{Dialer, Grpc};
+use skep_agent::session::grpc::Grpc;
 use skep_agent::session::transport::{Link, Transport, TransportError};
 use skep_backend::BoxDuplex;
-use skep_identity::Connector;
+use skep_identity::{Connector, Expect, Timing};
 use skep_proto::convert::Assembler;
+use skep_proto::model::NodeRole;
 use skep_proto::model::session::{AgentMessage, Hello};
 use skep_proto::wire::session as wire;
 use skep_proto::wire::session::dispatcher_client::DispatcherClient;
@@ -21,6 +23,12 @@ use tonic::Status;
 
 /// The fields of `AssignmentChange` that put and remove peers, services and endpoints.
 const DROPPED: [u8; 6] = [4, 5, 8, 9, 10, 11];
+
+/// As often as other nodes, so that the managers have the same load.
+const PING_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a ping may be unanswered. In a burst, the answer waits for seconds behind the messages of all other light
+/// nodes, which no node with a machine of its own would see.
+const PING_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Light(pub Arc<Connector>);
 
@@ -34,8 +42,10 @@ impl Transport for Light {
         };
         let (to_manager, queue) = mpsc::channel(64);
         let messages = stream::iter([AgentMessage::Hello(hello)]).chain(ReceiverStream::new(queue));
-        let channel = Dialer::dial(&*self.0, manager).await;
-        let mut client = DispatcherClient::new(channel.map_err(|source| TransportError::Connect { manager, source })?);
+        let timing = Timing { keepalive_interval: PING_INTERVAL, keepalive_timeout: PING_TIMEOUT, ..Timing::default() };
+        let channel = self.0.with_timing(timing).connect(manager, Expect::Role(NodeRole::Manager)).await;
+        let channel = channel.map_err(|error| TransportError::Connect { manager, source: error.into() })?;
+        let mut client = DispatcherClient::new(channel);
         let incoming = client.session(messages.map(|message| wire::AgentMessage::from(&message))).await;
         let mut assembler = Assembler::default();
         let from_manager = incoming.map_err(failed)?.into_inner().filter_map(move |part| {

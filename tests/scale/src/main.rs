@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_scale::Settings;
+use tracing_subscriber::EnvFilter;
 
 /// The number of mesh addresses.
 const MOST: u16 = 16_000;
 
 fn main() -> anyhow::Result<ExitCode> {
+    let filter = EnvFilter::from_env("SKEP_SCALE_LOG");
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let mut numbers =
         std::env::args().skip(1).map(|text| text.parse::<u16>().with_context(|| format!("not a number: {text}")));
     let nodes = numbers.next().transpose()?.unwrap_or(1000);

@@ -40,7 +40,7 @@ const STEP: Duration = Duration::from_millis(10);
 const TRIES: u32 = 100;
 const RETRY: Duration = Duration::from_millis(100);
 /// Nodes that keep their view of the network. The others are light.
-const FULL: u16 = 100;
+pub const FULL: u16 = 100;
 const GIB: i64 = 1 << 30;
 
 /// How nodes reach the cluster.
