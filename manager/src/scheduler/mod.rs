@@ -84,18 +84,9 @@ fn plan_within(room: usize, state: &State, cache: &mut Cache, now: Timestamp) ->
     if room == 0 {
         return Plan { groups: Vec::new(), recheck_at: Some(now.after(WINDOW_POLL)) };
     }
-    let mut specs: Vec<(u64, ServiceRef, u64)> = state
-        .unplaced_specs()
-        .map(|(service, version)| {
-            let oldest = state.unplaced_of(service, version).take(ROUND).map(|(_, row)| row.created_index).min();
-            (oldest.unwrap_or_default(), service, version)
-        })
-        .collect();
-    // The spec that has waited longest comes first.
-    specs.sort_unstable();
     let mut plan = Plan::default();
     delete_explanations(state, &mut plan);
-    if specs.is_empty() {
+    if state.unplaced().next().is_none() {
         return plan;
     }
     cache.refresh(state);
@@ -108,14 +99,14 @@ fn plan_within(room: usize, state: &State, cache: &mut Cache, now: Timestamp) ->
         columns: Columns::of(state, cache),
         own: ServiceTasks::default(),
         volumes: Locator::default(),
+        tried: BTreeSet::new(),
         cache,
         plan,
     };
-    let mut specs = specs.into_iter().map(|(_, service, version)| (service, version));
-    round.place_until(room - room / 4, specs.by_ref());
-    // A share for the newest tasks, so that a replacement does not wait for a whole burst.
-    round.place_until(room / 4, specs.by_ref().rev());
-    if specs.len() > 0 || window::assigned(&round.plan.groups).count() >= ROUND {
+    // A share goes to the newest tasks, so that a replacement does not wait for a whole burst.
+    let has_tried_all = round.place_until(room - room / 4, state.unplaced_specs())
+        || round.place_until(room / 4, state.newest_unplaced_specs());
+    if !has_tried_all || window::assigned(&round.plan.groups).count() >= ROUND {
         round.plan.recheck(now.after(WINDOW_POLL));
     }
     round.plan
@@ -192,6 +183,8 @@ struct Round<'a> {
     columns: Columns,
     own: ServiceTasks,
     volumes: Locator,
+    /// The specs that have had their turn.
+    tried: BTreeSet<(ServiceRef, u64)>,
     neighbours: Option<Neighbours<'a>>,
     plan: Plan,
 }
@@ -255,11 +248,16 @@ impl ServiceTasks {
 }
 
 impl Round<'_> {
-    fn place_until(&mut self, count: usize, mut specs: impl Iterator<Item = (ServiceRef, u64)>) {
+    /// Places the tasks of one spec after the other, until `count` are placed. Returns whether no spec is left.
+    fn place_until(&mut self, count: usize, specs: impl Iterator<Item = (ServiceRef, u64)>) -> bool {
         let mut placed = 0;
-        while placed < count
-            && let Some((service, version)) = specs.next()
-        {
+        for (service, version) in specs {
+            if placed >= count {
+                return false;
+            }
+            if !self.tried.insert((service, version)) {
+                continue;
+            }
             let before = self.plan.groups.len();
             // One spec that cannot be placed because of a defect must not stop the others.
             if let Err(defect) = isolate(|| self.place(service, version)) {
@@ -270,6 +268,7 @@ impl Round<'_> {
             }
             placed += window::assigned(&self.plan.groups[before..]).count();
         }
+        true
     }
 
     fn place(&mut self, service: ServiceRef, version: u64) {

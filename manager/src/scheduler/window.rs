@@ -28,7 +28,7 @@ pub(super) struct Window {
 
 impl Window {
     /// How many tasks may be assigned now. None until a quarter of the window is free, because each plan reads all
-    /// waiting tasks.
+    /// nodes.
     pub(super) fn room(&mut self, state: &State, now: Timestamp) -> usize {
         let mut accepted = 0;
         self.open.retain(|(task, at)| {

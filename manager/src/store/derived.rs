@@ -51,6 +51,8 @@ pub(super) struct Derived {
     pub unallocated: OrdSet<u32>,
     /// Wanted tasks in the state pending, by (service, spec version, task): for the scheduler.
     pub unplaced: OrdSet<(u32, u64, u32)>,
+    /// The same tasks by (index of their creation, service, spec version, task).
+    pub unplaced_by_age: OrdSet<(u64, u32, u64, u32)>,
     /// Dead tasks that can be deleted: for the reaper.
     pub removable: OrdSet<u32>,
     /// (time, task) of tasks whose desired state becomes running at that time.
@@ -170,6 +172,8 @@ impl Derived {
             row.service.filter(|_| waits).map(|s| (s.handle(), row.spec_version, handle))
         };
         move_key(&mut self.unplaced, old.and_then(unplaced), new.and_then(unplaced));
+        let by_age = |row: &TaskRow| unplaced(row).map(|(s, version, _)| (row.created_index, s, version, handle));
+        move_key(&mut self.unplaced_by_age, old.and_then(by_age), new.and_then(by_age));
         // The attachment of a plain container has no history.
         let is_removable = |row: &TaskRow| (row.desired == TaskState::Remove || row.service.is_none()) && row.is_dead();
         let removable = |row: &TaskRow| is_removable(row).then_some(handle);

@@ -277,20 +277,23 @@ impl State {
         self.derived.unplaced.iter().filter_map(|(_, _, h)| Some((*h, self.rows.get(*h)?)))
     }
 
-    /// Services and spec versions with tasks that wait for the scheduler.
+    /// Services and spec versions with tasks that wait for the scheduler, the oldest tasks first. A spec comes once for
+    /// each entry of the log that created some of them.
     pub fn unplaced_specs(&self) -> impl Iterator<Item = (ServiceRef, u64)> + '_ {
-        let mut next = (0, 0, 0);
-        std::iter::from_fn(move || {
-            loop {
-                let (service, version, _) = *self.derived.unplaced.range(next..).next()?;
-                // Skips the other tasks of the spec.
-                next = (service, version.saturating_add(1), 0);
-                let object = self.services.at(service);
-                if let Some(reference) = object.and_then(|s| self.services.reference(s.id)) {
-                    return Some((reference, version));
-                }
-            }
-        })
+        let all = &self.derived.unplaced_by_age;
+        let next = |&(index, service, version, _): &_| all.range((index, service, version, u32::MAX)..).next().copied();
+        std::iter::successors(all.get_min().copied(), next).filter_map(|key| self.spec_of_key(key))
+    }
+
+    /// The same, the newest tasks first.
+    pub fn newest_unplaced_specs(&self) -> impl Iterator<Item = (ServiceRef, u64)> + '_ {
+        let all = &self.derived.unplaced_by_age;
+        let next = |&(index, service, version, _): &_| all.range(..(index, service, version, 0)).next_back().copied();
+        std::iter::successors(all.get_max().copied(), next).filter_map(|key| self.spec_of_key(key))
+    }
+
+    fn spec_of_key(&self, (_, service, version, _): (u64, u32, u64, u32)) -> Option<(ServiceRef, u64)> {
+        Some((self.services.reference(self.services.at(service)?.id)?, version))
     }
 
     /// Tasks of one spec that wait for the scheduler, by handle.
