@@ -72,7 +72,7 @@ impl Leader {
             Arc::clone(&self.clock),
             stop.clone(),
         ));
-        self.run_planner(parts, reaper::Reaper, stop);
+        self.run_planner(parts, reaper::Reaper::default(), stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
         let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));
         parts.spawn(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone()));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_proto::model::{NodeState, TaskState};
 
 use crate::reconcile::{Env, Plan, Planner};
-use crate::store::{Change, Group, Reference, ServiceRef, State, TaskRow, Touched};
+use crate::store::{Change, Group, Kind, Reference, ServiceRef, State, TaskRow, Touched};
 
 /// How long a node may be away before its tasks count as lost (swarmkit).
 const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
@@ -15,7 +15,10 @@ const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 const ROUND: usize = 2000;
 
 #[derive(Debug, Default)]
-pub struct Reaper;
+pub struct Reaper {
+    /// Whether the last plan for the cluster saw a removed network. Any change may release its last address.
+    awaits_network: bool,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
@@ -38,14 +41,17 @@ impl Planner for Reaper {
         let mut keys: Vec<Key> = touched.tasks.iter().filter_map(|t| t.service).map(Key::Service).collect();
         keys.sort_unstable();
         keys.dedup();
-        let is_cluster = !touched.objects.is_empty()
-            || state.removable().next().is_some()
-            || state.networks().values().any(|n| n.pending_delete);
+        let is_cluster = self.awaits_network
+            || touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Network))
+            || state.removable().next().is_some();
         keys.extend(is_cluster.then_some(Key::Cluster));
         keys
     }
 
     fn plan(&mut self, state: &State, key: Key, env: &mut Env<'_>) -> Plan {
+        if key == Key::Cluster {
+            self.awaits_network = state.networks().values().any(|n| n.pending_delete);
+        }
         plan(state, key, env)
     }
 }

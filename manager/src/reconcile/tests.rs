@@ -11,7 +11,7 @@ use crate::allocator::Allocator;
 use crate::orchestrator::Orchestrator;
 use crate::reaper::Reaper;
 use crate::scheduler::Scheduler;
-use crate::store::{Group, Outcome, Propose, ProposeError, Store};
+use crate::store::{Change, Group, Outcome, Propose, ProposeError, Store};
 use crate::world::World;
 
 /// Applies proposals at once, or fails them while `is_lost`.
@@ -51,7 +51,7 @@ impl Run {
         run.spawn(Orchestrator::default(), &store, &clock);
         run.spawn(Allocator, &store, &clock);
         run.spawn(Scheduler::default(), &store, &clock);
-        run.spawn(Reaper, &store, &clock);
+        run.spawn(Reaper::default(), &store, &clock);
         run
     }
 
@@ -106,7 +106,11 @@ async fn the_planners_start_a_service_and_replace_failed_tasks() {
     }
     run.eventually(Duration::from_secs(8), |w| w.running(id).len() == 6).await;
     run.world().update_service(id, |s| s.pending_delete = true);
+    let mut removed = (**run.world().view().networks().get(network).unwrap()).clone();
+    removed.pending_delete = true;
+    run.world().apply(Change::update(&removed));
     run.eventually(Duration::from_secs(2), |w| w.service(id).is_none() && w.view().task_count() == 0).await;
+    run.eventually(Duration::from_millis(100), |w| w.view().networks().get(network).is_none()).await;
     run.end().await;
 }
 
