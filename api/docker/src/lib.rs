@@ -8,6 +8,7 @@ mod api_version;
 mod client_socket;
 mod error;
 mod extract;
+mod list;
 mod listener;
 mod log_lines;
 mod names;

@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::extract::Path;
+use axum::response::Response;
 use axum::routing::{get, post};
 use serde::Deserialize;
 use skep_backend::control::NodeStatus;
@@ -26,11 +27,12 @@ struct ListQuery {
 }
 
 /// `GET /nodes` (Engine API, Node, "List nodes").
-async fn list(app: App, Query(query): Query<ListQuery>) -> Result<axum::Json<Vec<json::Node>>, ApiError> {
+async fn list(app: App, Query(query): Query<ListQuery>) -> Result<Response, ApiError> {
     let control = app.control()?;
     query.filters.only(&["id", "label", "membership", "name", "node.label", "role"])?;
-    let nodes = control.nodes().await?;
-    Ok(axum::Json(nodes.iter().filter(|n| matches(n, &query.filters)).map(node::show).collect()))
+    let mut nodes = control.nodes().await?;
+    nodes.retain(|node| matches(node, &query.filters));
+    Ok(crate::list::answer(nodes, node::show).await)
 }
 
 fn matches(status: &NodeStatus, filters: &Filters) -> bool {

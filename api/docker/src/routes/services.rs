@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::extract::Path;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::header::USER_AGENT;
 use http::{HeaderMap, StatusCode};
@@ -44,12 +45,12 @@ struct ListQuery {
 }
 
 /// `GET /services` (Engine API, Service, "List services").
-async fn list(app: App, Query(query): Query<ListQuery>) -> Result<axum::Json<Vec<json::Service>>, ApiError> {
+async fn list(app: App, Query(query): Query<ListQuery>) -> Result<Response, ApiError> {
     let control = app.control()?;
     let filters = query.filters;
     filters.only(&["id", "label", "mode", "name", "runtime"])?;
     if !filters.any("runtime", |runtime| runtime == "container") {
-        return Ok(axum::Json(Vec::new()));
+        return Ok(axum::Json([(); 0]).into_response());
     }
     let filter = ObjectFilter {
         ids: filters.get("id"),
@@ -58,7 +59,7 @@ async fn list(app: App, Query(query): Query<ListQuery>) -> Result<axum::Json<Vec
         modes: filters.get("mode"),
     };
     let services = control.services(&filter).await?;
-    Ok(axum::Json(services.iter().map(|s| service::show_service(s, query.status.0)).collect()))
+    Ok(crate::list::answer(services, move |s| service::show_service(s, query.status.0)).await)
 }
 
 #[derive(Deserialize)]

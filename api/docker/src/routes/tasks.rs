@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
@@ -28,15 +29,15 @@ struct ListQuery {
 }
 
 /// `GET /tasks` (Engine API, Task, "List tasks").
-async fn list(State(app): State<App>, Query(query): Query<ListQuery>) -> Result<axum::Json<Vec<json::Task>>, ApiError> {
+async fn list(State(app): State<App>, Query(query): Query<ListQuery>) -> Result<Response, ApiError> {
     let control = app.control()?;
     let filter = read_filter(&query.filters)?;
     // A service that does not exist is an error, even while its last tasks stop.
     try_join_all(filter.services.iter().map(|service| control.service(service))).await?;
     if !query.filters.any("runtime", |runtime| runtime == "container") {
-        return Ok(axum::Json(Vec::new()));
+        return Ok(axum::Json([(); 0]).into_response());
     }
-    Ok(axum::Json(control.tasks(&filter).await?.iter().map(task::show).collect()))
+    Ok(crate::list::answer(control.tasks(&filter).await?, task::show).await)
 }
 
 /// `_up-to-date` is used by clients that wait for an update.
