@@ -15,7 +15,7 @@ use crate::sockets::Sockets;
 
 /// Limit for one step of the test.
 pub const LIMIT: Duration = Duration::from_secs(600);
-/// Time between two looks at the cluster, or that of the last look if it was longer.
+/// Time between two looks at the cluster, or four times that of the last look: looking costs CPU time too.
 const POLL: Duration = Duration::from_millis(50);
 /// Clients that create stacks at the same time.
 const CLIENTS: usize = 16;
@@ -255,7 +255,7 @@ pub fn wait(what: &str, mut check: impl FnMut() -> anyhow::Result<()>) -> anyhow
         match check() {
             Ok(()) => return Ok(()),
             Err(error) if began.elapsed() > LIMIT => bail!("not in {} s: {what}: {error:#}", LIMIT.as_secs()),
-            Err(_) => std::thread::sleep(POLL.max(look.elapsed())),
+            Err(_) => std::thread::sleep(POLL.max(look.elapsed() * 4)),
         }
     }
 }

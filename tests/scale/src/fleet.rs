@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -13,6 +13,8 @@ use crate::node::{Access, FULL, SimulatedNode};
 
 /// Nodes that join at the same time. A manager refuses more than 64.
 const PARALLEL: usize = 32;
+/// So many tasks must start within the limit of one step.
+const STAGE: usize = 100_000;
 
 pub struct Fleet {
     runtime: Runtime,
@@ -59,11 +61,18 @@ impl Fleet {
     /// # Errors
     /// When that takes too long.
     pub fn wait_for_tasks(&self, count: usize) -> anyhow::Result<()> {
-        wait("the nodes run all tasks", || {
-            let running = self.running();
-            ensure!(running >= count, "{running} of {count}");
-            Ok(())
-        })
+        let began = Instant::now();
+        for goal in (STAGE..count).step_by(STAGE).chain([count]) {
+            wait("the nodes run their tasks", || {
+                let running = self.running();
+                ensure!(running >= goal, "{running} of {count}");
+                Ok(())
+            })?;
+            if goal < count {
+                eprintln!("{goal} of {count} tasks run, {} s after the last was created", began.elapsed().as_secs());
+            }
+        }
+        Ok(())
     }
 
     pub fn running(&self) -> usize {

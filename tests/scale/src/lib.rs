@@ -95,6 +95,8 @@ pub fn run(settings: &Settings) -> anyhow::Result<Report> {
 
     real_node::measure(&mut report, &mut cluster, &leader, settings.measured)?;
     if settings.managers > 1 {
+        // It may have changed under the load.
+        let leader = cluster.leader()?;
         fail_over(&mut report, &mut cluster, &fleet, &leader)?;
     }
     let leader = cluster.leader()?;
