@@ -92,15 +92,33 @@ impl Links {
         self.index(name).is_ok()
     }
 
+    /// A missing link is no error: the kernel deletes one itself, soon after the namespace of its peer.
     pub fn delete(&self, name: &str) -> anyhow::Result<()> {
-        self.runtime
-            .block_on(self.handle.link().del(self.index(name)?).execute())
-            .with_context(|| format!("deleting the link {name}"))
+        let deleted = self.index(name).and_then(|index| {
+            let deleted = self.runtime.block_on(self.handle.link().del(index).execute());
+            deleted.with_context(|| format!("deleting the link {name}"))
+        });
+        deleted.or_else(|error| match error.downcast_ref() {
+            Some(rtnetlink::Error::NetlinkError(answer)) if answer.raw_code() == -libc::ENODEV => Ok(()),
+            _ => Err(error),
+        })
     }
 
     fn index(&self, name: &str) -> anyhow::Result<u32> {
         let mut found = Box::pin(self.handle.link().get().match_name(name).execute());
         let link = self.runtime.block_on(found.try_next()).with_context(|| format!("looking for the link {name}"))?;
         Ok(link.with_context(|| format!("there is no link {name}"))?.header.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_link_counts_as_deleted() {
+        let links = Links::connect(None).unwrap();
+        assert!(!links.exists("skl-missing"));
+        links.delete("skl-missing").unwrap();
     }
 }

@@ -24,15 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub fn run(dir: &Path, state: &LabState) -> anyhow::Result<()> {
     LabProcesses { dir, namespaces: network::namespaces(dir, state), cgroup: state.cgroup() }.kill_processes()?;
     unmount_below(dir)?;
-    let link = network::host_link(state);
-    // The kernel deletes the link itself, soon after the namespace of its peer.
-    let exists = || Path::new("/sys/class/net").join(&link).exists();
-    if exists()
-        && let Err(error) = Links::connect(None).and_then(|links| links.delete(&link))
-        && exists()
-    {
-        return Err(error);
-    }
+    Links::connect(None)?.delete(&network::host_link(state))?;
     // The table is missing after an interrupted `up`. Adding it first makes the deletion valid in any case.
     let table = network::host_table(state);
     network::nft(None, &format!("add table ip {table}\ndelete table ip {table}"))?;
