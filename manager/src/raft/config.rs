@@ -76,9 +76,8 @@ impl Config {
             // A node that was disconnected asks for votes before it disturbs a working leader (raft dissertation,
             // section 9.6).
             enable_pre_vote: Some(true),
-            // A leader sends entries to followers before it has flushed them itself. If it lost such an entry in a
-            // crash and continued to lead in the same term, it would write another entry with the same index and term,
-            // and each could get a majority.
+            // A former leader that restarts would otherwise campaign at once, without asking first, and depose its
+            // successor.
             enable_leader_restore: Some(false),
             // Must be at least twice the lease. It pauses the heartbeats of a leader without a majority from time to
             // time.
@@ -91,7 +90,7 @@ impl Config {
             max_payload_entries: 1_024,
             // For the whole transfer and installation. Keepalive detects a broken connection long before.
             install_snapshot_timeout: 600_000,
-            backoff: "100ms".into(),
+            backoff: Some("100ms".into()),
             // A manager whose disk was restored from an earlier time lacks entries that it had acknowledged. The leader
             // sends them again; otherwise that manager would never catch up, and the group would have no spare.
             allow_log_reversion: Some(true),

@@ -237,7 +237,9 @@ impl Raft {
         match self.shared.raft.initialize(BTreeMap::from([(self.shared.id, me)])).await {
             Ok(()) => Ok(()),
             Err(OpenraftError::APIError(InitializeError::NotAllowed(_))) => Err(RaftError::AlreadyInitialized),
-            Err(OpenraftError::APIError(InitializeError::NotInMembers(e))) => Err(RaftError::Refused(e.to_string())),
+            Err(OpenraftError::APIError(
+                e @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)),
+            )) => Err(RaftError::Refused(e.to_string())),
             Err(OpenraftError::Fatal(e)) => Err(stopped(e)),
         }
     }

@@ -1,9 +1,5 @@
 //! Determines the leader by its lease: a member that openraft calls a leader may have lost its majority without
 //! knowing.
-//!
-//! openraft's timer, with 50 ticks a second, starts elections and sends heartbeats. It is turned off while no election
-//! can be due, which is as long as the leader's lease lasts. In that time this module triggers the leader's heartbeats.
-//! A leader without other members sends none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +28,6 @@ pub(super) struct Observed {
     pub leader: Option<RaftId>,
     /// This member is the only voter.
     pub is_only_voter: bool,
-    /// There is no other member, not even a learner, and the group has committed that.
-    pub is_only_member: bool,
     /// How long ago a majority answered this leader.
     pub acked: Option<Duration>,
     /// How long ago this follower received a message from the leader of `term`.
@@ -56,25 +50,6 @@ pub(super) fn decide(observed: &Observed, lease: Duration) -> (Option<RaftId>, O
     (Some(leader), tenure)
 }
 
-/// What openraft's timer has to do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
-    /// Nothing is due.
-    Sleep,
-    /// Heartbeats are due.
-    Beat,
-    /// An election may be due. The earliest time is some time after the end of a lease, see [`super::config::Timing`].
-    Tick,
-}
-
-pub(super) fn pace(observed: &Observed, leader: Option<RaftId>) -> Pace {
-    match leader {
-        Some(leader) if leader == observed.me && !observed.is_only_member => Pace::Beat,
-        Some(_) => Pace::Sleep,
-        None => Pace::Tick,
-    }
-}
-
 /// Updates the published leader until stopped.
 pub(super) async fn keep(
     shared: Arc<Shared>,
@@ -87,9 +62,6 @@ pub(super) async fn keep(
     let mut membership = None;
     // The end of a lease changes no metric, so it needs a timer.
     let mut lease_ends = Some(Instant::now());
-    let mut pace = Pace::Tick;
-    let mut beat = tokio::time::interval(shared.timing.heartbeat);
-    beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let ended = async {
             match lease_ends {
@@ -100,12 +72,6 @@ pub(super) async fn keep(
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            // Before the metrics, which change constantly under load.
-            _ = beat.tick(), if pace == Pace::Beat => {
-                // An error means that the member has stopped, which is reported elsewhere.
-                let _ = shared.raft.trigger().heartbeat().await;
-                continue;
-            }
             changed = metrics.changed() => if changed.is_err() { break },
             () = shared.leader_called.notified() => {}
             () = ended => {}
@@ -116,8 +82,11 @@ pub(super) async fn keep(
             membership = Some(newest);
         }
         let found = look(&shared, lease);
-        pace = found.pace;
-        shared.raft.runtime_config().tick(pace == Pace::Tick);
+        // A member without others needs no timer for heartbeats.
+        let timers = shared.raft.runtime_config();
+        if timers.is_tick_enabled() == found.is_only_member {
+            timers.tick(!found.is_only_member);
+        }
         lease_ends = found.lease_ends;
         leader.send_if_modified(|old| replace(old, found.leader));
         tenure.send_if_modified(|old| replace(old, found.tenure));
@@ -138,7 +107,8 @@ fn replace<T: PartialEq>(old: &mut T, new: T) -> bool {
 struct Found {
     leader: Option<Leader>,
     tenure: Option<u64>,
-    pace: Pace,
+    /// There is no other member, not even a learner, and the group has committed that.
+    is_only_member: bool,
     /// When to check again if nothing else happens.
     lease_ends: Option<Instant>,
 }
@@ -154,13 +124,12 @@ fn look(shared: &Shared, lease: Duration) -> Found {
         term: metrics.current_term,
         leader: metrics.current_leader,
         is_only_voter: voters.next() == Some(shared.id) && voters.next().is_none(),
-        is_only_member: has_one_member(membership) && has_one_member(metrics.committed_membership_config.membership()),
         acked: metrics.last_quorum_acked.map(|at| at.elapsed()),
         last_call: shared.last_call(metrics.current_term).map(|at| Instant::now() - at),
         applied_term: metrics.last_applied.as_ref().map(|id| id.leader_id.term),
     };
     let (leader, tenure) = decide(&observed, lease);
-    let pace = pace(&observed, leader);
+    let is_only_member = has_one_member(membership) && has_one_member(metrics.committed_membership_config.membership());
     shared.growth().record(Instant::now(), metrics.last_log_index);
     let age = match leader {
         Some(leader) if leader != observed.me => observed.last_call,
@@ -173,7 +142,7 @@ fn look(shared: &Shared, lease: Duration) -> Found {
         peer: membership.get_node(&id).cloned().unwrap_or_default(),
         term: metrics.current_term,
     });
-    Found { leader, tenure, pace, lease_ends }
+    Found { leader, tenure, is_only_member, lease_ends }
 }
 
 #[cfg(test)]
@@ -190,7 +159,6 @@ mod tests {
             term: 5,
             leader: Some(1),
             is_only_voter: false,
-            is_only_member: false,
             acked: RECENT,
             last_call: None,
             applied_term: Some(5),
@@ -224,25 +192,5 @@ mod tests {
         assert_eq!(decide(&following(RECENT), LEASE), (Some(2), None));
         assert_eq!(decide(&following(LONG_AGO), LEASE), (None, None));
         assert_eq!(decide(&following(None), LEASE), (None, None));
-    }
-
-    #[test]
-    fn heartbeats_are_sent_to_others_and_ticks_run_while_an_election_may_be_due() {
-        let pace = |observed: &Observed| pace(observed, decide(observed, LEASE).0);
-        assert_eq!(pace(&leading()), Pace::Beat);
-        assert_eq!(pace(&Observed { acked: LONG_AGO, ..leading() }), Pace::Tick);
-        assert_eq!(pace(&Observed { is_only_voter: true, ..leading() }), Pace::Beat, "a learner needs heartbeats");
-        assert_eq!(
-            pace(&Observed { is_only_voter: true, is_only_member: true, acked: None, ..leading() }),
-            Pace::Sleep
-        );
-        assert_eq!(
-            pace(&Observed { is_only_voter: true, is_only_member: true, leader: None, ..leading() }),
-            Pace::Tick,
-            "not elected yet"
-        );
-        let following = |last_call| Observed { leader: Some(2), last_call, ..leading() };
-        assert_eq!(pace(&following(RECENT)), Pace::Sleep);
-        assert_eq!(pace(&following(LONG_AGO)), Pace::Tick);
     }
 }

@@ -129,6 +129,10 @@ impl Shared {
         })
     }
 
+    pub(crate) fn vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
     /// Records a call of the leader with this vote.
     pub(crate) fn record_call(&self, vote: &Vote) {
         if vote.committed {

@@ -109,7 +109,9 @@ fn build(dir: &Path, params: &Params, streams: ChildStreams, empty_mounts: Optio
         }
     };
     let built = builder.as_init(scratch.join("bundle")).with_systemd(false).as_sibling(true).with_detach(true).build();
-    let pid = built.map_err(|e| describe(&e))?.pid().ok_or("the runtime returned no pid for the container")?;
+    // The second part is the terminal of a container in the foreground, which this one is not.
+    let (container, _) = built.map_err(|e| describe(&e))?;
+    let pid = container.pid().ok_or("the runtime returned no pid for the container")?;
     let pid = Pid::from_raw(pid.as_raw()).ok_or("the runtime returned an invalid pid")?;
     complete(spec, params, pid).inspect_err(|_| {
         // The init waits for its start, which must not happen.

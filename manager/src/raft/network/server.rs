@@ -83,13 +83,19 @@ impl raft_server::Raft for Service {
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         self.check(&request)?;
-        let answer = self.shared.raft.vote(wire::ask_in(request.into_inner())?).await.map_err(stopped)?;
+        let answer =
+            self.shared.raft.vote(wire::ask_in(request.into_inner(), self.shared.vote())?).await.map_err(stopped)?;
         Ok(Response::new(wire::answer_out(&answer)))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         self.check(&request)?;
-        let answer = self.shared.raft.pre_vote(wire::ask_in(request.into_inner())?).await.map_err(stopped)?;
+        let answer = self
+            .shared
+            .raft
+            .pre_vote(wire::ask_in(request.into_inner(), self.shared.vote())?)
+            .await
+            .map_err(stopped)?;
         Ok(Response::new(wire::answer_out(&answer)))
     }
 

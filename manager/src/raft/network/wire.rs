@@ -10,8 +10,8 @@ use super::super::types::{
 type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
-type StreamAppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
-type StreamAppendError = openraft::raft::StreamAppendError<TypeConfig>;
+type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+type AppendError = openraft::raft::AppendError<TypeConfig>;
 type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
 type TransferError = openraft::raft::TransferLeaderError<TypeConfig>;
@@ -83,22 +83,22 @@ pub(super) fn append_in(request: wire::AppendRequest) -> Result<AppendRequest, S
     })
 }
 
-pub(super) fn appended_out(result: StreamAppendResult) -> wire::AppendResponse {
+pub(super) fn appended_out(result: AppendResult) -> wire::AppendResponse {
     use wire::append_response::{Matched, Result as R};
     let result = match result {
         Ok(id) => R::Matched(Matched { id: id.as_ref().map(id_out) }),
-        Err(StreamAppendError::Conflict(id)) => R::Conflict(id_out(&id)),
-        Err(StreamAppendError::HigherVote(vote)) => R::HigherVote(vote_out(&vote)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => R::Conflict(id_out(&log_id)),
+        Err(AppendError::HigherVote(vote)) => R::HigherVote(vote_out(&vote)),
     };
     wire::AppendResponse { result: Some(result) }
 }
 
-pub(super) fn appended_in(response: wire::AppendResponse) -> Result<StreamAppendResult, Status> {
+pub(super) fn appended_in(response: wire::AppendResponse) -> Result<AppendResult, Status> {
     use wire::append_response::Result as R;
     Ok(match need(response.result, "result")? {
         R::Matched(matched) => Ok(matched.id.map(id_in)),
-        R::Conflict(id) => Err(StreamAppendError::Conflict(id_in(id))),
-        R::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_in(Some(vote))?)),
+        R::Conflict(id) => Err(AppendError::Conflict { log_id: id_in(id), hint: None }),
+        R::HigherVote(vote) => Err(AppendError::HigherVote(vote_in(Some(vote))?)),
     })
 }
 
@@ -106,15 +106,19 @@ pub(super) fn ask_out(request: &VoteRequest) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(vote_out(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(id_out),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(super) fn ask_in(request: wire::VoteRequest) -> Result<VoteRequest, Status> {
+/// `own` is the vote of the receiver. The message does not name the leader that transfers its leadership: it is that of
+/// the term before the candidate's, and a term has one leader.
+pub(super) fn ask_in(request: wire::VoteRequest, own: Vote) -> Result<VoteRequest, Status> {
+    let vote = vote_in(request.vote)?;
+    let follows_that_leader = own.committed && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
     Ok(VoteRequest {
-        vote: vote_in(request.vote)?,
+        vote,
         last_log_id: request.last_log_id.map(id_in),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: (request.leadership_transfer && follows_that_leader).then_some(own),
     })
 }
 
@@ -182,4 +186,22 @@ pub(super) fn transferred_in(response: wire::TransferLeaderResponse) -> Result<T
             Err(TransferError::LogNotFlushed { expected: ids.expected.map(id_in), actual: ids.actual.map(id_in) })
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_began_it() {
+        let authority = |leadership_transfer, own| {
+            let vote = Some(vote_out(&vote(6, 2, false)));
+            let request = wire::VoteRequest { vote, last_log_id: None, leadership_transfer };
+            ask_in(request, own).unwrap().leadership_transfer_from
+        };
+        assert_eq!(authority(true, vote(5, 1, true)), Some(vote(5, 1, true)));
+        assert_eq!(authority(false, vote(5, 1, true)), None);
+        assert_eq!(authority(true, vote(4, 1, true)), None);
+        assert_eq!(authority(true, vote(6, 3, true)), None);
+    }
 }
