@@ -15,7 +15,6 @@ use skep_proto::model::session::{AssignedSpec, AssignedTask};
 use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{ContainerId, HealthStatus, Labels, NodeId, TaskId};
 
-#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 pub mod files;
 pub mod node;

@@ -235,7 +235,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn statuses_with_long_texts_fit_into_a_message() {
-        use skep_proto::convert::{decode, encode};
+        use skep_wire::convert::{decode, encode};
         let reports = Reports::new(scratch_state(), []);
         for task in 0..1000 {
             let mut long = report(task, TaskState::Rejected);

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use skep_proto::model::Clock;
 use skep_proto::model::{Availability, NodeRole, Timestamp};
-use skep_proto::wire::ca::certificate_authority_client::CertificateAuthorityClient;
-use skep_proto::wire::ca::{GetRootCaRequest, IssueCertificateRequest, JoinAvailability};
+use skep_wire::ca::certificate_authority_client::CertificateAuthorityClient;
+use skep_wire::ca::{GetRootCaRequest, IssueCertificateRequest, JoinAvailability};
 use tonic::transport::Channel;
 
 use crate::credentials::{Credentials, CredentialsError, root_store};

@@ -1,12 +1,10 @@
-//! Domain model and wire formats of skep.
+//! The domain model of skep, and the notations that users type.
 //!
-//! [`model`] has the cluster's concepts: ids, specs, states. It is written by hand and independent of the transport.
-//! [`wire`] (generated from `wire/*.proto` into `OUT_DIR`) has the messages that are sent or stored, and [`convert`]
-//! converts between the two. [`template`] expands the placeholders of services, secrets and configs. Nothing here does
-//! I/O, reads the clock or generates random numbers by itself.
+//! [`model`] has the cluster's concepts: ids, specs, states. It is written by hand and independent of the transport,
+//! which is `skep-wire`. [`template`] expands the placeholders of services, secrets and configs. Nothing here does I/O,
+//! reads the clock or generates random numbers by itself.
 
 pub mod command_line;
-pub mod convert;
 pub mod digest;
 mod error;
 pub mod glob;
@@ -20,6 +18,5 @@ pub mod reference;
 pub mod template;
 pub mod text;
 pub mod units;
-pub mod wire;
 
 pub use error::chain;

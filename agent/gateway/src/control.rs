@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use skep_io::fds;
-use skep_proto::convert::{WireForm, decode, encode};
 use skep_proto::model::gateway::{GatewayReport, GatewayRequest};
 use skep_proto::model::traffic::INTERVAL;
+use skep_wire::convert::{WireForm, decode, encode};
 use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, sleep_until};

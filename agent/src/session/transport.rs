@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use skep_backend::BoxDuplex;
-use skep_proto::convert::DecodeError;
 use skep_proto::model::session::{AgentMessage, Hello, ManagerMessage};
+use skep_wire::convert::DecodeError;
 use tokio::sync::mpsc;
 
 #[async_trait]

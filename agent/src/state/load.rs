@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableError};
-use skep_proto::convert::{WireForm, decode};
 use skep_proto::model::TaskId;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::{AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
 use skep_proto::model::view::{EndpointView, NetworkView, OverlayNetwork, Peer, ServiceView};
+use skep_wire::convert::{WireForm, decode};
 use tracing::error;
 
 use super::Table;

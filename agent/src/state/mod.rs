@@ -78,7 +78,6 @@ pub struct Writer {
 pub type Opened = (LocalState, Loaded, Writer);
 
 /// An empty state that writes nothing.
-#[cfg(any(test, feature = "testing"))]
 pub fn forgotten() -> Opened {
     let (sender, jobs) = mpsc::channel(QUEUE);
     let writer = Writer { database: None, path: None, jobs, workers: None };

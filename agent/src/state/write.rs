@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use ipnet::IpNet;
 use redb::{Database, ReadableTable};
-use skep_proto::convert::{WireForm, encode};
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::{AssignedSpec, AssignedTask, ManagerPeer, SpecKey, StatusReport};
 use skep_proto::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use skep_proto::model::{TaskId, TaskState};
+use skep_wire::convert::{WireForm, encode};
 
 use super::Rows;
 

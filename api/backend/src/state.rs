@@ -1,6 +1,5 @@
 //! The cluster's state as one consistent version, for APIs that show much of it and follow its changes.
 
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 use std::collections::BTreeSet;

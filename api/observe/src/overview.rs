@@ -3,7 +3,6 @@
 //! A pure function of one version of the state. Findings, pages, metrics and `skep top` are functions of it.
 
 mod slots;
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 use std::collections::{BTreeMap, HashMap};

@@ -9,11 +9,11 @@ use skep_docker_json::spec::validate;
 use skep_docker_json::time::rfc3339;
 use skep_manifest::plan::{Observed, Plan, Refusal, Step, Wanted, attempted, plan, remembered};
 use skep_manifest::reader::is_stack_name;
-use skep_proto::convert::{WireForm, encode};
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::secret::EMPTY_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{FileKind, ServiceSpec, Timestamp};
+use skep_wire::convert::{WireForm, encode};
 
 use crate::StackError;
 use crate::messages::{Accepted, Answer, Base64, FileContent, Request};

@@ -9,9 +9,9 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
-use skep_proto::convert::{decode, encode};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, FileKind, ServiceSpec};
+use skep_wire::convert::{decode, encode};
 
 use crate::messages::{Base64, FileContent, Progress};
 

@@ -11,10 +11,10 @@ use skep_containers::networks::attachments::ClusterError;
 use skep_engine::images::{Digest, Download, ImageError, ImagePeers, PartSet, PeerImage, PeerNode};
 use skep_identity::{Connector, Expect};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
-use skep_proto::wire::images as wire;
-use skep_proto::wire::images::images_client::ImagesClient;
-use skep_proto::wire::peers::content_client::ContentClient;
-use skep_proto::wire::peers::{PartsRequest, ReadRequest};
+use skep_wire::images as wire;
+use skep_wire::images::images_client::ImagesClient;
+use skep_wire::peers::content_client::ContentClient;
+use skep_wire::peers::{PartsRequest, ReadRequest};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 

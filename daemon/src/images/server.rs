@@ -1,8 +1,8 @@
 //! Sends this node's images to other nodes.
 
 use skep_engine::images::{Digest, ImageError, Images};
-use skep_proto::wire::peers::content_server::Content;
-use skep_proto::wire::peers::{PartsRequest, PartsResponse, ReadRequest, ReadResponse};
+use skep_wire::peers::content_server::Content;
+use skep_wire::peers::{PartsRequest, PartsResponse, ReadRequest, ReadResponse};
 use tonic::{Request, Response, Status};
 
 pub struct Service(pub Images);

@@ -10,8 +10,8 @@ use skep_agent::session::SessionStatus;
 use skep_agent::volumes::protection::store::Leader;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::NodeRole;
-use skep_proto::wire::volumes::Names;
-use skep_proto::wire::volumes::volumes_client::VolumesClient;
+use skep_wire::volumes::Names;
+use skep_wire::volumes::volumes_client::VolumesClient;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 

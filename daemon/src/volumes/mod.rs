@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use skep_backend::ControlError;
 use skep_containers::networks::attachments::ClusterError;
-use skep_proto::wire::volumes::Names;
-use skep_proto::wire::volumes::volumes_client::VolumesClient;
+use skep_wire::volumes::Names;
+use skep_wire::volumes::volumes_client::VolumesClient;
 
 use super::managers::Managers;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use skep_containers::capture::{CaptureError, while_frozen};
 use skep_mirror::{Pass, Progress, Source, Spool};
 use skep_proto::model::standby::StandbyPeer;
-use skep_proto::wire::peers::{PullResponse, VolumeLabels};
 use skep_runner::Runner;
+use skep_wire::peers::{PullResponse, VolumeLabels};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 

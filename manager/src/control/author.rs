@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skep_proto::convert;
+use skep_wire::convert;
 
 use crate::store::{Change, Group, Kind, Object, Outcome, Propose, ProposeError, State, Store, Table};
 

@@ -56,7 +56,6 @@ use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::usage::NetworkUsage;
 use skep_io::thread::Workers;
-use skep_proto::convert::encode;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
@@ -65,6 +64,7 @@ use skep_proto::model::{
     Clock, Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, Document, DocumentId, Network, NetworkId, NetworkSpec,
     Node, NodeId, NodeSpec, Secret, SecretId, SecretSpec, Service, ServiceId, ServiceSpec, TaskId, Version,
 };
+use skep_wire::convert::encode;
 use tokio_util::sync::CancellationToken;
 
 use crate::membership::Membership;

@@ -111,7 +111,7 @@ mod tests {
     }
 
     fn readings() -> Readings<Service> {
-        Readings::new(|service| skep_proto::convert::encode(&service.spec))
+        Readings::new(|service| skep_wire::convert::encode(&service.spec))
     }
 
     #[test]

@@ -2,7 +2,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ObjectFilter, ServiceStatus, ServiceUpdate};
-use skep_proto::convert::encode;
 use skep_proto::labels::{
     DEPENDS_ON_LABEL, REBALANCE_LABEL, SCHEDULE_LABEL, VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL,
 };
@@ -12,6 +11,7 @@ use skep_proto::model::service::{Endpoint, EndpointMode, UpdateState, UpdateStat
 use skep_proto::model::{
     ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, autoscale, dependency, volume,
 };
+use skep_wire::convert::encode;
 
 use super::{Control, files, lookup, names, networks, pods};
 use crate::cron;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use skep_backend::control::ControlError;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
-use skep_proto::wire::volumes::volumes_server::{Volumes, VolumesServer};
-use skep_proto::wire::volumes::{LeaseResponse, Names, RemovedResponse};
+use skep_wire::volumes::volumes_server::{Volumes, VolumesServer};
+use skep_wire::volumes::{LeaseResponse, Names, RemovedResponse};
 use tonic::{Request, Response, Status};
 
 use super::attachment_service::{caller, status};

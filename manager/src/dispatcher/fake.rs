@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
-use skep_proto::convert::Assembler;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::network::NetworkSpec;
 use skep_proto::model::service::{Endpoint, EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode, VirtualIp};
@@ -17,7 +16,8 @@ use skep_proto::model::session::{
 };
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::*;
-use skep_proto::wire::session as wire;
+use skep_wire::convert::Assembler;
+use skep_wire::session as wire;
 use tokio::sync::{mpsc, watch};
 
 use super::store_api::*;

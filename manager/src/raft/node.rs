@@ -9,7 +9,7 @@ use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError,
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::{Instant as _, ReadPolicy};
-use skep_proto::wire::raft as pb;
+use skep_wire::raft as pb;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::Status;

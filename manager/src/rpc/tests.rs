@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use skep_identity::{Connector, Dialer, Expect, Identity, LiveIdentity, Revoked};
 use skep_identity::{Credentials, NodeKey};
 use skep_proto::model::{ClusterId, NodeId, NodeRole};
-use skep_proto::wire::DESCRIPTORS;
+use skep_wire::DESCRIPTORS;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;

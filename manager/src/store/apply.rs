@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_proto::convert;
 use skep_proto::model::kube::{self, progress::Progress};
 use skep_proto::model::{Availability, NodeState, TaskId, TaskState, Timestamp};
+use skep_wire::convert;
 
 use super::derived::Parts;
 use super::digest::{self, Domain};

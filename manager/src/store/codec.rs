@@ -1,7 +1,7 @@
 //! Whole objects as bytes, for entries and snapshots. They are protobuf, because the objects change with every release.
 
 use bytes::Bytes;
-use skep_proto::convert::{self, WireForm};
+use skep_wire::convert::{self, WireForm};
 
 /// Bytes cannot be decoded as the expected object.
 #[derive(Debug, thiserror::Error)]

@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures_util::{SinkExt, StreamExt};
 use imbl::ordmap::DiffItem;
 use rustix::process::{Pid, Signal, kill_process};
-use skep_proto::convert::{decode, encode};
 use skep_proto::model::TaskId;
 use skep_proto::model::gateway::{GatewayChange, GatewayOrders, GatewayReport, GatewayRequest};
 use skep_proto::model::traffic::RouteUsage;
 use skep_proto::model::view::{EndpointView, NetworkView};
+use skep_wire::convert::{decode, encode};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 

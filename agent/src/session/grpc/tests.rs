@@ -5,11 +5,11 @@ use std::sync::Mutex;
 
 use futures_util::Stream;
 use hyper_util::rt::TokioIo;
-use skep_proto::convert::into_messages;
 use skep_proto::model::session::{AssignmentChange, Assignments, Welcome};
 use skep_proto::model::{NodeDescription, TaskId};
-use skep_proto::wire::session::dispatcher_server::{Dispatcher, DispatcherServer};
-use skep_proto::wire::session::streams_server::{Streams, StreamsServer};
+use skep_wire::convert::into_messages;
+use skep_wire::session::dispatcher_server::{Dispatcher, DispatcherServer};
+use skep_wire::session::streams_server::{Streams, StreamsServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response};

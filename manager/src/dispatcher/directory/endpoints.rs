@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 use sha2::{Digest, Sha256};
-use skep_proto::convert::encode_change;
 use skep_proto::model::session::AssignmentChange;
 use skep_proto::model::view::EndpointView;
 use skep_proto::model::{NetworkId, TaskId};
+use skep_wire::convert::encode_change;
 
 use super::SharedPeer;
 

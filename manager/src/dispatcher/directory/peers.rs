@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
-use skep_proto::convert::encode_change;
 use skep_proto::model::backup::Place;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::session::{AssignmentChange, ManagerPeer};
 use skep_proto::model::view::Peer;
 use skep_proto::model::{Node, NodeId};
+use skep_wire::convert::encode_change;
 
 use super::Update;
 use crate::dispatcher::session::derive;

@@ -6,10 +6,10 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use skep_proto::convert::encode_change;
 use skep_proto::model::session::{AssignmentChange, Assignments, Position, SpecKey};
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId, TaskState};
+use skep_wire::convert::encode_change;
 
 use super::derive;
 use super::dirty::DirtyKeys;

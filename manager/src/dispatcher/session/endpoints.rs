@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::ordmap::DiffItem;
-use skep_proto::convert::encode_change;
 use skep_proto::model::session::{AssignmentChange, Position};
 use skep_proto::model::{NetworkId, NodeId, ServiceId};
+use skep_wire::convert::encode_change;
 
 use crate::dispatcher::directory::{Directory, Endpoints, Owner, PeerMap, SharedEndpoint, SharedPeer};
 

@@ -8,7 +8,7 @@ use prost::Message as _;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::gateway::{GatewayChange, NodeGateway};
 use skep_proto::model::{DocumentId, NodeId, Service, ServiceId};
-use skep_proto::wire::gateway as wire;
+use skep_wire::gateway as wire;
 
 use super::dirty::DirtyKeys;
 use crate::dispatcher::directory::Directory;

@@ -116,6 +116,6 @@ impl Source {
                 [(data::TOKEN_KEY.to_owned(), key), (data::ROOTS.to_owned(), cluster.trusted_roots().into())].into()
             }
         };
-        Some(data::encode(values))
+        Some(skep_wire::convert::encode_values(values))
     }
 }

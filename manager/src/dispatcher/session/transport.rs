@@ -1,9 +1,9 @@
 //! The two directions of a session, independent of their implementation.
 
 use async_trait::async_trait;
-use skep_proto::convert::DecodeError;
 use skep_proto::model::session::AgentMessage;
-use skep_proto::wire::session as wire;
+use skep_wire::convert::DecodeError;
+use skep_wire::session as wire;
 
 /// Messages from an agent.
 #[async_trait]

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use skep_proto::convert::into_parts;
 use skep_proto::model::node::NodeTrust;
 use skep_proto::model::session::{AssignmentChange, ManagerMessage, ManagerPeer, Welcome};
 use skep_proto::model::{Cluster, Node, NodeId, NodeRole, TaskId, Version};
+use skep_wire::convert::into_parts;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use skep_proto::model::{NodeId, TaskId};
-use skep_proto::wire::dispatch as wire;
-use skep_proto::wire::dispatch::fact::Kind;
+use skep_wire::dispatch as wire;
+use skep_wire::dispatch::fact::Kind;
 
 use super::facts::{Difference, Fact, ForLeader, Report};
 use crate::dispatcher::streams::relay::{id_bytes, id_of};

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use skep_proto::model::session::{OpenStream, TaskVitals};
 use skep_proto::model::traffic::RouteTraffic;
 use skep_proto::model::{NodeId, ServiceId, TaskId};
-use skep_proto::wire::dispatch as wire;
+use skep_wire::dispatch as wire;
 use tonic::Code;
 
 use super::{RequestStream, StreamError};

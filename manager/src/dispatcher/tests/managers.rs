@@ -38,7 +38,7 @@ impl Managers for FakeManagers {
 
     async fn report(&self, manager: SocketAddr, last: u64, leads: bool) -> Option<Report> {
         let report = self.reach(manager).await?.report(self.0, last, leads).await?;
-        Some(skep_proto::wire::dispatch::ReportResponse::from(&report).into())
+        Some(skep_wire::dispatch::ReportResponse::from(&report).into())
     }
 
     async fn delivered(&self, manager: SocketAddr, index: u64) {

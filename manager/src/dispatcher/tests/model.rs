@@ -1,7 +1,7 @@
 //! A leader and its sessions, without tasks and timers.
 
 use futures_util::FutureExt;
-use skep_proto::convert::into_parts;
+use skep_wire::convert::into_parts;
 
 use super::*;
 use crate::dispatcher::directory::Directory;

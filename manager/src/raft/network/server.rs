@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use skep_proto::wire::raft as pb;
-use skep_proto::wire::raft::raft_server;
+use skep_wire::raft as pb;
+use skep_wire::raft::raft_server;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -1,6 +1,6 @@
 //! Converts between wire messages and openraft's types. An incomplete message is an error of its sender, never a panic.
 
-use skep_proto::wire::raft as wire;
+use skep_wire::raft as wire;
 use tonic::Status;
 
 use super::super::types::{

@@ -5,14 +5,11 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use prost::Message;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use crate::model::Document;
-use crate::model::secret::SecretData;
-use crate::model::session::{FileContent, FileId};
-use crate::wire::session as wire;
+use crate::model::session::FileId;
 
 /// In an identity: the key with which the node signs the task's tokens.
 pub const TOKEN_KEY: &str = "key";
@@ -51,12 +48,4 @@ pub fn of_document(document: &Document) -> Values {
         })
     };
     decode(object.data, document.resource() == "secrets").chain(decode(object.binary_data, true)).collect()
-}
-
-pub fn encode(values: Values) -> FileContent {
-    FileContent { data: SecretData(wire::Values { values }.encode_to_vec().into()), template: false }
-}
-
-pub fn decode(content: &FileContent) -> Option<Values> {
-    wire::Values::decode(content.data.0.clone()).ok().map(|message| message.values)
 }

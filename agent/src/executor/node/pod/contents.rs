@@ -123,6 +123,6 @@ impl Sources<'_> {
     }
 
     fn get(&self, id: FileId) -> Option<Values> {
-        data::decode(self.sent.get(&id)?.as_ref()?)
+        skep_wire::convert::decode_values(self.sent.get(&id)?.as_ref()?)
     }
 }

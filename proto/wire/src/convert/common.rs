@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::DecodeError;
 use super::error::{At, FieldError};
 use super::field::{message, record};
-use crate::model::container::Driver;
-use crate::model::{Annotations, Meta};
-use crate::wire::objects as wire;
+use crate::objects as wire;
+use skep_proto::model::container::Driver;
+use skep_proto::model::{Annotations, Meta};
 
 record!(Annotations { name, labels });
 record!(Meta { version, created_at, updated_at });

@@ -1,12 +1,12 @@
-//! Compiles every `wire/*.proto` into Rust, without protoc.
+//! Compiles every `*.proto` of this folder into Rust, without protoc.
 //!
-//! A file of package `skep.NAME` becomes the module `skep_proto::wire::NAME`; adding a file needs no change here. The
+//! A file of package `skep.NAME` becomes the module `skep_wire::NAME`; adding a file needs no change here. The
 //! descriptors are kept for tests that check every method.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-/// Messages with secrets. Their `Debug` is implemented in `src/wire.rs`, so that no log can contain the secrets.
+/// Messages with secrets. Their `Debug` is implemented in `src/lib.rs`, so that no log can contain the secrets.
 const SECRET_MESSAGES: [&str; 8] = [
     ".skep.session.Assignments",
     ".skep.session.Values",
@@ -19,8 +19,8 @@ const SECRET_MESSAGES: [&str; 8] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=wire");
-    let mut files: Vec<PathBuf> = std::fs::read_dir("wire")?
+    println!("cargo:rerun-if-changed=.");
+    let mut files: Vec<PathBuf> = std::fs::read_dir(".")?
         .map(|entry| entry.map(|e| e.path()))
         .collect::<Result<Vec<_>, _>>()?
         .into_iter()
@@ -28,7 +28,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .collect();
     files.sort();
 
-    let mut compiler = protox::Compiler::new(["wire"])?;
+    let mut compiler = protox::Compiler::new(["."])?;
     compiler.include_imports(true).open_files(&files)?;
     let out = std::env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?;
     std::fs::write(Path::new(&out).join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         .bytes(".")
         .skip_debug(SECRET_MESSAGES)
-        .codec_path("crate::wire::Codec")
+        .codec_path("crate::Codec")
         .include_file("wire.rs")
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())

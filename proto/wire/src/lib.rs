@@ -1,7 +1,9 @@
-//! Messages that are sent or stored, generated from `wire/*.proto`: one module for each file.
+//! Messages that are sent or stored, generated from the `*.proto` files: one module for each file.
 //!
-//! Only the outermost layers use these types. Everything else uses [`crate::model`], and [`crate::convert`] converts
+//! Only the outermost layers use these types. Everything else uses [`skep_proto::model`], and [`convert`] converts
 //! between them.
+
+pub mod convert;
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -2,15 +2,15 @@
 
 use super::DecodeError;
 use super::field::{choice, message, record, required};
-use crate::model::canary::Canary;
-use crate::model::service::Decision;
-use crate::model::service::{
+use crate::objects as wire;
+use crate::objects::service_mode::{Global, GlobalJob, Mode, Replicated, ReplicatedJob};
+use skep_proto::model::canary::Canary;
+use skep_proto::model::service::Decision;
+use skep_proto::model::service::{
     Endpoint, EndpointMode, EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode,
     ScheduledRuns, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VirtualIp,
 };
-use crate::model::{Service, ServiceMode, ServiceSpec};
-use crate::wire::objects as wire;
-use crate::wire::objects::service_mode::{Global, GlobalJob, Mode, Replicated, ReplicatedJob};
+use skep_proto::model::{Service, ServiceMode, ServiceSpec};
 
 record!(Service {
     id,

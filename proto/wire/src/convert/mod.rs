@@ -22,6 +22,7 @@ mod secret;
 mod service;
 mod session;
 mod task;
+mod values;
 mod view;
 mod volume;
 
@@ -35,16 +36,17 @@ use prost::Message;
 
 pub use error::{DecodeError, FieldError};
 pub use session::{Assembler, PART_BYTES, encode_change, into_messages, into_parts};
+pub use values::{decode_values, encode_values};
 
-use crate::model::gateway::{GatewayReport, GatewayRequest};
-use crate::model::kube::namespace::Namespace;
-use crate::model::session::{AgentMessage, AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
-use crate::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
-use crate::model::{
+use crate::{objects, session as session_wire};
+use skep_proto::model::gateway::{GatewayReport, GatewayRequest};
+use skep_proto::model::kube::namespace::Namespace;
+use skep_proto::model::session::{AgentMessage, AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
+use skep_proto::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
+use skep_proto::model::{
     Cluster, ClusterSpec, ClusterVolume, Config, Document, Network, Node, NodeDescription, NodeSpec, Secret, Service,
     ServiceSpec, TaskSpec,
 };
-use crate::wire::{objects, session as session_wire};
 
 /// A model value with its own message, which can be stored or sent by itself.
 pub trait WireForm: Sized {

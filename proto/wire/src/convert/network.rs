@@ -1,9 +1,9 @@
 //! Networks.
 
 use super::field::record;
-use crate::model::network::{IpamConfig, Subnet};
-use crate::model::{Network, NetworkSpec};
-use crate::wire::objects as wire;
+use crate::objects as wire;
+use skep_proto::model::network::{IpamConfig, Subnet};
+use skep_proto::model::{Network, NetworkSpec};
 
 record!(Network { id, meta, spec, vni, subnets, pending_delete });
 record!(NetworkSpec { annotations, driver, ipv6, internal, ingress, attachable, ipam, ipam_options });

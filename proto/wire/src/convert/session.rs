@@ -9,20 +9,20 @@ use prost::Message as _;
 use super::DecodeError;
 use super::error::{At, FieldError};
 use super::field::{Field, MAX_ITEMS, at_most, message, record, required};
-use crate::model::document::DOCUMENT_BYTES;
-use crate::model::gateway::{GatewayReport, GatewayRequest};
-use crate::model::kube::namespace::Namespace;
-use crate::model::secret::SecretData;
-use crate::model::session::{
+use crate::session as wire;
+use crate::session::agent_message::Message as FromAgent;
+use crate::session::assignment_change::Change;
+use crate::session::manager_message::Message as FromManager;
+use skep_proto::model::document::DOCUMENT_BYTES;
+use skep_proto::model::gateway::{GatewayReport, GatewayRequest};
+use skep_proto::model::kube::namespace::Namespace;
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::session::{
     AgentMessage, AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, Hello,
     ManagerMessage, ManagerPeer, OpenStream, Position, SpecKey, StatusReport, TaskVitals, Welcome,
 };
-use crate::model::{NodeRole, Timestamp};
-use crate::text::clip;
-use crate::wire::session as wire;
-use crate::wire::session::agent_message::Message as FromAgent;
-use crate::wire::session::assignment_change::Change;
-use crate::wire::session::manager_message::Message as FromManager;
+use skep_proto::model::{NodeRole, Timestamp};
+use skep_proto::text::clip;
 
 /// Size in bytes at which a part of an assignment set ends. A larger change gets a part of its own; gRPC's limit is 4
 /// MiB. A connection's buffer keeps the size of its largest message, and a manager has thousands of connections.

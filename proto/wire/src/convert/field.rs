@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ipnet::IpNet;
 
 use super::error::{At, DecodeError, FieldError};
-use crate::model::{
+use skep_proto::model::{
     ClusterId, ConfigId, ContainerId, DocumentId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp, Version,
     VolumeId,
 };

@@ -3,8 +3,8 @@ use prost::Message as _;
 
 use super::strategies::Arb;
 use super::*;
-use crate::model::session::{AssignmentChange, Assignments, ManagerMessage};
-use crate::model::{Annotations, Meta, SecretId, ServiceId, ServiceMode, TaskId, TaskState};
+use skep_proto::model::session::{AssignmentChange, Assignments, ManagerMessage};
+use skep_proto::model::{Annotations, Meta, SecretId, ServiceId, ServiceMode, TaskId, TaskState};
 
 macro_rules! round_trips {
     ($($test:ident: $type:ty;)+) => {
@@ -87,7 +87,7 @@ proptest! {
 }
 
 fn large_set() -> ManagerMessage {
-    use crate::model::session::Position;
+    use skep_proto::model::session::Position;
     let changes = (0..200_000).map(|id| AssignmentChange::RemoveTask(TaskId(id))).collect();
     let positions = |count| (0..count).map(|id| Position { service: ServiceId(id), digest: 7 }).collect();
     let (positions, kept) = (positions(70_000), positions(300));
@@ -201,8 +201,8 @@ fn debug_output_of_messages_contains_no_secrets() {
     let secret = Secret {
         id: SecretId(1),
         meta: Meta::default(),
-        spec: crate::model::SecretSpec {
-            data: crate::model::secret::SecretData(Bytes::from_static(b"hunter2")),
+        spec: skep_proto::model::SecretSpec {
+            data: skep_proto::model::secret::SecretData(Bytes::from_static(b"hunter2")),
             ..Default::default()
         },
     };

@@ -1,7 +1,7 @@
 //! Documents.
 
 use super::field::record;
-use crate::model::Document;
-use crate::wire::objects as wire;
+use crate::objects as wire;
+use skep_proto::model::Document;
 
 record!(Document { id, meta, path, content });

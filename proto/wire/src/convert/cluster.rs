@@ -1,10 +1,10 @@
 //! The cluster.
 
 use super::field::record;
-use crate::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
-use crate::model::gateway::GatewaySettings;
-use crate::model::{Cluster, ClusterSpec};
-use crate::wire::objects as wire;
+use crate::objects as wire;
+use skep_proto::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
+use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::{Cluster, ClusterSpec};
 
 record!(Cluster {
     id,

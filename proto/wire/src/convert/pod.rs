@@ -3,12 +3,12 @@
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, choice, message, record, required};
-use crate::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
-use crate::model::kube::placement::{PodTerm, Toleration};
-use crate::model::kube::selector::{Operator, Requirement, Selector};
-use crate::model::pod::{Action, Header, HttpGet, PodContainer, PortRedirect, Probe, Pull, Role};
-use crate::wire::objects as wire;
-use crate::wire::objects::action::{Action as Kind, Exec, TcpSocket};
+use crate::objects as wire;
+use crate::objects::action::{Action as Kind, Exec, TcpSocket};
+use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
+use skep_proto::model::kube::placement::{PodTerm, Toleration};
+use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
+use skep_proto::model::pod::{Action, Header, HttpGet, PodContainer, PortRedirect, Probe, Pull, Role};
 
 record!(PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull, details });
 record!(PodDetails {

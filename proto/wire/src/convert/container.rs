@@ -3,13 +3,13 @@
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, choice, message, record};
-use crate::model::ContainerSpec;
-use crate::model::container::{
+use crate::objects as wire;
+use skep_proto::model::ContainerSpec;
+use skep_proto::model::container::{
     BindOptions, ConfigReference, DnsConfig, FileTarget, Healthcheck, Mount, MountKind, Privileges, RegistryAuth,
     SecretReference, TmpfsOptions, Ulimit, VolumeOptions,
 };
-use crate::model::isolation::DeviceMapping;
-use crate::wire::objects as wire;
+use skep_proto::model::isolation::DeviceMapping;
 
 record!(ContainerSpec {
     name,

@@ -3,10 +3,10 @@
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, message, record, required};
-use crate::model::gateway::{CanaryShare, GatewayChange, HostCertificate, NodeGateway, RoutedService};
-use crate::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage, Usage};
-use crate::wire::gateway as wire;
-use crate::wire::gateway::gateway_change::Change;
+use crate::gateway as wire;
+use crate::gateway::gateway_change::Change;
+use skep_proto::model::gateway::{CanaryShare, GatewayChange, HostCertificate, NodeGateway, RoutedService};
+use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage, Usage};
 
 record!(NodeGateway { http_port, https_port, trusted_proxies, proxy_protocol, access_log, is_drained });
 record!(RoutedService { id, name, labels, secrets, canary, concurrency });

@@ -3,9 +3,9 @@
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, choice, record};
-use crate::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
-use crate::model::{Availability, Node, NodeDescription, NodeRole, NodeSpec, NodeState};
-use crate::wire::objects as wire;
+use crate::objects as wire;
+use skep_proto::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
+use skep_proto::model::{Availability, Node, NodeDescription, NodeRole, NodeSpec, NodeState};
 
 record!(Node { id, meta, spec, index, description, state, message, address, manager });
 record!(NodeSpec { annotations, role, availability });

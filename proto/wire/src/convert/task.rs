@@ -1,12 +1,12 @@
 //! Tasks.
 
 use super::field::{choice, record};
-use crate::model::task::{
+use crate::objects as wire;
+use skep_proto::model::task::{
     Limits, NetworkAttachment, NetworkAttachmentSpec, Placement, Platform, Reservations, Resources, RestartCondition,
     RestartPolicy,
 };
-use crate::model::{TaskSpec, TaskState, TaskStatus};
-use crate::wire::objects as wire;
+use skep_proto::model::{TaskSpec, TaskState, TaskStatus};
 
 record!(TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update });
 record!(Resources { limits, reservations });

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, message, record};
-use crate::model::secret::SecretData;
-use crate::model::{Config, ConfigSpec, Secret, SecretSpec};
-use crate::wire::objects as wire;
+use crate::objects as wire;
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::{Config, ConfigSpec, Secret, SecretSpec};
 
 record!(Secret { id, meta, spec });
 record!(SecretSpec { annotations, data, driver, templating });

@@ -3,16 +3,16 @@
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, message, record, required};
-use crate::model::backup::{
+use crate::objects as wire;
+use skep_proto::model::backup::{
     BackupHistory, BackupOrder, BackupRun, BackupTarget, FolderClient, NodeFolder, OrderedBackup, Place,
     RepositoryAccess, SavedBackup, ServedFolder, StateBackups, Verification,
 };
-use crate::model::protection::{Capture, Hooks};
-use crate::model::recovery::{Origin, Recovery, RestoreOrder};
-use crate::model::repository::{Bucket, Confidential, RepositoryKey, Retention};
-use crate::model::standby::{PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
-use crate::model::transfer::VolumeOrders;
-use crate::wire::objects as wire;
+use skep_proto::model::protection::{Capture, Hooks};
+use skep_proto::model::recovery::{Origin, Recovery, RestoreOrder};
+use skep_proto::model::repository::{Bucket, Confidential, RepositoryKey, Retention};
+use skep_proto::model::standby::{PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
+use skep_proto::model::transfer::VolumeOrders;
 
 record!(Capture { is_live, max_pause });
 record!(Hooks { service, container, before, dump, after, timeout });

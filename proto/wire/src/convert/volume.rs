@@ -1,12 +1,12 @@
 //! Records of volumes, and their moves.
 
 use super::field::{choice, record};
-use crate::model::transfer::{
+use crate::objects as wire;
+use skep_proto::model::transfer::{
     AssignedVolume, Leftover, MoveFailure, MovePhase, TaskImage, TransferPeer, TransferReport, TransferStage,
     VolumeMove, VolumeRole,
 };
-use crate::model::volume::{ClusterVolume, VolumeUser};
-use crate::wire::objects as wire;
+use skep_proto::model::volume::{ClusterVolume, VolumeUser};
 
 record!(ClusterVolume {
     id,

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::DecodeError;
 use super::error::{At, FieldError};
 use super::field::{Field, MAX_ITEMS, at_most, record};
-use crate::model::NetworkId;
-use crate::model::kube::namespace::Namespace;
-use crate::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Peer, ServiceView};
-use crate::wire::session as wire;
+use crate::session as wire;
+use skep_proto::model::NetworkId;
+use skep_proto::model::kube::namespace::Namespace;
+use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Peer, ServiceView};
 
 record!(Peer { node, index, data_path, wireguard, ipv4_only, serves_api });
 record!(OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port });
