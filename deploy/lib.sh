@@ -4,10 +4,13 @@
 set -euo pipefail
 top=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$top"
+# For downloaded programs. It outlives the clone, and can be deleted at any time.
+if [ "$EUID" -eq 0 ]; then cache=${SKEP_CACHE:-/var/cache/skep-dev}; else cache=${SKEP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/skep-dev}; fi
 
 say() { printf '\n== %s\n' "$*"; }
 fail() { printf '%s\n' "$*" >&2; exit 1; }
 
+installed=()
 # Installs Debian packages that are missing. Without root, or without apt, names them.
 need_packages() {
   local missing=() package
@@ -20,10 +23,22 @@ need_packages() {
     return 1
   fi
   say "installing ${missing[*]}"
+  installed+=("${missing[@]}")
   DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "${missing[@]}" >/dev/null 2>&1 || {
     apt-get update >/dev/null
     DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "${missing[@]}" >/dev/null
   }
+}
+
+# FOLDER PACKAGE...: installs packages of conda-forge there, once. Fails without micromamba.
+conda_packages() {
+  local place=$1
+  shift
+  [ "$(cat "$place/packages" 2>/dev/null)" != "$*" ] || return 0
+  rm -rf "$place"
+  # With a home of its own, because it records each environment there.
+  HOME=$cache/micromamba MAMBA_ROOT_PREFIX=$cache/micromamba micromamba create -y -q -p "$place" -c conda-forge "$@" >/dev/null 2>&1 &&
+    printf '%s\n' "$*" >"$place/packages"
 }
 
 # `sudo` drops the PATH on which rustup put cargo.
@@ -48,7 +63,12 @@ lab_obstacle() {
 # Builds skep and its shim; with --release, optimised; with --profile dist, for others.
 build_skep() {
   find_programs "$@"
-  cargo build --locked "$@" -p skep
+  if [ $# -eq 0 ]; then
+    # With the libraries' features that tests use, so that they are compiled once for both.
+    cargo build --locked -p skep -p skep-features
+  else
+    cargo build --locked "$@" -p skep
+  fi
 }
 
 # Sets SKEP and SKEP_SHIM to where build_skep puts them.

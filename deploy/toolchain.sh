@@ -1,5 +1,5 @@
 # The compilers for programs that run on other machines: amd64 or arm64, with glibc 2.28 or later. Needs lib.sh.
-# shellcheck shell=bash disable=SC2154,SC2034 # lib.sh sets `top`, and callers read what find_toolchain sets
+# shellcheck shell=bash disable=SC2154,SC2034 # lib.sh sets `top` and `cache`, and callers read what find_toolchain sets
 
 # That of RHEL 8 and Debian 10.
 oldest_glibc=2.28
@@ -13,18 +13,9 @@ machine_of() {
   esac
 }
 
-# FOLDER PACKAGE...: installs packages of conda-forge there, once.
-conda_packages() {
-  local place=$1
-  shift
-  [ "$(cat "$place/packages" 2>/dev/null)" != "$*" ] || return 0
-  rm -rf "$place"
-  micromamba create -y -q -p "$place" -c conda-forge "$@" >/dev/null 2>&1 && printf '%s\n' "$*" >"$place/packages"
-}
-
 # Rust's library for `triple`: the installed one, else rustup's, else conda-forge's with its own compiler.
 find_rust_target() {
-  local place=${CARGO_TARGET_DIR:-$top/target}/toolchains/rust version=1.94.0 linker
+  local place=$cache/toolchains/rust version=1.94.0 linker
   [ ! -d "$(rustc --print target-libdir --target "$triple")" ] || return 0
   if timeout 120 rustup target add "$triple" >/dev/null 2>&1 && [ -d "$(rustc --print target-libdir --target "$triple")" ]; then
     return 0
@@ -37,7 +28,7 @@ find_rust_target() {
 # The C compiler of an architecture, as `tools`, the prefix of its programs. A distribution's own would not do: its
 # libgcc needs the glibc of that distribution.
 find_c_compiler() {
-  local place=${CARGO_TARGET_DIR:-$top/target}/toolchains/gcc-$1 machine platform
+  local place=$cache/toolchains/gcc-$1 machine platform
   machine=$(machine_of "$1")
   platform=linux-${machine/x86_64/64}
   conda_packages "$place" "gcc_impl_$platform=14.3.0" "sysroot_$platform=$oldest_glibc" || return 1

@@ -25,7 +25,7 @@ fn main() {
         return all(&sockets);
     }
     for managers in [1, 3] {
-        let lab = Lab::up(managers, 0, &[]);
+        let lab = Lab::up_below(&std::env::temp_dir(), managers, 0, &[]);
         println!("managers: {managers}");
         all(&lab.nodes().iter().map(|n| lab.socket(n).to_owned()).collect::<Vec<_>>());
     }

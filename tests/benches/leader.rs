@@ -24,7 +24,7 @@ const AFTER: Duration = Duration::from_secs(4);
 
 fn main() -> ExitCode {
     let rounds = std::env::args().skip(1).find_map(|a| a.parse().ok()).unwrap_or(10);
-    let lab = Lab::up(3, 1, &[]);
+    let lab = Lab::up_below(&std::env::temp_dir(), 3, 1, &[]);
     let replicas = REPLICAS.to_string();
     let create = ["service", "create", "-d", "--name", "web", "--replicas", &replicas, "skep/whoami:latest"];
     lab.docker("m1", &create).unwrap();

@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(5);
 fn main() {
     let mut numbers = std::env::args().skip(1).filter_map(|argument| argument.parse::<usize>().ok());
     let (services, replicas) = (numbers.next().unwrap_or(500), numbers.next().unwrap_or(1));
-    let lab = Lab::up(3, 0, &[]);
+    let lab = Lab::up_below(&std::env::temp_dir(), 3, 0, &[]);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("large.yml");
     std::fs::write(&file, manifest(services, replicas)).unwrap();

@@ -1,24 +1,19 @@
 # Shared by deploy/test and the scripts in this folder.
-# shellcheck shell=bash source-path=SCRIPTDIR
+# shellcheck shell=bash source-path=SCRIPTDIR disable=SC2034,SC2154 # deploy/lib.sh sets `top`, and callers read what is left out
 . "$(dirname "${BASH_SOURCE[0]}")/../../deploy/lib.sh"
+. "$top/tests/scripts/cache.sh"
 . "$top/tests/scripts/clients.sh"
 
-# Builds the programs and all tests in one run, so that libraries are compiled once, with the features that tests need.
-build_tests() {
-  find_programs
-  cargo build --locked --workspace --all-targets
-}
-
 # The commits of the earlier releases, the latest last.
-releases=(6d35e3e 717b748)
+releases=(6d35e3e 717b748 189da18)
 
 # Adds the programs of an earlier release to SKEP_RELEASE, if they were built here or are kept in SKEP_RELEASES as
 # COMMIT/programs.tar.zst.
 find_release() {
-  local kept="${SKEP_RELEASES:-$top/../shared/released}/$1" place="${CARGO_TARGET_DIR:-$top/target}/released/$1"
+  local kept="${SKEP_RELEASES:-}/$1" place="$cache/released/$1"
   if [ ! -e "$place/complete" ]; then
     [ -e "$kept/programs.tar.zst" ] || return 1
-    need_packages zstd || return 1
+    debian_program zstd usr/bin/zstd || return 1
     mkdir -p "$place"
     tar -C "$place" -xf "$kept/programs.tar.zst"
     touch "$place/complete"
@@ -28,7 +23,7 @@ find_release() {
 
 # Builds the programs of a commit for find_release, with that commit's own script.
 build_release() {
-  local place="${CARGO_TARGET_DIR:-$top/target}/released/$1" source
+  local place="$cache/released/$1" source
   say "building $1"
   mkdir -p "$place"
   # Outside of this workspace, to which cargo would otherwise count it.
@@ -41,22 +36,26 @@ build_release() {
   find_release "$1" || fail "$1 does not build"
 }
 
-# The programs of all earlier releases. Building them takes ten minutes each, so only CI=true does that.
+# COMMIT...: the programs of these releases. Building one takes ten minutes, so only CI=true does that.
 find_releases() {
   local release
   unset SKEP_RELEASE
-  for release in "${releases[@]}"; do
+  for release in "$@"; do
     find_release "$release" && continue
     if [ "${CI:-}" = true ]; then
       build_release "$release"
     else
-      printf 'left out: upgrades from %s, until tests/scripts/upgrade-from has built it\n' "$release"
+      left_out "upgrades from $release" "run tests/scripts/upgrade-from $release once, which builds that release"
     fi
   done
 }
 
-# A linter or a server that cannot be had is left out, but fails the run with CI=true.
+# WHAT ADVICE [TESTS]: records a program that cannot be had, and a regular expression for the end-to-end tests that
+# cannot start without it. With CI=true that fails the run.
 left_out() {
-  [ "${CI:-}" != true ] || fail "$1 is missing, and with CI=true every check must run"
-  printf 'left out: %s\n' "$1"
+  [ "${CI:-}" != true ] || fail "$1 is missing, and with CI=true every check must run: $2"
+  omissions+=("$1: $2")
+  [ $# -lt 3 ] || omitted_tests+=" - test(/$3/)"
 }
+omissions=()
+omitted_tests=

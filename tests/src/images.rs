@@ -35,3 +35,8 @@ pub fn load_busybox(lab: &Lab) {
         }
     }
 }
+
+/// The folders that a container needs in order to run a program of the host: those of its linker and C library.
+pub fn host_libraries() -> impl Iterator<Item = &'static str> {
+    ["/lib", "/lib64"].into_iter().filter(|folder| std::path::Path::new(folder).exists())
+}

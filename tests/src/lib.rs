@@ -32,7 +32,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use arguments::Arguments;
 
@@ -66,12 +65,11 @@ impl Programs {
     }
 }
 
-/// A lab of `skep lab`, removed when this is dropped.
+/// A lab of `skep lab`, removed with its folder when this is dropped.
 pub struct Lab {
     dir: PathBuf,
     programs: Programs,
     status: Value,
-    _temporary: Option<TempDir>,
 }
 
 /// The docker CLI.
@@ -80,15 +78,19 @@ pub fn docker_program() -> PathBuf {
 }
 
 impl Lab {
-    /// Starts a lab. `more` are additional arguments of `skep lab up`.
+    /// Starts a lab in which a slow node is not taken for a lost one. `more` are additional arguments of `skep lab up`.
     ///
     /// # Panics
     /// When the lab does not start.
     pub fn up(managers: u16, workers: u16, more: &[&str]) -> Self {
-        Self::up_below(&std::env::temp_dir(), managers, workers, more)
+        let lab = Self::up_below(&std::env::temp_dir(), managers, workers, more);
+        if !more.contains(&"--no-cluster") {
+            lab.tolerate_silence();
+        }
+        lab
     }
 
-    /// Like [`Self::up`], with the lab's files below `parent`.
+    /// Like [`Self::up`], with the product's default timeouts and the lab's files below `parent`.
     ///
     /// # Panics
     /// As [`Self::up`].
@@ -112,16 +114,26 @@ impl Lab {
             .output()
             .expect("skep can be started");
         assert!(output.status.success(), "the lab does not start: {}", String::from_utf8_lossy(&output.stderr));
-        let mut lab = Self { dir, programs, status: Value::Null, _temporary: Some(temporary) };
+        let mut lab = Self { dir: temporary.keep(), programs, status: Value::Null };
         lab.refresh();
         lab
+    }
+
+    /// A node is down only after a minute of silence, which no busy machine causes.
+    pub fn tolerate_silence(&self) {
+        self.docker("m1", "swarm update --dispatcher-heartbeat 20s").expect("m1 is a manager");
+    }
+
+    /// Restores the default heartbeat, for a test that waits until a node is down.
+    pub fn detect_failures(&self) {
+        self.docker("m1", "swarm update --dispatcher-heartbeat 2s").expect("m1 is a manager");
     }
 
     /// Starts a lab from its files, as after a reboot of the machine.
     ///
     /// # Panics
     pub fn boot(programs: Programs, dir: &Path) -> Self {
-        let mut lab = Self { dir: dir.to_owned(), programs, status: Value::Null, _temporary: None };
+        let mut lab = Self { dir: dir.to_owned(), programs, status: Value::Null };
         lab.lab(&["start"]).expect("the lab starts");
         lab.refresh();
         lab
@@ -385,18 +397,37 @@ impl Lab {
         };
         self.nodes().iter().map(tail).collect()
     }
+
+    /// Copies the daemons' logs to `target/failed-labs/TEST/LAB`, and returns that folder.
+    fn keep_logs(&self) -> anyhow::Result<PathBuf> {
+        let test = std::thread::current().name().unwrap_or("unnamed").replace("::", ".");
+        let target =
+            std::env::current_exe()?.ancestors().nth(3).context("tests are in target/PROFILE/deps")?.to_owned();
+        let folder = target.join("failed-labs").join(test).join(self.dir.file_name().context("a lab has a folder")?);
+        std::fs::create_dir_all(&folder)?;
+        for node in self.nodes() {
+            std::fs::copy(self.root(&node).join("daemon.log"), folder.join(format!("{node}.log")))?;
+        }
+        Ok(folder)
+    }
 }
 
 impl Drop for Lab {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
+            match self.keep_logs() {
+                Ok(folder) => eprintln!("the whole logs are in {}", folder.display()),
+                Err(error) => eprintln!("the logs cannot be kept: {error:#}"),
+            }
         }
         if let Err(error) = self.lab(&["down"]) {
             // A second panic would abort the run.
             assert!(std::thread::panicking(), "the lab cannot be removed: {error:#}");
             eprintln!("the lab cannot be removed: {error:#}");
         }
+        // What the test has put there.
+        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -415,11 +446,11 @@ fn run(command: &mut Command) -> anyhow::Result<String> {
 /// Sends an HTTP/1.0 request. Returns the body of the response.
 ///
 /// # Errors
-/// When there is no answer within two seconds.
+/// When the connection is not accepted within two seconds, which tests of closed ports wait for, or gets no answer.
 pub fn http(address: &str, path: &str) -> anyhow::Result<String> {
     let address: SocketAddr = address.parse()?;
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))?;
-    stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+    stream.set_read_timeout(Some(TIMEOUT / 3))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: test\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -110,7 +110,7 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn devices_can_be_opened_and_created_according_to_the_rules() {
-        let cgroup = Cgroup(version_two().join(format!("shi-devices-{}", std::process::id())));
+        let cgroup = Cgroup(version_two().join(format!("shi-devices-{}", skep_test_support::run_id())));
         std::fs::create_dir(&cgroup.0).unwrap();
         let rules = json!({"linux": {"resources": {"devices": [
             {"allow": false, "access": "rwm"},

@@ -85,7 +85,7 @@ impl Node {
 fn config(words: &[&str]) -> ContainerConfig {
     let number = number();
     let mut id = [0; 32];
-    id[..4].copy_from_slice(&std::process::id().to_be_bytes());
+    id[..4].copy_from_slice(&skep_test_support::run_id().to_be_bytes());
     id[4..8].copy_from_slice(&number.to_be_bytes());
     ContainerConfig {
         id: ContainerId(id),

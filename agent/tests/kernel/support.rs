@@ -79,7 +79,7 @@ impl NetworkLayer for Namespaces {
             let text = format!("Bind for 0.0.0.0:{} failed: port is already allocated", port.host_port.unwrap());
             return Err(SandboxError::Taken(text));
         }
-        let name = format!("run{}-{}", std::process::id(), number());
+        let name = format!("run{}-{}", skep_test_support::run_id(), number());
         run(&format!("ip netns add {name}"));
         let ports = request.ports.into_iter();
         let sandbox = Sandbox {
@@ -170,7 +170,7 @@ impl Parts {
         let config = Config {
             root: dir.path().join("containers"),
             shim: shim(),
-            cgroup_parent: format!("/run{}-{}", std::process::id(), number()),
+            cgroup_parent: format!("/run{}-{}", skep_test_support::run_id(), number()),
             overlay: OverlayApi::Newest,
             log: None,
             runtimes: Runtimes::default(),

@@ -81,7 +81,7 @@ impl Node {
 }
 
 fn unit(commands: &[&str]) -> TaskUnit {
-    let id = TaskId((u128::from(std::process::id()) << 32) | u128::from(number()));
+    let id = TaskId((u128::from(skep_test_support::run_id()) << 32) | u128::from(number()));
     let key = SpecKey { service: ServiceId(5), version: 1 };
     let containers = commands
         .iter()

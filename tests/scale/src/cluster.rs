@@ -37,7 +37,7 @@ impl Cluster {
     /// # Errors
     /// When a node cannot be drained.
     pub fn up(managers: u16) -> anyhow::Result<Self> {
-        let cluster = Self { lab: Lab::up(managers, 1, &[INFRA]) };
+        let cluster = Self { lab: Lab::up_below(&std::env::temp_dir(), managers, 1, &[INFRA]) };
         for name in cluster.lab.nodes() {
             cluster.lab.docker("m1", &format!("node update --availability drain {name}"))?;
         }

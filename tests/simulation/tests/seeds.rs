@@ -15,7 +15,8 @@ fn the_invariants_hold() {
 
 #[test]
 fn a_seed_has_one_trace() {
-    let [first, second] = [(); 2].map(|()| String::from_utf8(simulate(&["1", "--log"]).stderr).expect("it is text"));
+    let runs = [(); 2].map(|()| std::thread::spawn(|| simulate(&["1", "--log"]).stderr));
+    let [first, second] = runs.map(|run| String::from_utf8(run.join().expect("it passes")).expect("it is text"));
     assert!(first.contains("converged"), "{first}");
     assert_eq!(first.lines().zip(second.lines()).find(|(one, other)| one != other), None);
     assert_eq!(first.len(), second.len());

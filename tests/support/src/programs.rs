@@ -13,17 +13,23 @@ pub fn shim() -> PathBuf {
         }
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let status =
-            Command::new(cargo).args(["build", "--quiet", "-p", "skep", "--bin", "skep-shim"]).status().unwrap();
+            Command::new(cargo).args(["build", "--quiet", "-p", "skep", "-p", "skep-features"]).status().unwrap();
         assert!(status.success(), "the shim does not build");
         std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("skep-shim")
     })
     .clone()
 }
 
+/// Debian's busybox-static: `$BUSYBOX`, else the installed one.
+pub fn static_busybox() -> PathBuf {
+    let program = PathBuf::from(std::env::var_os("BUSYBOX").unwrap_or("/bin/busybox".into()));
+    assert!(program.exists(), "these tests need busybox-static: install it, or run them with deploy/test");
+    program
+}
+
 /// Creates a root file system with Debian's busybox-static, a few users, and a file in `/srv/data`.
 pub fn busybox(root: &Path) {
-    let busybox = ["/bin/busybox", "/usr/bin/busybox"].iter().find(|p| Path::new(p).exists());
-    let busybox = busybox.expect("these tests need the package busybox-static");
+    let busybox = &static_busybox();
     for dir in ["bin", "data", "etc", "home/web", "root", "srv/data", "tmp"] {
         std::fs::create_dir_all(root.join(dir)).unwrap();
     }

@@ -300,6 +300,7 @@ fn a_manager_that_lost_the_others_continues_alone_and_refuses_them() {
     lab.wait_for_running("m1", "web", 4);
     let pids = || (host::pids_of(&lab.cgroup(), "m1"), host::pids_of(&lab.cgroup(), "w1"));
     let before = pids();
+    lab.detect_failures();
     lab.lab("kill m2").unwrap();
     lab.lab("kill m3").unwrap();
     eventually("the majority is lost", || {
@@ -350,6 +351,7 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     assert_ne!(token(), old_token);
     assert_eq!(lab.running("m1", "web"), before);
 
+    lab.detect_failures();
     // The rotation waits for a node that is down.
     lab.lab("kill w2").unwrap();
     let (second_root, second_token) = (root(), token());

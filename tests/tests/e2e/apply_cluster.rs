@@ -218,20 +218,27 @@ fn stacks_and_clients_of_earlier_releases_work_through_an_upgrade() {
 fn upgrade(release: &Path) {
     let (old, new) = (programs(release), Programs::current());
     let mut lab = Lab::up_with(old.clone(), &std::env::temp_dir(), 2, 0, &[]);
+    lab.tolerate_silence();
     let shop = Shop { dir: tempfile::tempdir().unwrap(), socket: lab.socket("m1").to_owned() };
     shop.apply(&old, 1).unwrap();
     shop.apply(&old, 2).unwrap();
 
-    // Until all managers are upgraded, the new client says what to do, and the earlier one works.
-    let error = shop.apply(&new, 3).unwrap_err();
-    assert!(error.contains("the daemon is of an earlier release") && error.contains("upgrade all managers"), "{error}");
+    // Managers carry out applies since 0.3.0, whose predecessors both call themselves 0.1.0. Until all managers do, the
+    // new client says what to do, and the earlier one works.
+    let is_refused = shop.run(&old, &["--version"]).unwrap().contains(" 0.1.0");
+    let new_client_says = |when_refused: &[&str]| {
+        eventually("the new client works, or says why not", || {
+            match shop.apply(&new, if is_refused { 3 } else { 2 }) {
+                Ok(said) => ensure!(!is_refused && said == "stack shop: no changes\n", "{said}"),
+                Err(error) => ensure!(is_refused && when_refused.iter().all(|part| error.contains(part)), "{error}"),
+            }
+            Ok(())
+        });
+    };
+    new_client_says(&["the daemon is of an earlier release", "upgrade all managers"]);
     lab.restart_with(&new, &["m1"]);
     wait_until_whole(&lab, "m1");
-    eventually("the manager that lacks the upgrade is named", || {
-        let error = shop.apply(&new, 3).unwrap_err();
-        ensure!(error.contains("a manager runs an earlier release of skep (m2); nothing was changed"), "{error}");
-        Ok(())
-    });
+    new_client_says(&["a manager runs an earlier release of skep (m2); nothing was changed"]);
     assert_eq!(shop.history(&new), "2 1");
     shop.apply(&old, 3).unwrap();
     lab.restart_with(&new, &["m2"]);

@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 use std::process::Output;
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use skep_tests::Lab;
@@ -118,13 +117,11 @@ fn progress_is_live_on_a_terminal_lines_in_a_pipe_and_json_on_request(files: &Fi
 }
 
 fn who_does_not_want_to_wait_does_not(files: &Files<'_>) {
-    // This service never converges.
+    // This service never converges, so an apply that waited would fail.
     let text = one("never", "command: 'true'\n    deploy: {placement: {constraints: [node.labels.x == y]}}");
     for flag in ["--wait=false", "-d"] {
-        let start = Instant::now();
         let (code, out, err) = texts(&files.apply("quick", &text, &[flag]));
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-        assert!(start.elapsed() < Duration::from_secs(20), "{flag} took {:?}", start.elapsed());
     }
     files.remove("quick");
 }

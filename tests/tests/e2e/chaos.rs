@@ -89,7 +89,7 @@ impl Drop for Run {
 
 impl Run {
     fn new(seed: u64, seconds: u64) -> Self {
-        let lab = Lab::up(3, 2, &["--daemon-arg=--kubernetes-addr=0.0.0.0:6443"]);
+        let lab = Lab::up_below(&std::env::temp_dir(), 3, 2, &["--daemon-arg=--kubernetes-addr=0.0.0.0:6443"]);
         images::load_busybox(&lab);
         let disks = SMALL_DISKS.map(|node| (node, SmallDisk::for_node(&lab, node).expect("root can mount"))).into();
         eventually("all nodes are back", || converge::check(&lab));

@@ -65,9 +65,10 @@ fn traefik_routes_to_healthy_containers_and_to_services(lab: &Lab) {
     docker(&format!("run -d --name early --network front {} skep/whoami", labels("early")));
     let options = "--entrypoints.web.address=:80 --providers.docker.exposedbydefault=false --providers.docker.network=front \
                    --providers.swarm.exposedbydefault=false --providers.swarm.network=front --providers.swarm.refreshseconds=1";
+    let linker: String = images::host_libraries().map(|folder| format!("-v {folder}:{folder}:ro ")).collect();
     docker(&format!(
         "run -d --name traefik --network front -p 8080:80 -v {}:/var/run/docker.sock:ro -v {program}:/traefik:ro \
-         busybox:test /traefik {options}",
+         {linker}busybox:test /traefik {options}",
         lab.socket("m1")
     ));
     is_served("/early");

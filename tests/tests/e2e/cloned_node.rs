@@ -32,6 +32,7 @@ fn a_refused_copy_leaves_the_tunnels_to_the_original_and_takes_over_when_that_is
         reaches_the_task("w1")
     });
 
+    lab.detect_failures();
     lab.lab(&["power-off", "w1"]).unwrap();
     eventually("the copy is the node now", || reaches_the_task("w2"));
 }

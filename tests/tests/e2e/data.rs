@@ -41,6 +41,7 @@ fn it_keeps_running_on_a_drained_or_silent_node(lab: &Lab) {
     assert!(refused.contains("db.1: the volume data is on node w1"), "{refused}");
     lab.skep("m1", "node activate w1").unwrap();
     wait_until_nothing_waits(lab);
+    lab.detect_failures();
     lab.lab("kill w1").unwrap();
     wait_for_error(lab, "the volume data is on node w1");
     lab.lab("start w1").unwrap();

@@ -56,6 +56,7 @@ fn rotate(lab: &Lab) {
 }
 
 fn stop_daemon(lab: &Lab) {
+    lab.detect_failures();
     lab.lab("kill w2").unwrap();
     eventually("the node is down", || {
         let state = lab.docker("m1", "node inspect -f {{.Status.State}} w2")?;

@@ -23,8 +23,6 @@ use skep_tests::{Lab, Programs, eventually, host};
 const IMAGE: &str = "skep/whoami:latest";
 /// Restarts of the other managers until a certain one leads.
 const ELECTIONS: usize = 20;
-/// With the default of two seconds, a node whose daemon starts on a busy machine would lose its tasks.
-const HEARTBEAT: &str = "20s";
 
 pub fn earlier_releases() -> Vec<PathBuf> {
     optional("SKEP_RELEASE").map_or_else(Vec::new, |folders| std::env::split_paths(&folders).collect())
@@ -122,7 +120,7 @@ fn a_cluster_is_upgraded_node_by_node_while_clients_use_it() {
 fn upgrade_from(release: &Path) {
     let (old, new) = (programs(release), Programs::current());
     let mut lab = Lab::up_with(old.clone(), &std::env::temp_dir(), 3, 2, &[]);
-    lab.docker("m1", &["swarm", "update", "--dispatcher-heartbeat", HEARTBEAT]).unwrap();
+    lab.tolerate_silence();
     lab.docker("m1", "network create -d overlay --attachable back").unwrap();
     let create = format!("service create -d --name web --replicas 5 --network back -p 8080:80 {IMAGE}");
     lab.docker("m1", &create).unwrap();
@@ -204,8 +202,8 @@ fn boot(version: &str) -> Lab {
     let archive = format!("{}/releases/{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     run(&format!("tar -C /var/tmp -xf '{archive}'"));
     // The archive has zeros in place of the programs of its images.
-    let shim = skep_test_support::programs::shim();
-    for (inside, program) in [("whoami", shim.as_path()), ("bin/busybox", Path::new("/bin/busybox"))] {
+    let (shim, busybox) = (skep_test_support::programs::shim(), skep_test_support::programs::static_busybox());
+    for (inside, program) in [("whoami", shim), ("bin/busybox", busybox)] {
         run(&format!("find {} -path '*/fs/{inside}' -exec cp '{}' {{}} ';'", dir.display(), program.display()));
     }
     let lab = Lab::boot(Programs::current(), dir);

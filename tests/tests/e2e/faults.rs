@@ -103,6 +103,7 @@ fn a_lost_worker_s_tasks_run_elsewhere_and_are_not_doubled_when_it_returns() {
     let create = format!("service create -d --name web --replicas 6 --constraint node.role==worker {IMAGE}");
     lab.docker("m1", &create).unwrap();
     lab.wait_for_running("m1", "web", 6);
+    lab.detect_failures();
     lab.lab("cut w1").unwrap();
     let cut = Instant::now();
     eventually("all six run on the other worker", || {

@@ -35,7 +35,8 @@ fn images_are_copied_by_skopeo_and_buildah() {
         on_the_usual_socket(&lab, "skopeo", arguments).unwrap_or_else(|said| panic!("skopeo {arguments:?}: {said}"))
     };
     let layout = format!("oci:{}", dir.path().join("layout").display());
-    let copy = |more: &[&str], from: &str, to: &str| skopeo(&[&["copy"], more, &[from, to]].concat());
+    let copy =
+        |more: &[&str], from: &str, to: &str| skopeo(&[&["--insecure-policy", "copy"], more, &[from, to]].concat());
     copy(&[], "docker-daemon:busybox:test", &layout);
     copy(&[], &layout, "docker-daemon:copied:1");
     assert!(skopeo(&["inspect", "docker-daemon:copied:1"]).contains("\"Architecture\""));
@@ -65,7 +66,9 @@ fn buildah_builds_on_an_image_and_returns_it(lab: &Lab, program: &str, dir: &Pat
     };
     std::fs::write(dir.join("Containerfile"), "FROM docker-daemon:busybox:test\nRUN echo made >/made\nCMD cat /made\n")
         .unwrap();
-    buildah(&["build", "--isolation", "chroot", "--tag", "made", dir.to_str().unwrap()]);
-    buildah(&["push", "made", "docker-daemon:made:1"]);
+    std::fs::write(dir.join("policy.json"), r#"{"default": [{"type": "insecureAcceptAnything"}]}"#).unwrap();
+    let policy = format!("--signature-policy={}/policy.json", dir.display());
+    buildah(&["build", &policy, "--isolation", "chroot", "--tag", "made", dir.to_str().unwrap()]);
+    buildah(&["push", &policy, "made", "docker-daemon:made:1"]);
     assert_eq!(lab.docker(NODE, "run --rm made:1").unwrap(), "made\n");
 }

@@ -19,13 +19,19 @@ fn clients_of_kubernetes_drive_the_cluster() {
     if let Some(helm) = optional("HELM") {
         helm_releases_a_chart(&lab, &kubectl, &helm);
     }
-    if let Some(earlier) = optional("KUBECTL_EARLIER") {
-        the_main_verbs_work(&lab, &kubectl.earlier(earlier));
-    }
     let python =
         std::env::var("DOCKER_PY").expect("DOCKER_PY names a Python with kubernetes (tests/scripts/clients.sh)");
     run_script(&lab, &python, &[("KUBECONFIG", &kubectl.config.display().to_string())], "with_kubernetes.py");
     wait_until_empty(&lab);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_earlier_kubectl_drives_the_cluster() {
+    let Some(earlier) = optional("KUBECTL_EARLIER") else { return };
+    let lab = Lab::up(1, 0, &[]);
+    images::load_busybox(&lab);
+    the_main_verbs_work(&lab, &Kubectl::new(&lab, "m1", "admin").earlier(earlier));
 }
 
 /// Services are removed some time after the objects that they were built from.

@@ -56,7 +56,6 @@ mod local_networks;
 mod logging;
 mod manifests;
 mod manual;
-mod markdown;
 mod migrate;
 mod moves;
 mod names;

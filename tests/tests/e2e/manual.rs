@@ -99,6 +99,7 @@ fn has_orders(lab: &Lab, node: &str) {
 fn standbys() {
     let (mut lab, page) = (shop(1), include_str!("../../../docs/standbys.md"));
     follow(&mut lab, page, "# Standbys and failover");
+    lab.detect_failures();
     lab.lab(&["power-off", "w1"]).expect("the server dies");
     follow(&mut lab, page, "## A server died");
     has_orders(&lab, "m1");

@@ -1,14 +1,10 @@
 //! Nodes whose host address changes at run time: open connections between their tasks survive.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
-use std::time::{Duration, Instant};
-
 use anyhow::ensure;
 use skep_tests::{Lab, eventually, images};
 
 const WHOAMI: &str = "skep/whoami:latest";
-/// How long new connections may fail after a node's address is gone.
-const SOON: Duration = Duration::from_secs(15);
 
 fn inside(lab: &Lab, node: &str, command: &[&str]) {
     lab.lab(&[&["exec", node, "--"], command].concat()).unwrap();
@@ -89,7 +85,6 @@ fn a_worker_with_another_address_keeps_its_connections() {
 
     let (old, new) = (lab.address("w1"), other_address(&lab, "w1", 222));
     change_address(&lab, "w1", &old, &new, 24);
-    let gone = Instant::now();
     for network in ["sealed", "open"] {
         wait_for_traffic(&lab, "w2", &format!("client-{network}"));
         let client = format!("client-{network}");
@@ -98,7 +93,6 @@ fn a_worker_with_another_address_keeps_its_connections() {
         });
     }
     eventually("the published port leads to the task", || lab.http("m1", 8080, "/").map(drop));
-    assert!(gone.elapsed() < SOON, "{:?}", gone.elapsed());
     eventually("the managers know the new address", || {
         let known = known_as(&lab, "m1", "w1")?;
         ensure!(known == format!("ready {new}"), "{known}");

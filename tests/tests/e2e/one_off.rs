@@ -35,7 +35,6 @@ fn commands_run_in_a_task_or_in_a_new_one_like_it() {
     assert_eq!(run("service exec web --", "echo $SLOT").1, "1\n");
     assert!(run("service run --entrypoint /none web", "true").2.contains("/none"));
 
-    lab.docker("m1", "swarm update --dispatcher-heartbeat 30s").expect("a slow restart does not count as a loss");
     // More than the service's log holds, not UTF-8, and with a restart of the node's daemon halfway.
     let script = "seq 20000 | gzip; seq 20000; sleep 3; seq 30000 | gzip";
     let expected = lab

@@ -124,6 +124,7 @@ fn a_scheduled_backup_replaces_a_node_that_is_lost() {
     });
     counter.refused("backup-target rm near", "has scheduled backups");
 
+    lab.detect_failures();
     lab.lab(&["power-off", "w1"]).unwrap();
     let before = counter.log();
     counter.wait_for_list("data w1 unavailable\nfiles w1 unavailable");

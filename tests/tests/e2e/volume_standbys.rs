@@ -45,6 +45,7 @@ fn a_node_that_is_cut_off_stops_before_its_standby_takes_over() {
     let counter = Counter::start(1);
     let (lab, files, copied) = (&counter.lab, facts(&counter.files("w1")), protect(&counter, "auto"));
     counter.refused("volume failover data", "is up and has the volume");
+    lab.detect_failures();
     // Only the shim is left to stop the writer.
     let before = counter.log();
     lab.lab(&["cut", "w1"]).unwrap();
@@ -92,6 +93,7 @@ fn a_leased_volume_outlives_the_managers_or_its_standby_but_not_both() {
 fn without_a_lease_an_operator_decides() {
     let counter = Counter::start(1);
     let (lab, copied) = (&counter.lab, protect(&counter, "manual"));
+    lab.detect_failures();
     lab.lab(&["power-off", "w1"]).unwrap();
     // The copy is on disk, and needs no owner to be found again.
     lab.lab(&["power-off", "w2"]).unwrap();

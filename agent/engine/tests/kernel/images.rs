@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -355,9 +355,6 @@ async fn a_registry_with_authentication_needs_the_password() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn skopeo_archives_are_loaded() {
-    if !Path::new("/usr/bin/skopeo").exists() {
-        panic!("this test needs Debian's package skopeo");
-    }
     let registry = Registry::start(false).await;
     let root = tempfile::tempdir().unwrap();
     let layers = [layer(|a| file(a, "f", "one")), layer(|a| file(a, "g", "two"))];
@@ -365,11 +362,11 @@ async fn skopeo_archives_are_loaded() {
     for (form, name) in [("docker-archive", "Loaded image: app:9"), ("oci-archive", "Loaded image: app:9")] {
         let archive = root.path().join(format!("{form}.tar"));
         let status = Command::new("skopeo")
-            .args(["copy", "--quiet", "--src-tls-verify=false"])
+            .args(["--insecure-policy", "copy", "--quiet", "--src-tls-verify=false"])
             .arg(format!("docker://{}/app:1", registry.address))
             .arg(format!("{form}:{}:app:9", archive.display()))
             .status()
-            .unwrap();
+            .expect("this test needs Debian's package skopeo");
         assert!(status.success());
         let images = open(ImagesConfig::new(root.path().join(form))).await;
         assert_eq!(images.load(upload(fs::read(&archive).unwrap())).await.unwrap(), [name]);

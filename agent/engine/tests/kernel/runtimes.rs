@@ -1,21 +1,22 @@
 //! Containers of another OCI runtime: runc, where it is installed.
 #![allow(clippy::unwrap_used)] // A test may panic.
 
-use std::process::Command;
-
 use skep_proto::model::engine::{ContainerConfig, ExecConfig};
 use skep_test_support::missing::left_out;
+use skep_test_support::run;
 
 use crate::support::Node;
 
 #[tokio::test]
 #[ignore = "needs root"]
 async fn another_runtime_runs_containers_as_the_built_in_one_does() {
-    if Command::new("runc").arg("--version").output().is_err() {
+    // The shim searches only the system's folders.
+    let runc = run("command -v runc || true");
+    if runc.is_empty() {
         return left_out("runc");
     }
     let mut node = Node::new().await;
-    node.config.runtimes.add("other", vec!["runc".into()]).unwrap();
+    node.config.runtimes.add("other", vec![runc.trim().into()]).unwrap();
     node.reopen().await;
     let config = |words: &[&str]| -> ContainerConfig {
         let mut config = node.config(words);

@@ -47,7 +47,7 @@ impl Node {
         let config = Config {
             root: dir.path().join("containers"),
             shim: shim(),
-            cgroup_parent: format!("/shi{}-{number}", std::process::id()),
+            cgroup_parent: format!("/shi{}-{number}", skep_test_support::run_id()),
             overlay,
             log: None,
             runtimes: Runtimes::default(),
@@ -72,7 +72,7 @@ impl Node {
     pub fn config(&self, words: &[&str]) -> ContainerConfig {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let mut id = [0; 32];
-        id[..4].copy_from_slice(&std::process::id().to_be_bytes());
+        id[..4].copy_from_slice(&skep_test_support::run_id().to_be_bytes());
         id[4..8].copy_from_slice(&number.to_be_bytes());
         ContainerConfig {
             id: ContainerId(id),

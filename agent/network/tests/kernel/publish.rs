@@ -142,9 +142,8 @@ async fn ports_of_a_container_without_ipv6_are_open_on_the_nodes_ipv6_addresses(
         assert!(ask_tcp(&from.netns, &format!("[{wire}]:8080")).unwrap().starts_with("one "));
     }
     // Other hosts are not reachable over IPv6, which is reported at once; unpublished ports are closed.
-    let begun = std::time::Instant::now();
     let to_client = ask_tcp(&one.netns, &format!("[{CLIENT6}]:9")).unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(2), "{to_client}");
+    assert_ne!(to_client.kind(), std::io::ErrorKind::TimedOut);
     let hub = w.hub();
     serve_tcp(&hub, 9, "outside");
     assert!(ask_tcp(&one.netns, &format!("[{CLIENT6}]:9")).is_err() && !pings(&one.netns, CLIENT6));

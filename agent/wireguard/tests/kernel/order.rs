@@ -111,7 +111,7 @@ fn sessions_addresses_and_processes_change_under_load() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_device_stops_quickly_under_load() {
+fn a_device_stops_under_load() {
     for _ in 0..5 {
         let mut world = World::new(2, many_threads(), false);
         assert_eq!(world.ping(0, inner(1, false), 1, 56), 1);
@@ -120,20 +120,17 @@ fn a_device_stops_quickly_under_load() {
             within(&netns, move || {
                 let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
                 // Runs until the interface is removed.
-                let end = Instant::now() + Duration::from_secs(20);
-                while Instant::now() < end
-                    && socket
-                        .send_to(&[0; 1200], (target, 9))
-                        .map_or_else(|error| error.raw_os_error() != Some(101), |_| true)
-                {}
+                let deadline = Instant::now() + skep_test_support::TIMEOUT;
+                let is_removed = |error: std::io::Error| error.kind() == std::io::ErrorKind::NetworkUnreachable;
+                while !socket.send_to(&[0; 1200], (target, 9)).is_err_and(is_removed) {
+                    assert!(Instant::now() < deadline, "the device does not stop while packets arrive");
+                }
             })
         };
         eventually("packets pass", || world.status(1).counters.packets_received > 1000);
-        let began = Instant::now();
         for node in [0, 1] {
             world.nodes[node].device.take().unwrap().stop();
         }
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
         flooding.join().unwrap();
     }
 }

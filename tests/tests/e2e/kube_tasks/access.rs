@@ -1,7 +1,7 @@
 //! The API from inside a pod. The client is kubectl, which verifies the server and reads the pod's token.
 
 use serde_json::{Value, json};
-use skep_tests::Lab;
+use skep_tests::{Lab, images};
 
 use super::{Cluster, IDLE, object, pod, running};
 use crate::kubectl::kubectl_program;
@@ -14,9 +14,14 @@ const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 fn a_pod_may_do_what_its_roles_allow_and_no_more() {
     let lab = Lab::up(1, 1, &[]);
     let cluster = Cluster::new(&lab);
+    let mut mounts = vec![json!({"name": "k", "mountPath": "/k"})];
+    let mut volumes = vec![json!({"name": "k", "hostPath": {"path": kubectl_program(), "type": "File"}})];
+    for folder in images::host_libraries() {
+        mounts.push(json!({"name": &folder[1..], "mountPath": folder, "readOnly": true}));
+        volumes.push(json!({"name": &folder[1..], "hostPath": {"path": folder}}));
+    }
     let client = |name, node: &str, more: Value| {
-        let program = json!({"nodeName": node, "containers": [{"volumeMounts": [{"name": "k", "mountPath": "/k"}]}],
-            "volumes": [{"name": "k", "hostPath": {"path": kubectl_program(), "type": "File"}}]});
+        let program = json!({"nodeName": node, "containers": [{"volumeMounts": mounts}], "volumes": volumes});
         pod(name, running(IDLE, super::merged(program, more)))
     };
     let rules = json!([

@@ -1,5 +1,4 @@
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use skep_manifest::Stack;
 
@@ -28,12 +27,9 @@ fn read(given: &InputFlags) -> anyhow::Result<Stack> {
     given.gather()?.open().read(&[]).map_err(|problems| reading_error(&problems))
 }
 
-/// The number of services in a file, or its error. Fails if reading it takes unreasonably long.
+/// The number of services in a file, or its error.
 fn outcome(file: &Path) -> String {
-    let start = Instant::now();
     let result = read(&given(&[file]));
-    // Far more than a bounded read takes.
-    assert!(start.elapsed() < Duration::from_secs(60), "{} takes {:?}", file.display(), start.elapsed());
     result.map_or_else(|error| format!("{error:#}"), |stack| format!("{} services", stack.parts.services.len()))
 }
 

@@ -43,7 +43,7 @@ fn links_and_headings_in_code_do_not_count() {
 
 /// Every Markdown file with its text, but those in build output and hidden folders.
 fn pages() -> Vec<(PathBuf, String)> {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate is in the workspace");
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in the workspace");
     let (mut folders, mut pages) = (vec![top.to_owned()], Vec::new());
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("the repository can be read") {
