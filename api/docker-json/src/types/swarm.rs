@@ -35,9 +35,12 @@ pub struct Raft {
     pub snapshot_interval: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_old_snapshots: Option<u64>,
+    /// Stored and shown, without an effect: managers keep up to 10,000 entries or 64 MiB.
     #[serde(skip_serializing_if = "is_default")]
     pub log_entries_for_slow_followers: u64,
+    /// Stored and shown, without an effect: the leader's lease is always 600 ms.
     pub election_tick: u32,
+    /// Stored and shown, without an effect: the leader sends a heartbeat every 100 ms.
     pub heartbeat_tick: u32,
 }
 
