@@ -9,9 +9,12 @@
 //! older than the latest ones are refused; no container ends because the agent does.
 
 pub mod agent;
+mod attachments;
 pub mod collect;
 pub mod executor;
 pub mod gateway;
+pub mod images;
+pub mod managers;
 pub mod network;
 pub mod reports;
 pub mod session;

@@ -1,12 +1,9 @@
 //! The daemon: its configuration, and how its parts are put together.
 
 mod api;
-mod attachments;
 pub mod config;
 mod encryption;
 pub mod gateway;
-mod images;
-pub mod managers;
 mod memory;
 pub mod net;
 mod network;

@@ -11,6 +11,7 @@ use anyhow::Context;
 use skep_agent::executor::Executor;
 use skep_agent::executor::files::Files;
 use skep_agent::executor::node::{ExecutorParts, NodeExecutor};
+use skep_agent::managers::Managers;
 use skep_agent::session::streams::{Http, StreamService};
 use skep_containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_docker as docker;
@@ -32,7 +33,6 @@ use skep_proto::model::{Labels, NodeDescription, NodeId};
 use skep_runner::{Runner, RunnerParts};
 
 use super::config::Config;
-use super::managers::Managers;
 use super::network::ClusterNetwork;
 use super::peers::Peers;
 use super::volumes::copies::NodeCopies;

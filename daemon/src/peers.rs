@@ -11,6 +11,8 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use skep_agent::images;
+use skep_agent::managers::Managers;
 use skep_identity::{Expect, Identity, LiveIdentity};
 use skep_network::NodeNetwork;
 use skep_network::config::{PEERS_PORT, node_addresses};
@@ -26,10 +28,9 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Channel;
 
-use crate::managers::Managers;
 use crate::network::ClusterNetwork;
 use crate::node::NodeServices;
-use crate::{images, volumes};
+use crate::volumes;
 
 /// Between two looks at the node's address, which the managers assign and may change.
 const INTERVAL: Duration = Duration::from_secs(1);

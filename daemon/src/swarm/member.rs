@@ -11,6 +11,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rustls::ServerConfig;
 use skep_agent::executor::files::Files;
+use skep_agent::managers::{ManagerAccess, Managers};
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
 use skep_agent::volumes::moves::Mover;
@@ -30,7 +31,6 @@ use super::manager_role::ManagerRole;
 use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
 use super::{LEAVE_TIMEOUT, READY_TIMEOUT};
-use crate::managers::{ManagerAccess, Managers};
 use crate::volumes::lease::LeaseClient;
 
 /// For other nodes to start the tasks of one that shuts down, and for its connections to end.

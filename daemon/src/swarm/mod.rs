@@ -41,7 +41,7 @@ use skep_proto::model::{
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio_util::sync::CancellationToken;
 
-use super::managers::{ManagerAccess, Managers};
+use skep_agent::managers::{ManagerAccess, Managers};
 
 /// Until a new manager is a voter.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -472,11 +472,11 @@ impl Swarm for NodeSwarm {
     }
 
     async fn needed_volumes(&self, names: Vec<String>) -> Result<Vec<String>, ControlError> {
-        self.managers.needed_volumes(names).await
+        crate::volumes::needed_volumes(&self.managers, names).await
     }
 
     async fn volumes_removed(&self, names: Vec<String>) {
-        self.managers.volumes_removed(names).await;
+        crate::volumes::volumes_removed(&self.managers, names).await;
     }
 
     async fn init(&self, request: InitRequest) -> Result<NodeId, ControlError> {

@@ -15,34 +15,36 @@ pub mod store;
 
 use std::time::Duration;
 
+use skep_agent::managers::Managers;
 use skep_backend::ControlError;
-use skep_containers::networks::attachments::ClusterError;
+use skep_backend::attachments::ClusterError;
 use skep_wire::volumes::Names;
 use skep_wire::volumes::volumes_client::VolumesClient;
-
-use super::managers::Managers;
 
 /// How long the removal of a volume waits for the managers. Without them their record stays, which loses nothing.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Managers {
-    pub async fn needed_volumes(&self, names: Vec<String>) -> Result<Vec<String>, ControlError> {
-        let names = &Names { names };
-        match self.request(|manager| async move { VolumesClient::new(manager).needed(names.clone()).await }).await {
-            Ok(answer) => Ok(answer.map(|answer| answer.into_inner().names).unwrap_or_default()),
-            Err(error) => Err(ControlError::FailedPrecondition(format!(
-                "only the managers know which named volumes services need, and they cannot be asked or are not \
+/// Those of `names` that services need.
+///
+/// # Errors
+/// When no manager answers.
+pub async fn needed_volumes(managers: &Managers, names: Vec<String>) -> Result<Vec<String>, ControlError> {
+    let names = &Names { names };
+    match managers.request(|manager| async move { VolumesClient::new(manager).needed(names.clone()).await }).await {
+        Ok(answer) => Ok(answer.map(|answer| answer.into_inner().names).unwrap_or_default()),
+        Err(error) => Err(ControlError::FailedPrecondition(format!(
+            "only the managers know which named volumes services need, and they cannot be asked or are not \
                  upgraded yet ({error}): prune later, or remove volumes by name"
-            ))),
-        }
+        ))),
     }
+}
 
-    pub async fn volumes_removed(&self, names: Vec<String>) {
-        let names = &Names { names };
-        let report = self.request(|manager| async move { VolumesClient::new(manager).removed(names.clone()).await });
-        let late = || Err(ClusterError::Unreachable(format!("no answer within {} s", REPORT_TIMEOUT.as_secs())));
-        if let Err(error) = tokio::time::timeout(REPORT_TIMEOUT, report).await.unwrap_or_else(|_| late()) {
-            tracing::warn!(%error, "the managers may still have a record of a removed volume: see `skep volume forget`");
-        }
+/// Lets the managers drop their records of these volumes.
+pub async fn volumes_removed(managers: &Managers, names: Vec<String>) {
+    let names = &Names { names };
+    let report = managers.request(|manager| async move { VolumesClient::new(manager).removed(names.clone()).await });
+    let late = || Err(ClusterError::Unreachable(format!("no answer within {} s", REPORT_TIMEOUT.as_secs())));
+    if let Err(error) = tokio::time::timeout(REPORT_TIMEOUT, report).await.unwrap_or_else(|_| late()) {
+        tracing::warn!(%error, "the managers may still have a record of a removed volume: see `skep volume forget`");
     }
 }

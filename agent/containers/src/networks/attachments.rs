@@ -4,7 +4,7 @@
 //! A lost message or an unreachable manager can leave a stale attachment. To correct that, the managers are sent all
 //! attachments of this node's containers from time to time.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_backend::EngineError;
+use skep_backend::attachments::{AttachmentRequest, ClusterError, ClusterNetworks};
 use skep_proto::chain;
 use skep_proto::model::engine::{ContainerConfig, LocalNetwork, NetworkEndpoint, NetworkMode};
 use skep_proto::model::{ContainerId, Network, NetworkId};
@@ -27,79 +28,22 @@ const DETACH: Duration = Duration::from_secs(2);
 /// The engine's access to the managers.
 pub type Cluster = Arc<dyn ClusterNetworks>;
 
-/// The calls to the managers that plain containers need.
-#[async_trait]
-pub trait ClusterNetworks: Send + Sync + 'static {
-    /// A network by id, name or unique prefix of an id; `None` when there is none, or no cluster.
-    async fn network(&self, reference: &str) -> Result<Option<Network>, ClusterError>;
-
-    /// Whether the operator has removed the routing mesh, by the latest message of the managers.
-    fn is_mesh_removed(&self) -> bool;
-
-    /// Attaches a container to a network and returns its addresses. Repeating it returns the same ones.
-    async fn attach(&self, request: &AttachmentRequest) -> Result<Vec<IpNet>, ClusterError>;
-
-    /// Ends all attachments of a container, or the one to a network.
-    async fn detach(&self, container: ContainerId, network: Option<NetworkId>) -> Result<(), ClusterError>;
-
-    /// Sends all attachments of the node's containers, with their addresses and the ids of networks.
-    async fn sync_attachments(&self, attachments: &[AttachmentRequest]) -> Result<(), ClusterError>;
-}
-
-/// A container to be attached to a network.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AttachmentRequest {
-    /// The network's id or name.
-    pub network: String,
-    pub container: ContainerId,
-    pub name: String,
-    pub aliases: Vec<String>,
-    /// The requested IPv4 address; `None` for any.
-    pub address: Option<Ipv4Addr>,
-    /// The requested IPv6 address; `None` for any.
-    pub address6: Option<Ipv6Addr>,
-}
-
-impl AttachmentRequest {
-    pub(super) fn new(
-        config: &ContainerConfig,
-        hostname: &str,
-        endpoint: &NetworkEndpoint,
-        network: NetworkId,
-    ) -> Self {
-        let further = names(config, hostname).into_iter().filter(|name| *name != config.name);
-        Self {
-            network: network.to_string(),
-            container: config.id,
-            name: config.name.clone(),
-            aliases: further.chain(endpoint.aliases.iter().cloned()).collect(),
-            address: None,
-            address6: None,
-        }
-        .at(&endpoint.addresses)
+fn attachment_request(
+    config: &ContainerConfig,
+    hostname: &str,
+    endpoint: &NetworkEndpoint,
+    network: NetworkId,
+) -> AttachmentRequest {
+    let further = names(config, hostname).into_iter().filter(|name| *name != config.name);
+    AttachmentRequest {
+        network: network.to_string(),
+        container: config.id,
+        name: config.name.clone(),
+        aliases: further.chain(endpoint.aliases.iter().cloned()).collect(),
+        address: None,
+        address6: None,
     }
-
-    /// Requests the first address of each family.
-    fn at(self, addresses: &[IpAddr]) -> Self {
-        let v4 = |address: &IpAddr| if let IpAddr::V4(v4) = address { Some(*v4) } else { None };
-        let v6 = |address: &IpAddr| if let IpAddr::V6(v6) = address { Some(*v6) } else { None };
-        Self { address: addresses.iter().find_map(v4), address6: addresses.iter().find_map(v6), ..self }
-    }
-}
-
-/// Why the managers did not do what was asked.
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterError {
-    /// They refused: gRPC's name of the status code, and their text.
-    #[error("rpc error: code = {code} desc = {text}")]
-    Refused {
-        /// `PermissionDenied`, `NotFound`, …
-        code: String,
-        text: String,
-    },
-    /// None answered in time.
-    #[error("no manager of the cluster answers: {0}")]
-    Unreachable(String),
+    .at(&endpoint.addresses)
 }
 
 /// The attachment of a container to a network that its configuration names.
@@ -200,7 +144,7 @@ impl NodeEngine {
         network: NetworkId,
     ) -> Result<Attachment, EngineError> {
         self.attached().insert(config.id);
-        let request = AttachmentRequest::new(config, hostname, endpoint, network);
+        let request = attachment_request(config, hostname, endpoint, network);
         let addresses = self.inner.cluster.attach(&request).await;
         let addresses = addresses.map_err(|error| not_attached(&endpoint.network, error))?;
         Ok(Attachment { reference: endpoint.network.clone(), network, addresses })
@@ -250,7 +194,7 @@ impl NodeEngine {
                 let LinkTo::Cluster { id, name } = &link.to else { continue };
                 let endpoint = endpoint_of(&container.config, *id, name);
                 let addresses: Vec<IpAddr> = link.addresses.iter().map(IpNet::addr).collect();
-                let request = AttachmentRequest::new(&container.config, &container.process.hostname, &endpoint, *id);
+                let request = attachment_request(&container.config, &container.process.hostname, &endpoint, *id);
                 attachments.push(request.at(&addresses));
                 self.attached().insert(container.config.id);
             }

@@ -5,9 +5,9 @@ pub mod server;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use axum::body::Bytes;
+use bytes::Bytes;
 use futures_util::StreamExt;
-use skep_containers::networks::attachments::ClusterError;
+use skep_backend::attachments::ClusterError;
 use skep_engine::images::{Digest, Download, ImageError, ImagePeers, PartSet, PeerImage, PeerNode};
 use skep_identity::{Connector, Expect};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};

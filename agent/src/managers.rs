@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use skep_agent::session::SessionStatus;
-use skep_containers::networks::attachments::ClusterError;
+use skep_backend::attachments::ClusterError;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::NodeRole;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+
+use crate::session::SessionStatus;
 
 /// For all managers together.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
