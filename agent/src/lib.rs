@@ -20,7 +20,6 @@ pub mod reports;
 pub mod session;
 pub mod state;
 pub mod task;
-pub mod volumes;
 
 #[cfg(test)]
 mod test_support;

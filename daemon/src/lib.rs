@@ -18,7 +18,6 @@ mod stacks;
 pub mod swarm;
 mod sys;
 mod systemd;
-mod volumes;
 
 use std::fs::{File, Permissions};
 use std::net::{IpAddr, Ipv4Addr};

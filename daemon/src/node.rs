@@ -31,12 +31,12 @@ use skep_proto::model::task::Platform;
 use skep_proto::model::volume::MAX_REPORTED;
 use skep_proto::model::{Labels, NodeDescription, NodeId};
 use skep_runner::{Runner, RunnerParts};
+use skep_volumes::node::copies::NodeCopies;
+use skep_volumes::node::store::NodeVolumes;
 
 use super::config::Config;
 use super::network::ClusterNetwork;
 use super::peers::Peers;
-use super::volumes::copies::NodeCopies;
-use super::volumes::store::NodeVolumes;
 
 /// Containers created or started at a time: the kernel serialises most of the work.
 const PARALLEL_STARTS: usize = 8;
@@ -90,7 +90,7 @@ impl NodeServices {
         });
         let engine = Arc::new(engine.await.context("opening the engine")?);
         engine.recover().await;
-        let peers = Peers { managers: Arc::clone(&managers), network: Arc::clone(&network) };
+        let peers = Arc::new(Peers { managers: Arc::clone(&managers), network: Arc::clone(&network) });
         Ok(Self {
             config: config.clone(),
             images,

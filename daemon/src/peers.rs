@@ -18,6 +18,7 @@ use skep_network::NodeNetwork;
 use skep_network::config::{PEERS_PORT, node_addresses};
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::TransferPeer;
+use skep_volumes::node as volumes;
 use skep_wire::peers::content_server::ContentServer;
 use skep_wire::peers::transfers_server::TransfersServer;
 use tokio::net::{TcpListener, TcpStream};
@@ -30,7 +31,6 @@ use tonic::transport::Channel;
 
 use crate::network::ClusterNetwork;
 use crate::node::NodeServices;
-use crate::volumes;
 
 /// Between two looks at the node's address, which the managers assign and may change.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -41,26 +41,21 @@ const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from
 /// Connections of other nodes. One that is refused asks a manager.
 const CONNECTIONS: usize = 256;
 
-/// The way to other nodes.
-#[derive(Clone)]
+/// Connects to other nodes through the WireGuard link.
 pub struct Peers {
     pub managers: Arc<Managers>,
     pub network: Arc<ClusterNetwork>,
 }
 
-impl Peers {
-    /// It connects at its first use.
-    ///
-    /// # Errors
-    /// A text, while this node is in no cluster or the peer has no address.
-    pub fn channel(&self, peer: TransferPeer) -> Result<Channel, String> {
+impl volumes::Peers for Peers {
+    fn channel(&self, peer: TransferPeer) -> Result<Channel, String> {
         let address = node_addresses(self.network.layer().infra(), peer.index).map(|node| node.wireguard);
         let found = self.managers.connector().zip(address);
         let (connector, address) = found.ok_or("the other node has no address on the WireGuard link")?;
         Ok(connector.channel(SocketAddr::from((address, PEERS_PORT)), Expect::Node(peer.node)))
     }
 
-    pub fn own_id(&self) -> Option<NodeId> {
+    fn own_id(&self) -> Option<NodeId> {
         Some(self.managers.connector()?.live().identity().node)
     }
 }

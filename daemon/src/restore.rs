@@ -13,11 +13,11 @@ use skep_manager::force_new_cluster::Backup;
 use skep_manager::{Config, ca};
 use skep_proto::model::backup::{NewTarget, STATE_REPOSITORY};
 use skep_proto::model::repository::{self, Bucket};
+use skep_volumes::node::repository::{JobError, STATE_FILE, scratch};
 
 use super::node::now;
 use super::swarm::addresses;
 use super::swarm::saved::SavedMembership;
-use super::volumes::repository::{JobError, STATE_FILE, scratch};
 
 pub struct Target {
     pub root: PathBuf,

@@ -14,14 +14,15 @@ use skep_agent::executor::files::Files;
 use skep_agent::managers::{ManagerAccess, Managers};
 use skep_agent::session::SessionStatus;
 use skep_agent::session::grpc::Grpc;
-use skep_agent::volumes::moves::Mover;
-use skep_agent::volumes::protection::Protector;
 use skep_agent::{Agent, AgentDeps, state};
 use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::{Manager, NewCluster};
 use skep_proto::model::{NodeDescription, NodeId, NodeRole};
+use skep_volumes::moves::Mover;
+use skep_volumes::node::lease::LeaseClient;
+use skep_volumes::protection::Protector;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -31,7 +32,6 @@ use super::manager_role::ManagerRole;
 use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
 use super::{LEAVE_TIMEOUT, READY_TIMEOUT};
-use crate::volumes::lease::LeaseClient;
 
 /// For other nodes to start the tasks of one that shuts down, and for its connections to end.
 const HANDOVER_TIME: Duration = Duration::from_secs(4);

@@ -472,11 +472,11 @@ impl Swarm for NodeSwarm {
     }
 
     async fn needed_volumes(&self, names: Vec<String>) -> Result<Vec<String>, ControlError> {
-        crate::volumes::needed_volumes(&self.managers, names).await
+        skep_volumes::node::needed_volumes(&self.managers, names).await
     }
 
     async fn volumes_removed(&self, names: Vec<String>) {
-        crate::volumes::volumes_removed(&self.managers, names).await;
+        skep_volumes::node::volumes_removed(&self.managers, names).await;
     }
 
     async fn init(&self, request: InitRequest) -> Result<NodeId, ControlError> {

@@ -6,9 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_agent::volumes::TransferError;
-use skep_agent::volumes::protection::StandbyGrants;
-use skep_agent::volumes::protection::store::{CopyStore, Follower};
 use skep_backend::protection::Repositories;
 use skep_identity::Dialer;
 use skep_manager::rpc::Listener;
@@ -19,6 +16,9 @@ use skep_proto::model::repository::{Backup, Retention};
 use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
 use skep_proto::model::{NodeId, TaskId};
+use skep_volumes::TransferError;
+use skep_volumes::protection::StandbyGrants;
+use skep_volumes::protection::store::{CopyStore, Follower};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_agent::executor::Exit;
 use skep_agent::executor::fake::FakeNode;
-use skep_agent::volumes::TransferError;
-use skep_agent::volumes::moves::store::{Download, VolumeStore};
 use skep_proto::model::transfer::TransferPeer;
 use skep_proto::model::{NodeId, TaskId};
+use skep_volumes::TransferError;
+use skep_volumes::moves::store::{Download, VolumeStore};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::sleep;
 

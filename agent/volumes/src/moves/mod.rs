@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
+use skep_agent::executor::Executor;
 use skep_proto::model::NodeDescription;
 use skep_proto::model::transfer::{AssignedVolume, TransferPeer, TransferStage, VolumeRole};
 use tokio::sync::watch;
@@ -21,7 +22,6 @@ use tracing::{info, warn};
 use self::store::VolumeStore;
 use super::workers::{Report, STOP_POLL, Workers, persist, wait_for};
 use super::{Orders, TransferError};
-use crate::executor::Executor;
 
 pub struct Mover {
     pub store: Arc<dyn VolumeStore>,

@@ -10,18 +10,18 @@ use std::collections::HashMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use content::ContentReader;
+use previous::Previous;
 use skep_mirror::Pass;
 use skep_mirror::tree::{self, Attributes, Entry, Root, Rules, Shape, Status};
 use skep_proto::model::repository::Backup;
+use walk::Walk;
 
 use crate::error::shown;
 use crate::format::{DUMP, FOLDER, Id, Index, Node, Snapshot, Summary, TOP, TreeBuilder, TreeReader};
 use crate::session::Session;
 use crate::store::Kind;
 use crate::{Error, Progress, Save, Stability};
-use content::ContentReader;
-use previous::Previous;
-use walk::Walk;
 
 pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Backup, Error> {
     let mut backups = session.backups()?;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
-use skep_agent::volumes::protection::store::CopyStore;
 use skep_mirror::{Pass, Progress, Source};
 use skep_proto::chain;
 use skep_proto::model::NodeId;
@@ -19,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::copies::NodeCopies;
 use super::pipe::{Pipe, QUEUE};
 use super::store::Offer;
+use crate::protection::store::CopyStore;
 
 /// For the first message of a call.
 const OPENING: Duration = Duration::from_secs(10);

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, info, warn};
 
 use super::Protector;
-use crate::volumes::TransferError;
-use crate::volumes::workers::{Report, persist, wait_for};
+use crate::TransferError;
+use crate::workers::{Report, persist, wait_for};
 
 /// The first pause after a connection has failed; the owner may get its order later than this node.
 const RECONNECT: Duration = Duration::from_millis(250);

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::Protector;
-use crate::volumes::workers::persist;
+use crate::workers::persist;
 
 /// Between two requests for a lease, and the time for an answer.
 const RENEWAL: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! What this node asks the managers about its volumes, and their copies: on other nodes, and in backups.
+//! The stores of a real node: its disk, its containers, and its calls to managers and other nodes.
 
 mod backup;
 pub mod copies;
@@ -18,11 +18,26 @@ use std::time::Duration;
 use skep_agent::managers::Managers;
 use skep_backend::ControlError;
 use skep_backend::attachments::ClusterError;
+use skep_proto::model::NodeId;
+use skep_proto::model::transfer::TransferPeer;
 use skep_wire::volumes::Names;
 use skep_wire::volumes::volumes_client::VolumesClient;
+use tonic::transport::Channel;
 
 /// How long the removal of a volume waits for the managers. Without them their record stays, which loses nothing.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens connections to other nodes.
+pub trait Peers: Send + Sync + 'static {
+    /// The channel connects at its first use.
+    ///
+    /// # Errors
+    /// A text, while this node is in no cluster or the peer has no address.
+    fn channel(&self, peer: TransferPeer) -> Result<Channel, String>;
+
+    /// `None` while this node is in no cluster.
+    fn own_id(&self) -> Option<NodeId>;
+}
 
 /// Those of `names` that services need.
 ///

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_agent::volumes::TransferError;
 use skep_backend::protection::Repositories;
 use skep_backup::{Job, Outcome, Save, Stability};
 use skep_containers::capture::{self, Cancel};
@@ -21,6 +20,7 @@ use super::copies::NodeCopies;
 use super::hooks::{After, Hooked};
 use super::repository::{JobError, fixed};
 use super::store::{blocking, is_in_use, permanent};
+use crate::TransferError;
 
 /// Publishes the progress of a job while it exists.
 struct Shown<'a> {
@@ -93,7 +93,7 @@ impl NodeCopies {
         }
         let mut after = After::default();
         let mut dumps = self.run_hooks(order, &names, &mut after).await?;
-        let at = crate::node::now();
+        let at = skep_identity::clock::now();
         if !order.capture.is_live {
             let mirrors = self.mirror(order, held).await?;
             saves.iter_mut().zip(mirrors).for_each(|(save, mirror)| save.folder = mirror);

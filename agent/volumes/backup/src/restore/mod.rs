@@ -12,6 +12,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use files::Files;
 use rustix::fs::OFlags;
 use skep_mirror::tree::{self, Attributes, MAX_LENGTH, MAX_NAMES, Root, Shape};
 use skep_proto::model::repository::Backup;
@@ -20,7 +21,6 @@ use crate::error::shown;
 use crate::format::{FOLDER, Id, Index, MAX_BLOB, Node, TOP, TreeCursor, TreeReader};
 use crate::session::Session;
 use crate::{Error, Progress};
-use files::Files;
 
 struct Restore<'a> {
     session: &'a Session<'a>,

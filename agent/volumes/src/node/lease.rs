@@ -7,7 +7,6 @@ use std::sync::Mutex;
 use async_trait::async_trait;
 use futures_util::future::select_ok;
 use skep_agent::session::SessionStatus;
-use skep_agent::volumes::protection::store::Leader;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::NodeRole;
 use skep_wire::volumes::Names;
@@ -16,6 +15,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use super::store::lock;
+use crate::protection::store::Leader;
 
 pub struct LeaseClient {
     connector: Connector,

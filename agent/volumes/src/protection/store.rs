@@ -9,7 +9,7 @@ use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, VolumeOrders};
 
 use super::StandbyGrants;
-use crate::volumes::TransferError;
+use crate::TransferError;
 
 /// The copies of volumes that protect them. `volumes` is a group, sorted and not empty.
 ///

@@ -5,13 +5,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_agent::executor::fake::FakeNode;
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::VolumeOrders;
 use tokio::time::Instant;
 
 use super::store::Download;
 use super::*;
-use crate::executor::fake::FakeNode;
 
 /// Its passes take these times; without any, its connections fail.
 #[derive(Clone, Default)]

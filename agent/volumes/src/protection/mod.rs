@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
+use skep_agent::executor::Executor;
 use skep_proto::model::backup::BackupOrder;
 use skep_proto::model::recovery::RestoreOrder;
 use skep_proto::model::transfer::{TransferStage, VolumeOrders, VolumeRole};
@@ -24,7 +25,6 @@ pub use self::standby::StandbyGrants;
 use self::store::{CopyStore, Leader};
 use super::workers::{Report, STOP_POLL, Workers, persist, wait_for};
 use super::{Orders, TransferError};
-use crate::executor::Executor;
 
 /// How long the containers of a volume may take to stop for a restore.
 const STOP_LIMIT: Duration = Duration::from_secs(15 * 60);

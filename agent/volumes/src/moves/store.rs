@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::TransferPeer;
 
-use crate::volumes::TransferError;
+use crate::TransferError;
 
 /// The volumes of a node, and their copying. A *replica* is a copy that is no volume: no container or manager sees it.
 ///

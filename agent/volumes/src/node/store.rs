@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_agent::volumes::TransferError;
-use skep_agent::volumes::moves::store::{Download, VolumeStore};
 use skep_engine::volumes::Shelf;
 use skep_proto::chain;
 use skep_proto::model::NodeId;
@@ -16,8 +14,10 @@ use skep_proto::model::transfer::TransferPeer;
 use skep_runner::{KeyLocks, Owner, Runner, is_live};
 use tokio_util::sync::CancellationToken;
 
+use super::Peers;
 use super::download::NodeDownload;
-use crate::peers::Peers;
+use crate::TransferError;
+use crate::moves::store::{Download, VolumeStore};
 
 /// How long a replica or a standby copy is kept after its last use.
 pub(super) const COPY_LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -26,7 +26,7 @@ pub(super) const COPY_LIFE: Duration = Duration::from_secs(24 * 3600);
 #[derive(Clone)]
 pub struct NodeVolumes {
     pub(super) runner: Runner,
-    pub(super) peers: Peers,
+    pub(super) peers: Arc<dyn Peers>,
     /// By name. The thread that works on a volume or its replica holds the lock.
     pub(super) locks: Arc<KeyLocks<String>>,
     offers: Arc<Mutex<BTreeMap<String, Weak<Offer>>>>,
@@ -59,7 +59,7 @@ impl Calls {
 }
 
 impl NodeVolumes {
-    pub fn new(runner: Runner, peers: Peers) -> Self {
+    pub fn new(runner: Runner, peers: Arc<dyn Peers>) -> Self {
         Self { runner, peers, locks: Arc::default(), offers: Arc::default() }
     }
 

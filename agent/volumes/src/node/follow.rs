@@ -8,10 +8,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
-use skep_agent::volumes::TransferError;
-use skep_agent::volumes::protection::store::Follower;
 use skep_containers::capture::Cancel;
 use skep_engine::volumes::{Shelf, Volumes};
+use skep_identity::clock::now;
 use skep_mirror::{Generation, Progress, Standby};
 use skep_proto::model::standby::StandbyCopy;
 use skep_proto::model::{Labels, Timestamp};
@@ -25,7 +24,8 @@ use tonic::transport::Channel;
 use super::download::{broken, failure, of_status};
 use super::pipe::{Pipe, QUEUE};
 use super::store::{blocking, permanent};
-use crate::node::now;
+use crate::TransferError;
+use crate::protection::store::Follower;
 
 /// What is stored with each generation.
 #[derive(Serialize, Deserialize)]

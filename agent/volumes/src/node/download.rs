@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
-use skep_agent::volumes::TransferError;
-use skep_agent::volumes::moves::store::Download;
 use skep_engine::volumes::Volumes;
 use skep_mirror::{Pass, Progress, Replica};
 use skep_proto::chain;
@@ -25,6 +23,8 @@ use tonic::{Code, Status};
 use super::pipe::{Pipe, QUEUE};
 use super::server::{LAST_PASS, LIVE_PASS};
 use super::store::{blocking, permanent};
+use crate::TransferError;
+use crate::moves::store::Download;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 

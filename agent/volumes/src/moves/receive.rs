@@ -10,8 +10,8 @@ use tracing::debug;
 
 use super::store::Download;
 use super::{Mover, peer};
-use crate::volumes::TransferError;
-use crate::volumes::workers::Report;
+use crate::TransferError;
+use crate::workers::Report;
 
 /// Passes while the tasks run, at most.
 const PASSES: usize = 5;

@@ -5,9 +5,6 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_agent::volumes::TransferError;
-use skep_agent::volumes::protection::StandbyGrants;
-use skep_agent::volumes::protection::store::{CopyStore, Follower};
 use skep_backend::Engine;
 use skep_engine::volumes::{Shelf, Volumes};
 use skep_proto::model::NodeId;
@@ -24,6 +21,9 @@ use super::follow::{self, NodeFollower};
 use super::repository::Workers;
 use super::rounds::Rounds;
 use super::store::{COPY_LIFE, Calls, NodeVolumes, blocking, is_in_use, lock, permanent};
+use crate::TransferError;
+use crate::protection::StandbyGrants;
+use crate::protection::store::{CopyStore, Follower};
 
 /// Cheap to clone.
 #[derive(Clone)]

@@ -2,12 +2,14 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
 use skep_backend::protection::Repositories;
 use skep_backup::{Job, Outcome, Repository, Save, Stability, Storage};
+use skep_identity::clock::now;
 use skep_proto::model::Labels;
 use skep_proto::model::backup::{Place, RepositoryAccess};
 use skep_proto::model::repository::{Backup, Retention};
@@ -24,10 +26,9 @@ use tokio_util::io::{ReaderStream, StreamReader};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Streaming};
 
+use super::Peers;
 use super::folders::check_present;
 use super::pipe::QUEUE;
-use crate::node::now;
-use crate::peers::Peers;
 
 /// The file of the managers' state within its backup.
 pub const STATE_FILE: &str = "state";
@@ -36,7 +37,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub struct Workers {
-    pub peers: Peers,
+    pub peers: Arc<dyn Peers>,
 }
 
 #[derive(Debug, thiserror::Error)]
