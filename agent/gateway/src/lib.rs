@@ -3,6 +3,7 @@
 // Proving that the future of a connection is `Send` goes through hyper's, rustls's and our own layers.
 #![recursion_limit = "256"]
 
+pub mod acme;
 pub mod client;
 mod connection;
 mod control;

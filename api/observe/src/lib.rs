@@ -8,6 +8,7 @@ pub mod findings;
 pub mod history;
 pub mod metrics;
 pub mod notifications;
+pub mod notify;
 pub mod observer;
 pub mod overview;
 pub mod top;

@@ -1,6 +1,5 @@
-//! The gateway on this machine: its process, the daemon's end of it, and the client of ACME authorities.
+//! The gateway on this machine: its process, and the daemon's end of it.
 
-pub(crate) mod acme;
 pub mod process;
 
 use std::fs::{self, File};

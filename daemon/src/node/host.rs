@@ -57,7 +57,7 @@ impl Host for NodeServices {
     }
 
     fn acme(&self) -> Arc<dyn skep_backend::authority::Authority> {
-        Arc::new(crate::gateway::acme::Acme)
+        Arc::new(skep_gateway::acme::Acme)
     }
 
     fn free_ranges(&self) -> anyhow::Result<Ranges> {

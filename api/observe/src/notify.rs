@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::ControlPlane;
-use skep_observe::findings;
-use skep_observe::notifications::{self, Memory, Webhook};
-use skep_observe::overview::Overview;
 use skep_operations::Backend;
 use skep_proto::model::finding::Finding;
 use skep_proto::model::{Document, DocumentId, Timestamp};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
+
+use crate::findings;
+use crate::notifications::{self, Memory, Webhook};
+use crate::overview::Overview;
 
 /// Time between two looks at the cluster.
 const INTERVAL: Duration = Duration::from_secs(5);
