@@ -7,16 +7,17 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
-use crate::files::{Fingerprint, Folder, open_folder, remove_mounted};
+use skep_archive::{Extract, Limits, extract, open_folder, pack_tree, resolve};
 use skep_backend::build::BuildError;
 use skep_dockerfile::{Mount, Sharing};
-use skep_engine::archive::{Extract, Limits, Merged, extract, pack_tree, resolve};
+use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::rootfs::OverlayApi;
 
 use super::mounts::{Prepared, Wanted};
 use super::stage::Build;
 use super::work_dir::mount_point;
 use super::{blocking, errors};
+use crate::files::{Fingerprint, Folder, remove_mounted};
 
 /// Kind of the records of cache mounts.
 const CACHE: &str = "exec.cachemount";
@@ -129,7 +130,7 @@ fn make_cache(mount: &Mount, path: &Path, layers: Option<&[PathBuf]>, mount_poin
         let place = resolve(&merged.root, mount.source.as_bytes())?;
         let source = place.node.ok_or(io::ErrorKind::NotFound)?;
         let archive = new.with_extension("tar");
-        let copied = || -> Result<(), skep_engine::archive::ArchiveError> {
+        let copied = || -> Result<(), skep_archive::ArchiveError> {
             pack_tree(&source, None, io::BufWriter::new(fs::File::create(&archive)?), &|| Ok(()))?;
             let root = fs::File::open(&new)?.into();
             let content = io::BufReader::new(fs::File::open(&archive)?);

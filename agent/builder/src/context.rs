@@ -4,13 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::files::{Folder, is_archive, open_folder, unpack_context};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use skep_archive::{feed, open_folder};
 use skep_backend::build::{BuildError, BuildErrorKind, BuildRequest, ClientFiles, Context, NoCache, Selection};
 use skep_backend::image_transfer::Archive;
 use skep_dockerfile::{Dockerfile, Expander, GitAddress, Kind, MAX_SIZE, Mount, MountType};
-use skep_engine::archive::feed;
 use skep_engine::images::{Platform, Reference, RemoteArchive, download_public};
 use skep_proto::glob::{Glob, Ignore};
 use skep_proto::path::clean_relative;
@@ -22,6 +21,7 @@ use super::stage::Build;
 use super::state::State;
 use super::work_dir::WorkDir;
 use super::{blocking, errors};
+use crate::files::{Folder, is_archive, unpack_context};
 
 /// Limit on a `.dockerignore` in bytes.
 const MAX_IGNORE: usize = 1 << 20;
@@ -136,7 +136,7 @@ impl ClientFiles for LocalFolder {
         let (root, path) = (self.path.clone(), path.to_owned());
         blocking(move || {
             let failed = |error| errors::io(&format!("reading {path}"), &error);
-            let place = skep_engine::archive::resolve(&open_folder(&root).map_err(failed)?, path.as_bytes());
+            let place = skep_archive::resolve(&open_folder(&root).map_err(failed)?, path.as_bytes());
             let Some(node) = place.map_err(failed)?.node else { return Ok(None) };
             if usize::try_from(node.stat().st_size).unwrap_or(usize::MAX) > limit {
                 return Err(invalid(format!("{path} is larger than {} KiB", limit >> 10)));
@@ -374,7 +374,7 @@ async fn fetch_context(request: &BuildRequest, url: &str, into: &Path) -> Result
         std::fs::create_dir(&folder).map_err(failed)?;
         let node = open_folder(&into).map_err(failed)?;
         let name = file.file_name().unwrap_or_default().as_encoded_bytes().to_vec();
-        let found = skep_engine::archive::Node::open(&node, &name).map_err(|error| failed(error.into()))?;
+        let found = skep_archive::Node::open(&node, &name).map_err(|error| failed(error.into()))?;
         if is_archive(&found) {
             let content = std::io::BufReader::new(found.read().map_err(failed)?);
             unpack_context(content, &folder).map_err(|error| errors::archive(&error))?;

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::files::{Fingerprint, Unkeyed, fixed_owner, make_directories, owner};
+use skep_archive::ArchiveError;
 use skep_backend::build::{BuildError, BuildErrorKind};
 use skep_dockerfile::{Copy, GitAddress, Heredoc, Instruction};
-use skep_engine::archive::{ArchiveError, Merged};
 use skep_engine::images::LayerWriter;
+use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::rootfs::OverlayApi;
 
 use super::context::{Files, download, is_remote};
@@ -22,6 +22,7 @@ use super::state::{Layers, State};
 use super::step::Made;
 use super::work_dir::mount_point;
 use super::{blocking, errors};
+use crate::files::{Fingerprint, Unkeyed, fixed_owner, make_directories, owner};
 
 impl Build<'_> {
     /// `COPY` and `ADD`.
@@ -150,7 +151,7 @@ impl Build<'_> {
         let exists = blocking(move || {
             let lower = Merged::open(&known.folders.0, &place, OverlayApi::default());
             let lower = lower.map_err(|error| errors::io("opening the layers", &error))?;
-            let mut places = given.iter().map(|path| skep_engine::archive::resolve(&lower.root, path.as_bytes()));
+            let mut places = given.iter().map(|path| skep_archive::resolve(&lower.root, path.as_bytes()));
             Ok::<_, BuildError>(
                 places.all(|place| place.is_ok_and(|place| place.node.is_some_and(|node| node.is_dir()))),
             )

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::files::{
-    Copy, Filter, Fingerprint, KnownFiles, Source, Target, Unkeyed, Wildcards, digest, find, is_archive, open_folder,
-    owner,
-};
+use skep_archive::{ArchiveError, Node, open_folder};
 use skep_backend::build::{BuildError, BuildErrorKind};
-use skep_engine::archive::{ArchiveError, Merged, Node};
+use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::rootfs::OverlayApi;
 use skep_proto::glob::Ignore;
 
 use super::errors;
 use super::state::Layers;
 use super::work_dir::WorkDir;
+use crate::files::{
+    Copy, Filter, Fingerprint, KnownFiles, Source, Target, Unkeyed, Wildcards, digest, find, is_archive, owner,
+};
 
 /// Where sources are, in a form that blocking work takes along.
 #[derive(Clone, Hash)]

@@ -1,8 +1,8 @@
 //! Errors of the node's parts as errors of a build.
 
+use skep_archive::ArchiveError;
 use skep_backend::EngineError;
 use skep_backend::build::{BuildError, BuildErrorKind as Kind};
-use skep_engine::archive::ArchiveError;
 use skep_engine::images::ImageError;
 use skep_proto::chain;
 

@@ -8,10 +8,9 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::files::{Filter, Fingerprint, Unkeyed, Wildcards, digest, find, mount_layers, open_folder};
+use skep_archive::{open_folder, resolve};
 use skep_backend::build::{BuildClient, BuildError, BuildErrorKind};
 use skep_dockerfile::{Instruction, Mount, MountType, Run, Sharing};
-use skep_engine::archive::resolve;
 use skep_engine::containers::ContainerFile;
 use skep_proto::glob::Ignore;
 use skep_proto::model::container::{Mount as ContainerMount, MountKind, TmpfsOptions};
@@ -24,6 +23,7 @@ use super::errors::invalid;
 use super::stage::Build;
 use super::state::State;
 use super::{blocking, errors};
+use crate::files::{Filter, Fingerprint, Unkeyed, Wildcards, digest, find, mount_layers};
 
 /// A mount with all variables replaced.
 #[derive(Hash)]

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use skep_archive::{pack_tree, produce};
 use skep_backend::build::{BuildError, BuildErrorKind, Built, StoredImage};
 use skep_backend::image_transfer::Archive;
-use skep_engine::archive::{Merged, pack_tree, produce};
 use skep_engine::images::{Draft, Hold, Reference};
+use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::rootfs::OverlayApi;
 use skep_proto::model::image_transfer::ImageFormat;
 

@@ -2,12 +2,10 @@
 //!
 //! Entry points: [`containers::Containers`], [`logs::read`], [`images::Images`], [`volumes::Volumes`].
 
-pub mod archive;
 pub mod containers;
 pub mod disk;
 pub mod images;
 pub mod log_drivers;
 pub mod logs;
-pub mod remove;
 pub mod runtime;
 pub mod volumes;

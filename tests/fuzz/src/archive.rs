@@ -1,6 +1,6 @@
 //! Archives, as layers and `docker cp` bring them.
 
-use skep_engine::images::exercise_tar;
+use skep_archive::unpack::exercise_tar;
 use tar::{Builder, EntryType, Header};
 
 const BLOCK: usize = 512;

@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
+use skep_archive::remove::remove_tree;
+use skep_engine::images::{Clock, Hold, ImageLayer, Images};
 use skep_io::file;
 use skep_proto::model::Timestamp;
 
 use super::Fingerprint;
-use skep_engine::images::{Clock, Hold, ImageLayer, Images};
-use skep_engine::remove::remove_tree;
 
 /// Raised when an older daemon cannot read the records.
 const FORMAT: u32 = 1;

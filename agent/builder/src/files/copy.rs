@@ -6,14 +6,16 @@ use std::io::{self, BufReader, Seek, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use super::mode::ChangeMode;
-use super::sources::{Filter, Source, is_missing, joined};
 use rustix::fs::FileType;
-use skep_engine::archive::{ArchiveError, Extract, Limits, Merged, Node, Packer, extract, resolve, write_changes};
-use skep_engine::images::unpack::{Decompressed, Entry, Kind, TarStream};
+use skep_archive::unpack::{Decompressed, Entry, Kind, TarStream};
+use skep_archive::{ArchiveError, Extract, Limits, Node, Packer, extract, open_folder, resolve, write_changes};
+use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::mount_namespace::MountNamespace;
 use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi};
 use skep_engine::runtime::users::Accounts;
+
+use super::mode::ChangeMode;
+use super::sources::{Filter, Source, is_missing, joined};
 
 /// The bit of a directory whose group new ones below it inherit.
 const SET_GROUP: u32 = 0o2000;
@@ -203,7 +205,7 @@ impl Copy<'_> {
             into(plain, b"", None)?;
         }
         drop((root, namespace));
-        write_changes(&super::open_folder(&upper)?, &self.lower.root, out, self.target.latest)
+        write_changes(&open_folder(&upper)?, &self.lower.root, out, self.target.latest)
     }
 }
 
@@ -331,7 +333,7 @@ mod tests {
     use skep_proto::glob::Ignore;
 
     use super::*;
-    use crate::files::{Wildcards, find, open_folder};
+    use crate::files::{Wildcards, find};
 
     /// Paths in the layer with kind, mode, owner and content.
     fn copied(lower: &Path, from: &Path, patterns: &[&str], target: Target) -> Result<Vec<String>, String> {

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::io::{self, Read};
 
+use skep_archive::unpack::Kind;
+use skep_archive::{ArchiveError, Node};
+
 use super::known::KnownFiles;
 use super::sources::{Filter, Source};
-use skep_engine::archive::{ArchiveError, Node};
-use skep_engine::images::unpack::Kind;
 
 /// Raised when a rule changes, so that the cache is lost and never wrong.
 const FORMAT: &str = "skep.build.2";
@@ -164,10 +165,11 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use std::path::Path;
 
+    use skep_archive::open_folder;
     use skep_proto::glob::Ignore;
 
     use super::*;
-    use crate::files::{Wildcards, find, open_folder};
+    use crate::files::{Wildcards, find};
 
     fn of(root: &Path, pattern: &str) -> String {
         let sources = find(&open_folder(root).unwrap(), pattern, Wildcards::Names, &Ignore::default()).unwrap();

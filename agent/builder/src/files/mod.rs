@@ -9,7 +9,6 @@ mod git_command;
 mod known;
 mod mode;
 mod mounted;
-mod pack;
 mod sources;
 
 pub use cache::{Cache, CacheEntry, Folder, NewEntry, Prune};
@@ -20,5 +19,4 @@ pub use git_command::GitError;
 pub use known::KnownFiles;
 pub use mode::ChangeMode;
 pub use mounted::{mount_layers, remove_mounted};
-pub use pack::pack_context;
-pub use sources::{Filter, Source, Wildcards, find, open_folder, unpack_context};
+pub use sources::{Filter, Source, Wildcards, find, unpack_context};

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use skep_engine::remove::remove_tree;
+use skep_archive::remove::remove_tree;
 use skep_engine::runtime::rootfs::{self, Overlay, OverlayApi, distinct};
 
 /// Mounts layers, lowest first, on the node at `dir`, which is made; returns the path of their root. What is written

@@ -5,12 +5,10 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use rustix::io::Errno;
+use skep_archive::unpack::Decompressed;
+use skep_archive::{ArchiveError, Extract, Limits, Node, Walk, extract, resolve};
 use skep_proto::glob::{Glob, Ignore};
 use skep_proto::path::clean_relative;
-
-use skep_engine::archive::{ArchiveError, Extract, Limits, Node, Walk, extract, resolve};
-use skep_engine::images::unpack::Decompressed;
-use skep_engine::runtime::rootfs;
 
 /// A file or directory to be copied.
 #[derive(Debug)]
@@ -94,14 +92,6 @@ impl Filter {
     }
 }
 
-/// Opens a folder of the node for [`find`].
-///
-/// # Errors
-/// As open(2).
-pub fn open_folder(path: &Path) -> io::Result<Node> {
-    Ok(Node::new(rootfs::hold(path)?)?)
-}
-
 /// Unpacks the archive of a client's folder, compressed or not, into an existing directory.
 ///
 /// # Errors
@@ -177,6 +167,8 @@ pub fn is_missing(error: &rustix::io::Errno) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use skep_archive::open_folder;
+
     use super::*;
 
     fn found(root: &Path, pattern: &str, ignore: &str) -> Result<Vec<(String, String)>, String> {

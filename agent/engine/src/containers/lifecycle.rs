@@ -82,7 +82,7 @@ impl Containers {
             run_state.removed = true;
             self.remove_from_index(&entry);
             // Leftover files are removed at the next `open`, which deletes directories without a record.
-            let _ = crate::remove::remove_tree(&entry.paths.dir);
+            let _ = skep_archive::remove::remove_tree(&entry.paths.dir);
             return Err(e);
         }
         self.publish(id, EventKind::Create);

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use prost::Message;
+use skep_archive::remove::remove_tree;
 use skep_proto::model::engine::{ContainerConfig, EtcFiles, ResolvedMount};
 use skep_shim::protocol::{CgroupValue, EXIT, ExitRecord, FORMAT, PARAMS, Params, SPEC};
 
 use super::record::Record;
 use super::spawn::Shims;
 use super::{Config, ContainerError, ContainerFile, files, shm};
-use crate::remove::remove_tree;
 use crate::runtime::cgroups::Cgroups;
 use crate::runtime::namespaces::Joined;
 use crate::runtime::resources::realtime;

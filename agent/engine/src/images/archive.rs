@@ -1,43 +1,20 @@
 //! Connects streams of chunks to the blocking code that reads and writes archives.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Write};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use skep_archive::{ArchiveError, Upload, UploadReader, feed};
 use tokio::sync::mpsc;
 
 use super::error::ImageError;
-use super::unpack::ArchiveError;
 
-/// Chunks buffered between client and disk: a slow disk slows down the client.
+/// Chunks buffered between client and disk: a slow client slows down the disk.
 const QUEUE: usize = 16;
 
 /// Bytes of a chunk that is written.
 const CHUNK: usize = 256 * 1024;
-
-pub type Upload = BoxStream<'static, io::Result<Bytes>>;
-
-/// The reading side: blocks until the next chunk arrives.
-#[derive(Debug)]
-pub struct UploadReader {
-    chunks: mpsc::Receiver<io::Result<Bytes>>,
-    current: Bytes,
-}
-
-impl Read for UploadReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.current.is_empty() {
-            match self.chunks.blocking_recv() {
-                Some(chunk) => self.current = chunk?,
-                None => return Ok(0),
-            }
-        }
-        let n = buffer.len().min(self.current.len());
-        self.current.copy_to_slice(&mut buffer[..n]);
-        Ok(n)
-    }
-}
 
 /// Runs `work` on the blocking pool, with a reader of `upload`.
 ///
@@ -48,26 +25,6 @@ pub async fn with_reader<T: Send + 'static>(
     work: impl FnOnce(UploadReader) -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
     feed(upload, |reader| super::error::blocking(move || work(reader))).await
-}
-
-/// Runs the future of `begin` while `upload` is passed to its reader.
-pub async fn feed<F: Future>(mut upload: Upload, begin: impl FnOnce(UploadReader) -> F) -> F::Output {
-    let (sender, chunks) = mpsc::channel(QUEUE);
-    let mut work = std::pin::pin!(begin(UploadReader { chunks, current: Bytes::new() }));
-    let feed = async {
-        while let Some(chunk) = upload.next().await {
-            if sender.send(chunk).await.is_err() {
-                // The reader is done, or has failed; the result of `work` shows which.
-                break;
-            }
-        }
-        drop(sender);
-    };
-    tokio::select! {
-        biased;
-        result = &mut work => result,
-        () = feed => work.await,
-    }
 }
 
 /// Runs `work` on the blocking pool, and returns what it writes. A slow reader slows `work` down; once the reader is

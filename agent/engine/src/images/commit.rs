@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_archive::ArchiveError;
 use skep_proto::digest::Digest;
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::reference::Reference;
@@ -18,7 +19,6 @@ use super::document::{Descriptor, Document, OCI_LAYER, RawConfig};
 use super::error::{ImageError, blocking};
 use super::install::PendingImage;
 use super::lease::Lease;
-use super::unpack::ArchiveError;
 
 const CONTEXT: &str = "cannot write the layer";
 /// Bytes that are collected before they go to the disk.

@@ -9,6 +9,7 @@ use std::io::{self, BufReader};
 use std::sync::Arc;
 
 use flate2::GzBuilder;
+use skep_archive::unpack::Decompressed;
 use skep_proto::digest::Digest;
 use skep_proto::model::image_transfer::Compression;
 
@@ -18,7 +19,6 @@ use super::catalog::{ImageRecord, StoredImage};
 use super::document::{Descriptor, Document, OCI_GZIP_LAYER, OCI_LAYER, OCI_ZSTD_LAYER};
 use super::error::{ImageError, blocking};
 use super::lease::Lease;
-use super::unpack::Decompressed;
 
 /// Bytes read at once.
 const BUFFER: usize = 128 * 1024;

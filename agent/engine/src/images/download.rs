@@ -9,8 +9,8 @@ use futures_util::StreamExt;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::redirect::Policy;
+use skep_archive::Upload;
 
-use super::archive::Upload;
 use super::error::ImageError;
 use super::registry::{install_tls_provider, root_cause};
 

@@ -4,10 +4,9 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+use skep_archive::ArchiveError;
 pub(crate) use skep_io::thread::blocking;
 use skep_proto::digest::Digest;
-
-use super::unpack::ArchiveError;
 
 /// Errors of image operations. Texts are Docker's where clients match them.
 #[derive(Debug, thiserror::Error)]

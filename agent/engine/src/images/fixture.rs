@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use serde_json::json;
+use skep_archive::Upload;
 use skep_proto::digest::Digest;
 use skep_proto::model::Timestamp;
 
-use super::archive::Upload;
 use super::document::{DOCKER_MANIFEST, OCI_CONFIG, OCI_LAYER};
 use super::{Clock, Images, ImagesConfig};
 

@@ -3,11 +3,13 @@
 use std::io::Read;
 use std::sync::Arc;
 
+use skep_archive::Upload;
+use skep_archive::unpack::{Decompressed, LimitedReader};
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::reference::Reference;
 
 use super::Images;
-use super::archive::{Upload, archive_error, with_reader};
+use super::archive::{archive_error, with_reader};
 use super::document::{Descriptor, NewHistory, NewImage, NewRootfs, OCI_LAYER, RawConfig};
 use super::error::ImageError;
 use super::install::PendingImage;
@@ -15,7 +17,6 @@ use super::instructions::apply_changes;
 use super::lease::Lease;
 use super::load::copy;
 use super::platform::Platform;
-use super::unpack::{Decompressed, LimitedReader};
 
 /// Options of an import.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

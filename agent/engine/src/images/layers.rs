@@ -14,11 +14,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use skep_archive::unpack::{ArchiveError, Limits, unpack_layer, unpack_plain};
 use skep_proto::digest::Digest;
 
 use super::content::sync_dir;
 use super::error::ImageError;
-use super::unpack::{ArchiveError, Limits, unpack_layer, unpack_plain};
 
 #[derive(Debug, Clone)]
 pub struct LayerStore {

@@ -8,18 +8,19 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use serde::Deserialize;
+use skep_archive::Upload;
+use skep_archive::unpack::{ArchiveError, Decompressed, Kind, LimitedReader, TarStream, clean};
 use skep_proto::digest::Digest;
 use skep_proto::reference::Reference;
 
 use super::Images;
-use super::archive::{Upload, archive_error, with_reader};
+use super::archive::{archive_error, with_reader};
 use super::content::MAX_DOCUMENT;
 use super::document::{Descriptor, Document, ImageDocument, Index, Manifest};
 use super::error::ImageError;
 use super::install::PendingImage;
 use super::lease::Lease;
 use super::platform::{Platform, choose};
-use super::unpack::{ArchiveError, Decompressed, Kind, LimitedReader, TarStream, clean};
 
 const CONTEXT: &str = "cannot load the archive";
 /// Limit on small files in memory, in bytes; further ones go to the content store, too.

@@ -31,7 +31,6 @@ mod registry;
 mod remove;
 mod resolve;
 mod save;
-pub mod unpack;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,9 +55,9 @@ pub use registry::{Distribution, LayerSource, Mirror, PullStream, PushStream};
 pub use remove::ImageUse;
 pub use resolve::{ImageRef, PullPolicy};
 pub use save::Download;
+pub use skep_archive::{ArchiveError, Limits};
 pub use skep_proto::digest::{Digest, DigestError};
 pub use skep_proto::reference::{Reference, ReferenceError};
-pub use unpack::{ArchiveError, Limits, exercise_tar};
 
 use catalog::Catalog;
 use content::ContentStore;

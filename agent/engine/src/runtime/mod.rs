@@ -15,6 +15,7 @@ pub mod environment;
 #[cfg(test)]
 pub mod fixture;
 pub mod health;
+pub mod merged;
 pub mod mount_namespace;
 pub mod mounts;
 pub mod namespaces;

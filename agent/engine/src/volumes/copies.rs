@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use skep_archive::remove::remove_tree;
 use skep_proto::model::recovery::replaced_name;
 use skep_proto::model::{Labels, Timestamp};
 
 use super::moves::{read_seal, unless_missing, write_seal};
 use super::{Inner, METADATA, Metadata, VolumeError, Volumes, options, storage, sync, volume_of};
-use crate::remove::remove_tree;
 
 /// A kind of copies. Each has a directory within `volumes/`, so that a rename works where that is a file system of its
 /// own. No volume's name begins with a dot.

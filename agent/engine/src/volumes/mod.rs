@@ -42,13 +42,13 @@ use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{Labels, Timestamp};
 use tokio::sync::{Notify, watch};
 
+use skep_archive::remove::remove_tree;
 pub use skep_proto::model::container::ANONYMOUS_VOLUME as ANONYMOUS;
 
 pub use self::copies::Shelf;
 pub use self::lease::Leases;
 pub use self::snapshots::Draft;
 pub use crate::images::Clock;
-use crate::remove::remove_tree;
 
 const DRIVER: &str = "local";
 const TMP_PREFIX: &str = ".tmp-";

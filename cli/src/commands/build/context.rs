@@ -9,9 +9,8 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use skep_builder::files::{open_folder, pack_context};
+use skep_archive::{ArchiveError, open_folder, pack_context, produce};
 use skep_dockerfile::GitAddress;
-use skep_engine::archive::{ArchiveError, produce};
 use skep_proto::glob::Ignore;
 
 use crate::client::{Body, whole};

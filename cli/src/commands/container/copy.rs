@@ -11,9 +11,9 @@ use http::{Method, Response};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use rustix::fs::{Mode, OFlags};
+use skep_archive::{self as archive, Extract, Limits, Node, Upload, UploadReader};
 use skep_docker_json::spec::files::{DIRECTORY, SYMLINK, TYPE, read_stat};
 use skep_docker_json::types::files::PathStat;
-use skep_engine::archive::{self, Extract, Limits, Node, Upload, UploadReader};
 use tokio::fs::File;
 use tokio_util::io::ReaderStream;
 

@@ -3,11 +3,12 @@
 use std::io::{self, Write};
 
 use rustix::fs::FileType;
+use skep_archive::{self as archive, ArchiveError, Limits, Node};
 use skep_proto::model::ContainerId;
 use skep_proto::model::files::Change;
 
-use crate::archive::{self, ArchiveError, Limits, Merged, Node};
 use crate::containers::{ContainerError, Containers, blocking};
+use crate::runtime::merged::Merged;
 use crate::runtime::rootfs;
 
 /// The changes of a container, to be listed or written as a layer of an image. All calls block.

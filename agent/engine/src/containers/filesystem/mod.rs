@@ -9,15 +9,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustix::fs::{FileType, StatVfsMountFlags, fstatvfs};
+use skep_archive::{
+    self as archive, ArchiveError, Download, Extract, Limits, Node, Place, Upload, UploadReader, extract, feed,
+};
 use skep_proto::model::ContainerId;
 use skep_proto::model::files::{Extraction, PathStat};
 
 use super::entry::Entry;
 use super::lifecycle::finish_cleanup;
 use super::{ContainerError, Containers, blocking};
-use crate::archive::{self, ArchiveError, Download, Limits, Node, Place, UploadReader};
-use crate::images::archive::{Upload, feed};
-use crate::images::unpack::{Extract, extract};
 use crate::runtime::users::Accounts;
 
 pub use changed::Changed;

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use rustix::fs::{FileType, Mode, OFlags, fstat, mknodat};
 use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
+use skep_archive::Node;
 use skep_proto::model::engine::ResolvedMount;
 use tokio::sync::mpsc;
 
-use crate::archive::Node;
 use crate::containers::record::Record;
 use crate::containers::run::Paths;
 use crate::runtime::mount_namespace::{self, MountNamespace, make_read_only};

@@ -18,7 +18,7 @@ use super::super::install::PendingImage;
 use super::super::lease::Lease;
 use super::super::peers::{BlobBeginning, PulledDocuments};
 use super::super::platform::{Platform, choose};
-use super::super::{Images, unpack::Limits};
+use super::super::{Images, Limits};
 use super::Session;
 use super::auth::Caller;
 use super::fetch::FoundManifest;

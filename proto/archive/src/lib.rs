@@ -1,29 +1,31 @@
-//! Writes trees of files as tar archives. The counterpart, which unpacks them, is `images::unpack`.
+//! Writes trees of files as tar archives. [`unpack`] is the counterpart.
 //!
 //! Containers change their files while they are read, and may do so with bad intent. So every object is opened with
 //! `O_PATH` below a root directory that no link can leave (openat2(2)), and only regular files are then read: devices,
 //! pipes and sockets are never opened. Memory use is bounded for every tree.
 
+mod context;
 mod difference;
-mod merged;
 mod node;
 mod pack;
+pub mod remove;
 mod resolve;
 mod stream;
+pub mod unpack;
+mod upload;
 mod walk;
 mod writer;
 
+pub use context::pack_context;
 pub use difference::{changes, write_changes};
-pub use merged::Merged;
-pub use node::Node;
+pub use node::{Node, open_folder};
 pub use pack::{Packer, pack_tree};
 pub use resolve::{Place, resolve, resolve_parent};
 pub use stream::{Download, produce};
+pub use unpack::{ArchiveError, Extract, Limits, extract};
+pub use upload::{Upload, UploadReader, feed};
 pub use walk::Walk;
 pub use writer::TarWriter;
-
-pub use crate::images::archive::{Upload, UploadReader, feed};
-pub use crate::images::unpack::{ArchiveError, Extract, Limits, extract};
 
 /// Limit on a path in bytes: Linux accepts no longer one in a call (`PATH_MAX`).
 const MAX_PATH: usize = 4095;

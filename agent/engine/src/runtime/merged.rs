@@ -3,7 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::node::Node;
+use skep_archive::Node;
+
 use crate::runtime::mount_namespace::MountNamespace;
 use crate::runtime::rootfs::{self, Overlay, OverlayApi, distinct};
 

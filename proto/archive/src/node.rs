@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::Path;
 
 use rustix::fs::{self, Dir, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 use super::ArchiveError;
-use crate::images::unpack::{Entry, Kind};
+use crate::unpack::{Entry, Kind};
 
 const CAPABILITY: &[u8] = b"security.capability";
 /// Limit on one extended attribute (xattr(7)).
@@ -20,6 +21,14 @@ const NAME_OVERHEAD: usize = 48;
 pub struct Node {
     fd: OwnedFd,
     stat: Stat,
+}
+
+/// Opens a folder of this machine, as the root of a walk.
+///
+/// # Errors
+/// As open(2).
+pub fn open_folder(path: &Path) -> io::Result<Node> {
+    Ok(Node::new(fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)?)
 }
 
 impl Node {

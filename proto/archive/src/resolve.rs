@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(all("/lib/.."), is("", true));
         assert_eq!(all("/../../.."), is("", true));
         assert_eq!(all("/broken"), is("missing/there", false));
-        assert_eq!(all("/loop"), Err(Some(libc::ELOOP)));
+        assert_eq!(all("/loop"), Err(Some(Errno::LOOP.raw_os_error())));
         assert_eq!(last("/lib"), is("lib", true));
         assert_eq!(last("/lib/"), is("usr/lib", true));
         assert_eq!(last("/lib/."), is("usr/lib", true));
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(last("lib/file"), is("usr/lib/file", true));
         assert_eq!(last("/lib/none"), is("usr/lib/none", false));
         assert_eq!(last("/"), is("", true));
-        assert_eq!(last("/lib/file/"), Err(Some(libc::ENOTDIR)));
-        assert_eq!(last("/lib/file/x"), Err(Some(libc::ENOTDIR)));
+        assert_eq!(last("/lib/file/"), Err(Some(Errno::NOTDIR.raw_os_error())));
+        assert_eq!(last("/lib/file/x"), Err(Some(Errno::NOTDIR.raw_os_error())));
     }
 }

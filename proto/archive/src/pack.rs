@@ -7,7 +7,7 @@ use super::node::Node;
 use super::walk::Walk;
 use super::writer::TarWriter;
 use super::{ArchiveError, MAX_HELD};
-use crate::images::unpack::{Entry, Kind};
+use crate::unpack::{Entry, Kind};
 
 /// Bytes per read of a file.
 const BUFFER: usize = 128 << 10;
@@ -158,7 +158,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::images::unpack::TarStream;
+    use crate::unpack::TarStream;
 
     fn node(path: &Path) -> Node {
         Node::new(rustix::fs::open(path, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap()).unwrap()

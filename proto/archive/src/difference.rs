@@ -13,7 +13,7 @@ use super::node::Node;
 use super::pack::Packer;
 use super::walk::Walk;
 use super::{ArchiveError, Limits, MAX_HELD};
-use crate::images::unpack::{Entry, Kind, OPAQUE, WHITEOUT_PREFIX};
+use crate::unpack::{Entry, Kind, OPAQUE, WHITEOUT_PREFIX};
 
 /// Directories that the OCI runtime makes for its mounts. dockerd has them in a layer of its own, so that they are no
 /// changes of the container (moby `daemon/initlayer`).

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use skep_proto::glob::Ignore;
 
-use skep_engine::archive::{ArchiveError, Node, Packer, Walk};
-use skep_engine::images::unpack::{Entry, Kind};
+use crate::unpack::{Entry, Kind};
+use crate::{ArchiveError, Node, Packer, Walk};
 
 /// Writes a folder without what `ignore` excludes. Files in `kept` are never left out, and those in `added`, (name,
 /// content), need not be in the folder.
@@ -76,8 +76,8 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::files::open_folder;
-    use skep_engine::images::unpack::TarStream;
+    use crate::open_folder;
+    use crate::unpack::TarStream;
 
     #[test]
     fn excluded_files_stay_at_home() {

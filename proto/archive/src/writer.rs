@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use tar::{EntryType, Header};
 
-use crate::images::unpack::{Entry, Kind};
+use crate::unpack::{Entry, Kind};
 
 const BLOCK: usize = 512;
 /// Longest path in a header without its prefix field.
@@ -163,7 +163,7 @@ mod tests {
     use std::io::Read;
 
     use super::*;
-    use crate::images::unpack::TarStream;
+    use crate::unpack::TarStream;
 
     fn entry(path: &str, kind: Kind) -> Entry {
         Entry {
