@@ -2,16 +2,19 @@
 
 use std::process::ExitCode;
 
-use clap::FromArgMatches;
+use skep_client::output;
+use skep_daemon::config::UsageError;
 
-mod client;
 mod commands;
 mod lab;
-mod output;
-mod terminal;
+
+use commands::Invocation;
 
 const COMMIT: &str = env!("SKEP_COMMIT");
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("SKEP_COMMIT"), ")");
+
+/// Exit code for invalid settings of the daemon (sysexits.h, `EX_USAGE`).
+const USAGE: u8 = 64;
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
@@ -25,20 +28,20 @@ fn run() -> ExitCode {
         print!("{}", command.render_help());
         return ExitCode::SUCCESS;
     }
-    let cli = match command.try_get_matches().and_then(|given| commands::Cli::from_arg_matches(&given)) {
-        Ok(cli) => cli,
+    let invocation = match command.try_get_matches().and_then(|given| Invocation::from_matches(&given)) {
+        Ok(invocation) => invocation,
         Err(error) => {
             // Printing fails when the output is closed, and then there is no way to report it.
             let _ = error.print();
             return if error.use_stderr() { ExitCode::from(output::MISUSE) } else { ExitCode::SUCCESS };
         }
     };
-    match commands::run(cli) {
+    match invocation.run() {
         Ok(code) => code,
         Err(error) if output::broken_pipe::is_cause(&error) => output::broken_pipe::CODE.into(),
         Err(error) => {
             eprintln!("skep: {}", output::chain(&error));
-            output::exit_code(&error)
+            if error.is::<UsageError>() { USAGE.into() } else { output::exit_code(&error) }
         }
     }
 }

@@ -17,6 +17,7 @@ use skep_engine::images::Mirror;
 use skep_engine::log_drivers;
 use skep_network::config::{ENCRYPTED_PORT, WIREGUARD_PORT};
 use skep_proto::model::container::Driver;
+use skep_proto::model::node::CLUSTER_PORT;
 use skep_proto::units::parse_size;
 
 use super::api::ApiConfig;
@@ -31,8 +32,6 @@ mod tests;
 
 pub use containers::NodeDefaults;
 
-/// Port of the protocol between nodes, as in Docker.
-pub const CLUSTER_PORT: u16 = 2377;
 /// Port of Kubernetes' API servers.
 const KUBERNETES_PORT: u16 = 6443;
 const DEFAULT_FILE: &str = "/etc/skep/daemon.yml";

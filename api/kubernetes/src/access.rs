@@ -11,15 +11,14 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skep_backend::ControlPlane;
 use skep_backend::control::ControlError;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_operations::access::create_token;
+use skep_proto::model::kube::access::{Access, AccessRequest};
 use skep_proto::model::kube::namespace::{API_NAMES, api_address};
-use skep_proto::model::role::Role;
 use skep_proto::model::{NodeState, Version};
 use tokio::net::TcpStream;
 
@@ -38,29 +37,6 @@ const OPENS_WITHIN: Duration = Duration::from_secs(15);
 const MAX_NAME: usize = 40;
 /// In seconds.
 const MAX_TTL: u64 = 366 * 86_400;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct AccessRequest {
-    pub role: Role,
-    /// Becomes part of the token's name.
-    pub user: String,
-    /// Validity in seconds.
-    pub ttl: u64,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Access {
-    /// `skep token` lists and removes it by this name.
-    pub name: String,
-    pub token: String,
-    /// The CA certificates that sign the managers' certificates, as PEM.
-    pub roots: String,
-    /// `https://ADDRESS:PORT` of managers by name, this one first.
-    pub servers: Vec<(String, String)>,
-    pub server_name: String,
-}
 
 #[derive(Clone)]
 struct Local {

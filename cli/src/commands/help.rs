@@ -2,9 +2,9 @@
 
 use std::fmt::Write;
 
-use clap::{Command, CommandFactory};
+use clap::Command;
 
-use super::Cli;
+use super::Invocation;
 
 /// Groups and their commands, the most used first.
 const GROUPS: [(&str, &[&str]); 6] = [
@@ -79,7 +79,7 @@ with the same socket: export DOCKER_HOST=ssh://root@a, or unix:///run/skep/docke
 
 /// The command line, with a help text that lists the commands in groups.
 pub fn command() -> Command {
-    let command = Cli::command();
+    let command = Invocation::grammar();
     let mut text = String::new();
     for (group, names) in GROUPS {
         let found = names.iter().filter_map(|name| Some((name, about(&command, name)?)));
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn every_command_is_in_one_group_and_the_first_steps_come_first() {
-        let command = Cli::command();
+        let command = Invocation::grammar();
         let listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
             let count = listed.iter().filter(|name| **name == sub.get_name()).count();

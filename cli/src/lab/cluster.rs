@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use http::Method;
+use skep_client::client::Client;
 use skep_docker_json::types::swarm::{InitRequest, JoinRequest, Node, Swarm};
 use tokio::time::Instant;
 
 use super::state::{LabState, NodeState};
-use crate::client::Client;
 
 /// For a daemon to answer, and for a cluster to be ready.
 const TIMEOUT: Duration = Duration::from_secs(60);

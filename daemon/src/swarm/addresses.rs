@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use skep_backend::control::ControlError;
+use skep_proto::model::node::CLUSTER_PORT;
 
-use crate::config::CLUSTER_PORT;
 use crate::sys;
 
 /// The wildcard addresses.

@@ -12,6 +12,9 @@ use super::volume::MAX_REPORTED;
 use super::{Annotations, Labels, Meta, NodeId, Timestamp};
 use crate::labels::ALLOW_LABEL;
 
+/// Port of the protocol between nodes, as in Docker.
+pub const CLUSTER_PORT: u16 = 2377;
+
 /// A privilege that a node must allow before its tasks can have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Allowance {

@@ -1,6 +1,7 @@
 //! What managers and nodes know of Kubernetes' objects. The planner of the Kubernetes API derives all of it from
 //! manifests, since cluster version [`VERSION`].
 
+pub mod access;
 pub mod budget;
 pub mod data;
 pub mod details;

@@ -10,8 +10,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use skep_backend::Swarm;
-use skep_daemon::config::CLUSTER_PORT;
 use skep_daemon::restore::{self, Target};
+use skep_proto::model::node::CLUSTER_PORT;
 use turmoil::Sim;
 
 use super::{Faults, draw_duration};

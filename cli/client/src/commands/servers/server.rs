@@ -15,7 +15,7 @@ use crate::client::ssh::{Destination, Remote};
 use crate::client::{Client, Endpoint, parse};
 
 const SCRIPT: &str = include_str!("server.sh");
-const UNIT: &str = include_str!("../../../../deploy/systemd/skep.service");
+const UNIT: &str = include_str!("../../../../../deploy/systemd/skep.service");
 /// Runs its arguments as root. sudo drops the environment.
 const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n env "SSH_CONNECTION=$SSH_CONNECTION" "$@"; exec "$@""#;
 /// For the programs and the cluster's state.

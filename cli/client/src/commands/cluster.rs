@@ -1,18 +1,15 @@
-//! `skep cluster`: creates and upgrades the cluster, backs it up, and restores it.
+//! `skep cluster`: creates and upgrades the cluster, and backs it up.
 
-use std::io::{Read, Write};
-use std::net::IpAddr;
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use http::Method;
-use skep_daemon::restore::{self, StateRepository, Target};
 use skep_proto::model::backup::{SavedBackup, StateBackupRequest};
 
 use super::backup_file;
-use super::backup_target::BucketFlags;
 use super::servers::{join, upgrade};
 use super::volume::backup;
 use crate::client::{Client, encode, parse};
@@ -59,35 +56,6 @@ enum Action {
         #[arg(long)]
         format: Option<String>,
     },
-    /// Create a manager from a backup, in a directory that no daemon has used; then start the daemon there
-    Restore(Box<RestoreArgs>),
-}
-
-#[derive(Debug, Args)]
-struct RestoreArgs {
-    /// The backup; - for standard input
-    #[arg(required_unless_present = "from", conflicts_with_all = ["from", "at", "endpoint", "region", "keys_file", "ca_file"])]
-    file: Option<PathBuf>,
-    /// A backup target instead of a file: s3://BUCKET/PREFIX, or the path of a node's folder on this machine
-    #[arg(long, value_name = "URL")]
-    from: Option<String>,
-    /// Take the latest backup of the target up to this time [default: the latest]
-    #[arg(long, value_name = "TIME")]
-    at: Option<String>,
-    #[command(flatten)]
-    bucket: BucketFlags,
-    /// Directory of the new manager's state
-    #[arg(long, default_value = "/var/lib/skep")]
-    root: PathBuf,
-    /// File whose first line is the passphrase, the key that the backup showed, or the target's recovery password
-    #[arg(long, visible_alias = "password-file")]
-    passphrase_file: PathBuf,
-    /// Address at which other nodes reach the manager; best that of a manager that they know
-    #[arg(long)]
-    advertise_addr: IpAddr,
-    /// Port on which the manager listens for nodes
-    #[arg(long, default_value_t = skep_daemon::config::CLUSTER_PORT)]
-    port: u16,
 }
 
 pub async fn run(command: ClusterCommand, client: impl FnOnce() -> anyhow::Result<Client>) -> anyhow::Result<()> {
@@ -113,46 +81,16 @@ pub async fn run(command: ClusterCommand, client: impl FnOnce() -> anyhow::Resul
             let path = format!("/skep/cluster/backups?target={}", encode(&target.unwrap_or_default()));
             backup::print(client()?.get(&path).await?, format.as_deref())?;
         }
-        Action::Restore(args) => restore(*args).await?,
     }
     Ok(())
 }
 
-async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
-    let RestoreArgs { file, from, at, bucket, root, passphrase_file, advertise_addr, port } = args;
-    let passphrase = first_line(&passphrase_file)?;
-    let state = match file {
-        Some(file) => backup_file::open(&read(&file)?, &passphrase)?,
-        None => {
-            let repository = StateRepository::open(&bucket.read(from.unwrap_or_default())?, &passphrase)?;
-            let backups = repository.list().await?;
-            let found = backup::choose(&backups, None, at.as_deref())?;
-            let found =
-                found.context("the target has no such backup of a cluster's state: check its prefix, and --at")?;
-            eprintln!("Restoring the state of {}.", super::volume::status::time(found.at));
-            repository.read(&found.id).await?
-        }
-    };
-    let message = restore::run(&state, Target { root: root.clone(), advertise: (advertise_addr, port).into() }).await?;
-    println!("{message}\nStart the daemon with --root {}.", root.display());
-    Ok(())
-}
-
-fn first_line(path: &Path) -> anyhow::Result<String> {
+/// The passphrase in a file.
+pub fn first_line(path: &Path) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
     let line = text.lines().next().unwrap_or_default().trim();
     anyhow::ensure!(!line.is_empty(), "{} has no passphrase in its first line", path.display());
     Ok(line.to_owned())
-}
-
-fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if file == Path::new("-") {
-        std::io::stdin().read_to_end(&mut bytes).context("reading standard input")?;
-    } else {
-        bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-    }
-    Ok(bytes)
 }
 
 fn write(file: &Path, bytes: &[u8]) -> anyhow::Result<()> {

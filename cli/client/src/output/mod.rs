@@ -7,11 +7,6 @@ pub mod table;
 
 use std::process::ExitCode;
 
-use skep_daemon::config::UsageError;
-
-/// Exit code for invalid settings of the daemon (sysexits.h, `EX_USAGE`).
-pub const USAGE: u8 = 64;
-
 /// Exit code for a command line that cannot be parsed, as with Docker's client.
 pub const MISUSE: u8 = 125;
 
@@ -31,8 +26,5 @@ pub fn chain(error: &anyhow::Error) -> String {
 
 /// The exit code for an error.
 pub fn exit_code(error: &anyhow::Error) -> ExitCode {
-    if let Some(status) = error.downcast_ref::<Status>() {
-        return ExitCode::from(status.code);
-    }
-    if error.downcast_ref::<UsageError>().is_some() { ExitCode::from(USAGE) } else { ExitCode::FAILURE }
+    error.downcast_ref::<Status>().map_or(ExitCode::FAILURE, |status| ExitCode::from(status.code))
 }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use flags::{CreateFlags, UpdateFlags};
 use http::Method;
 use serde_json::Value;
 use skep_docker_json::types::CreatedId;
@@ -35,7 +36,6 @@ use crate::client::{Client, parse};
 use crate::output::format::Format;
 use crate::output::human::short_id;
 use crate::output::table::Table;
-use flags::{CreateFlags, UpdateFlags};
 
 use progress::WaitFlags;
 pub use progress::wait_until_converged;

@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use anyhow::{bail, ensure};
 use clap::Args;
 use serde_json::Value;
+use source::Source;
 
 use crate::client::Client;
 use crate::commands::{confirm, pairs, text};
 use crate::output::table::Table;
-use source::Source;
 
 /// Move services from a running Swarm, with their networks, secrets, configs, images and volumes
 ///

@@ -6,7 +6,7 @@ use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
-use skep_kubernetes::access::{Access, AccessRequest};
+use skep_proto::model::kube::access::{Access, AccessRequest};
 use skep_proto::model::role::Role;
 use skep_proto::units::parse_duration;
 

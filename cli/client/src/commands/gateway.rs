@@ -1,15 +1,12 @@
 //! `skep route` and `skep gateway`.
 
-use std::process::ExitCode;
 use std::time::SystemTime;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use skep_daemon::gateway::process::{self, ServeFlags};
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 use skep_proto::model::route::parse_network;
 
-use super::block_on;
 use crate::client::Client;
 use crate::output::format::Format;
 use crate::output::table::Table;
@@ -45,9 +42,6 @@ enum Action {
     Inspect,
     /// Change settings; an empty value removes one
     Update(Box<UpdateFlags>),
-    /// Answer requests for routes; started by the daemon
-    #[command(hide = true)]
-    Serve(ServeFlags),
 }
 
 #[derive(Debug, Args)]
@@ -107,24 +101,16 @@ pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result
     Ok(())
 }
 
-pub fn run(command: GatewayCommand, client: impl FnOnce() -> anyhow::Result<Client>) -> anyhow::Result<ExitCode> {
-    let flags = match command.action {
-        Action::Serve(flags) => return process::run(flags),
-        Action::Inspect => None,
-        Action::Update(flags) => Some(flags),
-    };
-    let client = client()?;
-    block_on(async {
-        let mut settings: GatewaySettings = client.get("/skep/gateway").await?;
-        match flags {
-            None => println!("{}", serde_json::to_string_pretty(&settings)?),
-            Some(flags) => {
-                flags.apply(&mut settings)?;
-                client.post("/skep/gateway", &settings).await?;
-            }
+pub async fn run(command: GatewayCommand, client: &Client) -> anyhow::Result<()> {
+    let mut settings: GatewaySettings = client.get("/skep/gateway").await?;
+    match command.action {
+        Action::Inspect => println!("{}", serde_json::to_string_pretty(&settings)?),
+        Action::Update(flags) => {
+            flags.apply(&mut settings)?;
+            client.post("/skep/gateway", &settings).await?;
         }
-        Ok(ExitCode::SUCCESS)
-    })
+    }
+    Ok(())
 }
 
 impl UpdateFlags {

@@ -40,8 +40,8 @@ pub async fn dial_stdio(client: &Client) -> anyhow::Result<()> {
     Ok(output.flush().await?)
 }
 
-pub async fn version(flags: FormatFlags, client: &Client) -> anyhow::Result<()> {
-    let (version, api, commit) = (env!("CARGO_PKG_VERSION"), API_VERSION.trim_start_matches('v'), crate::COMMIT);
+pub async fn version(flags: FormatFlags, commit: &str, client: &Client) -> anyhow::Result<()> {
+    let (version, api) = (env!("CARGO_PKG_VERSION"), API_VERSION.trim_start_matches('v'));
     if let Some(format) = flags.format {
         let format = Format::parse(&format)?;
         let own = json!({"Version": version, "ApiVersion": api, "GitCommit": commit});

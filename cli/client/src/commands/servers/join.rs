@@ -3,9 +3,9 @@
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
-use skep_daemon::config::CLUSTER_PORT;
 use skep_docker_json::types::swarm::{Node, Swarm};
 use skep_docker_json::types::system::SystemInfo;
+use skep_proto::model::node::CLUSTER_PORT;
 
 use super::programs::Sources;
 use super::server::Server;

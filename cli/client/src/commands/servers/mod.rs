@@ -14,13 +14,13 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use programs::Sources;
+use server::Server;
 use tokio::time::Instant;
 
 use crate::client::ssh::Destination;
 use crate::output::chain;
 use crate::output::table::Table;
-use programs::Sources;
-use server::Server;
 
 /// The label of a node with its destination for ssh.
 const SSH_LABEL: &str = "skep.ssh";
