@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, Error, ServerConfig};
+use skep_identity::tls::any_certificate;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -20,10 +20,6 @@ use crate::Gateway;
 pub const ACME: &[u8] = b"acme-tls/1";
 
 struct Certificates(Arc<Gateway>);
-
-/// A task has no name that a certificate could prove, and the way to it is encrypted already.
-#[derive(Debug)]
-struct AnyCertificate;
 
 pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
     let builder =
@@ -36,12 +32,13 @@ pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
     Ok(Arc::new(config).into())
 }
 
+/// A task has no name that a certificate could prove, and the network to it is encrypted already.
 pub async fn connect(address: IpAddr, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
     static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
         let builder =
             ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
         let builder = builder.expect("ring has suites for both versions").dangerous();
-        Arc::new(builder.with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth()).into()
+        Arc::new(builder.with_custom_certificate_verifier(any_certificate()).with_no_client_auth()).into()
     });
     CONNECTOR.connect(address.into(), stream).await
 }
@@ -74,40 +71,5 @@ impl ResolvesServerCert for Certificates {
 impl std::fmt::Debug for Certificates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Certificates")
-    }
-}
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
     }
 }
