@@ -76,7 +76,7 @@ pub fn nanos(duration: Duration) -> i64 {
 /// A duration as `docker ps` shows it (`units.HumanDuration`).
 pub fn human_duration(span: Duration) -> String {
     let seconds = span.as_secs();
-    let (minutes, hours) = (seconds / 60, (seconds + 1800) / 3600);
+    let (minutes, hours) = (seconds / 60, seconds.saturating_add(1800) / 3600);
     match () {
         () if seconds < 1 => "Less than a second".into(),
         () if seconds == 1 => "1 second".into(),
@@ -121,6 +121,30 @@ mod tests {
         assert_eq!(parse_past_time("12", now), Ok(Timestamp(12_000)));
         assert_eq!(parse_past_time("1970-01-01T00:00:01Z", now), Ok(Timestamp(1000)));
         assert!(parse_past_time("1d", now).is_err() && parse_past_time("soon", now).is_err());
+    }
+
+    /// go-units rounds to the nearest hour, and derives days, weeks and months from that. Years are not rounded.
+    #[test]
+    fn durations_are_rounded_as_by_docker() {
+        let (minute, hour, day) = (60, 3600, 86_400);
+        for (seconds, words) in [
+            (0, "Less than a second"),
+            (1, "1 second"),
+            (59, "59 seconds"),
+            (119, "About a minute"),
+            (hour - 1, "59 minutes"),
+            (hour + 29 * minute, "About an hour"),
+            (hour + 30 * minute, "2 hours"),
+            (2 * day - 31 * minute, "47 hours"),
+            (2 * day - 30 * minute, "2 days"),
+            (3 * day - 30 * minute, "3 days"),
+            (14 * day - 30 * minute, "2 weeks"),
+            (60 * day - 30 * minute, "2 months"),
+            (720 * day, "24 months"),
+            (3 * 365 * day - 1, "2 years"),
+        ] {
+            assert_eq!(human_duration(Duration::from_secs(seconds)), words, "{seconds} s");
+        }
     }
 
     proptest! {

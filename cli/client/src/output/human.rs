@@ -1,6 +1,9 @@
 //! Ids, durations and sizes in the form in which Docker prints them.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
+use skep_docker_json::time::human_duration;
 
 /// Number of characters of a short id.
 const SHORT: usize = 12;
@@ -10,22 +13,9 @@ pub fn short_id(id: &str, whole: bool) -> String {
     if whole { id.to_owned() } else { id.trim_start_matches("sha256:").chars().take(SHORT).collect() }
 }
 
-/// A duration in words (go-units, `HumanDuration`).
+/// A number of seconds in words. A negative one, as between clocks that differ, counts as zero.
 pub fn duration(seconds: i64) -> String {
-    let plural = |n: i64, unit: &str| format!("{n} {unit}");
-    match seconds {
-        i64::MIN..1 => "Less than a second".into(),
-        1 => "1 second".into(),
-        2..60 => plural(seconds, "seconds"),
-        60..120 => "About a minute".into(),
-        120..3600 => plural(seconds / 60, "minutes"),
-        3600..5400 => "About an hour".into(),
-        5400..172_800 => plural((seconds + 1800) / 3600, "hours"),
-        172_800..1_209_600 => plural(seconds / 86_400, "days"),
-        1_209_600..5_184_000 => plural(seconds / 604_800, "weeks"),
-        5_184_000..63_072_000 => plural(seconds / 2_592_000, "months"),
-        _ => plural(seconds / 31_536_000, "years"),
-    }
+    human_duration(Duration::from_secs(seconds.try_into().unwrap_or(0)))
 }
 
 /// The time since an RFC 3339 timestamp; empty when it is not one.
@@ -82,20 +72,7 @@ mod tests {
 
     #[test]
     fn durations_and_sizes_are_printed_as_docker_prints_them() {
-        let words: Vec<String> = [0, 1, 59, 61, 130, 4000, 7300, 200_000].iter().map(|s| duration(*s)).collect();
-        assert_eq!(
-            words,
-            [
-                "Less than a second",
-                "1 second",
-                "59 seconds",
-                "About a minute",
-                "2 minutes",
-                "About an hour",
-                "2 hours",
-                "2 days"
-            ]
-        );
+        assert_eq!([duration(-5), duration(130)], ["Less than a second", "2 minutes"]);
         let binary = [0, 1 << 20, 1_597_000, 25_275_000_000].map(binary_size);
         assert_eq!(binary, ["0B", "1MiB", "1.523MiB", "23.54GiB"]);
         assert_eq!([size(0), size(1499), size(133_000_000), size(4_260_000)], ["0B", "1.5kB", "133MB", "4.26MB"]);
