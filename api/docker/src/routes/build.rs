@@ -53,6 +53,11 @@ fn builder(engine: &Arc<dyn Engine>) -> Result<Arc<dyn Builder>, ApiError> {
 
 /// `POST /build` (Engine API, Image, "Build an image"). The body is the context, a tar archive. An error before the
 /// first step has a status of its own; a step that fails is reported in the last line of the answer.
+///
+/// Query: `dockerfile`, `t`, `target`, `platform`, `q`, `nocache`, `pull`, `buildargs`, `labels`, `cachefrom`,
+/// `remote`, `buildid`, `version`, `session`, `outputs`, `rm`, `forcerm`, `networkmode`, `extrahosts`,
+/// `cgroupparent`, `cpusetcpus`, `cpusetmems`, `cpushares`, `cpuperiod`, `cpuquota`, `memory`, `memswap`,
+/// `shmsize`, `ulimits`.
 async fn build(
     State(local): State<Local>,
     Extension(running): Extension<Arc<Running>>,

@@ -117,6 +117,8 @@ struct Committed {
 
 /// `POST /commit` (Engine API, Image, "Create a new image from a container"). `changes` may be given several times,
 /// each with one instruction of a Dockerfile.
+///
+/// Query: `container`, `repo`, `tag`, `author`, `comment`, `changes`, `pause`.
 async fn make_image(
     State(local): State<Local>,
     Query(pairs): Query<Vec<(String, String)>>,

@@ -17,6 +17,8 @@ const KINDS: [&str; 4] = ["image", "container", "volume", "build-cache"];
 
 /// `GET /system/df` (Engine API, System, "Get data usage information"). Since 1.52 it has a sum for each kind of
 /// objects, and with `verbose` the objects are below those.
+///
+/// Query: `type`, `verbose`.
 pub(super) async fn show(
     State(app): State<App>,
     version: ApiVersion,

@@ -1,6 +1,7 @@
 //! `docs/api.md`: all routes and the fields of their requests, read from the source.
 //!
 //! A handler's comment names its route in the words of the Engine API; its arguments name the types of query and body.
+//! One whose query has no type of its own lists the parameters in a paragraph that begins with `Query:`.
 //! skep's own routes are looked for in every crate that adds to the daemon's socket.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,7 +39,7 @@ struct Route {
     group: String,
     title: String,
     note: String,
-    query: Vec<Field>,
+    query: Vec<String>,
     body: Option<String>,
 }
 
@@ -60,7 +61,9 @@ fn the_manual_lists_the_routes_and_fields_that_exist() {
     sources.extend(others.iter().filter(|(text, _)| !own_paths(text).is_empty()).cloned());
     let types = structs(&read(&Path::new(HERE).join("../docker-json/src/types")));
     let extractors = syn::parse_file(include_str!("../../src/extract.rs")).unwrap();
-    let routes: Vec<Route> = sources.iter().flat_map(|(_, file)| routes(file, &extractors)).collect();
+    let mut shared = structs(&sources);
+    shared.extend(declared(&extractors));
+    let routes: Vec<Route> = sources.iter().flat_map(|(_, file)| routes(file, &shared)).collect();
     let named: BTreeSet<String> = routes.iter().map(|route| nameless(&route.name)).collect();
     let registered: BTreeSet<String> = sources.iter().flat_map(|(text, _)| registered(text)).collect();
     let unnamed: Vec<_> = registered.difference(&named).collect();
@@ -127,21 +130,25 @@ fn nameless(route: &str) -> String {
     Regex::new(r"\{\w+\}").unwrap().replace_all(route, "{}").into_owned()
 }
 
-/// `extractors` has the queries that several files use.
-fn routes(file: &syn::File, extractors: &syn::File) -> Vec<Route> {
-    let own = extractors.items.iter().chain(&file.items).filter_map(|item| match item {
+fn declared(file: &syn::File) -> Structs {
+    let found = file.items.iter().filter_map(|item| match item {
         Item::Struct(found) => Some((found.ident.to_string(), found.clone())),
         _ => None,
     });
-    let own: Structs = own.collect();
+    found.collect()
+}
+
+/// `shared` has the queries that a file may take from others.
+fn routes(file: &syn::File, shared: &Structs) -> Vec<Route> {
+    let own = declared(file);
     let functions = file.items.iter().filter_map(|item| match item {
-        Item::Fn(function) => route(function, &own),
+        Item::Fn(function) => route(function, &own, shared),
         _ => None,
     });
     functions.collect()
 }
 
-fn route(function: &ItemFn, own: &Structs) -> Option<Route> {
+fn route(function: &ItemFn, own: &Structs, shared: &Structs) -> Option<Route> {
     let text = comment(&function.attrs);
     let form = Regex::new(r#"^`([A-Z]+ /[^`]*)`(?: \(Engine API, ([^,)]+), "([^"]+)"\))?(.*)$"#).unwrap();
     let found = form.captures(&text)?;
@@ -151,21 +158,39 @@ fn route(function: &ItemFn, own: &Structs) -> Option<Route> {
         group: part(2).to_owned(),
         title: part(3).to_owned(),
         note: part(4).trim_start_matches(['.', ':', ';', ',', ' ']).to_owned(),
-        query: Vec::new(),
+        query: listed_query(&function.attrs),
         body: None,
     };
     for argument in &function.sig.inputs {
         let FnArg::Typed(argument) = argument else { continue };
         match wrapped(&argument.ty) {
-            (outer, Some(inner)) if outer == "Query" => {
+            (outer, Some(inner)) if outer == "Query" && route.query.is_empty() => {
                 let (name, _) = wrapped(inner);
-                route.query = own.get(&name).map(|query| fields(query, &Structs::new())).unwrap_or_default();
+                let query = own.get(&name).or_else(|| shared.get(&name));
+                let query =
+                    query.unwrap_or_else(|| panic!("the comment of {} needs a paragraph `Query: …`", route.name));
+                route.query = names(query, &Structs::new());
             }
             (outer, Some(inner)) if outer == "Json" || outer == "AnyJson" => route.body = Some(wrapped(inner).0),
             _ => {}
         }
     }
     Some(route)
+}
+
+/// The names in the paragraph `Query:` of a comment.
+fn listed_query(attributes: &[Attribute]) -> Vec<String> {
+    let lines = doc_lines(attributes).skip_while(|line| !line.starts_with("Query:"));
+    let text: String = lines.take_while(|line| !line.is_empty()).collect();
+    text.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+fn names(of: &ItemStruct, types: &Structs) -> Vec<String> {
+    fields(of, types).into_iter().map(|field| field.name).collect()
+}
+
+fn quoted(names: &[String]) -> String {
+    names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
 /// Types of requests. Where two have the same name, the later one in the alphabet of files is meant by none of the routes.
@@ -237,10 +262,10 @@ fn kind(of: &Type, types: &Structs) -> (String, Option<String>) {
             (kind, object) if kind.is_empty() => ("map".to_owned(), object),
             (kind, object) => (format!("map to {kind}"), object),
         },
-        "String" => ("text".to_owned(), None),
-        "bool" | "Flag" => ("yes or no".to_owned(), None),
+        "String" => ("string".to_owned(), None),
+        "bool" | "Flag" => ("boolean".to_owned(), None),
         "Filters" => ("filters".to_owned(), None),
-        "Words" => ("list of text".to_owned(), None),
+        "Words" => ("list of string".to_owned(), None),
         "Empty" => ("`{}`".to_owned(), None),
         name if name.starts_with(['i', 'u', 'f']) && name[1..].parse::<u8>().is_ok() => ("number".to_owned(), None),
         name if types.contains_key(name) => (format!("[{name}](#{})", name.to_lowercase()), Some(name.to_owned())),
@@ -248,9 +273,8 @@ fn kind(of: &Type, types: &Structs) -> (String, Option<String>) {
     }
 }
 
-/// The documentation, in one line.
-fn comment(attributes: &[Attribute]) -> String {
-    let lines = attributes.iter().filter_map(|attribute| match &attribute.meta {
+fn doc_lines(attributes: &[Attribute]) -> impl Iterator<Item = String> {
+    attributes.iter().filter_map(|attribute| match &attribute.meta {
         Meta::NameValue(pair) if pair.path.is_ident("doc") => match &pair.value {
             Expr::Lit(text) => match &text.lit {
                 Lit::Str(text) => Some(text.value().trim().to_owned()),
@@ -259,8 +283,12 @@ fn comment(attributes: &[Attribute]) -> String {
             _ => None,
         },
         _ => None,
-    });
-    let text = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
+    })
+}
+
+/// The first paragraph of the documentation, in one line.
+fn comment(attributes: &[Attribute]) -> String {
+    let text = doc_lines(attributes).take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
     // Links of the source lead nowhere here.
     Regex::new(r"\[(`[^`]+`)\]").unwrap().replace_all(&text, "$1").replace('|', "\\|")
 }
@@ -290,13 +318,12 @@ fn page(routes: &[Route], types: &Structs, own_types: &Structs) -> String {
         });
         write!(page, "\n## {group}\n\n| route | in Docker's reference | query | body |\n|---|---|---|---|\n").unwrap();
         for route in routes {
-            let query: Vec<String> = route.query.iter().map(|field| format!("`{}`", field.name)).collect();
             let body = route.body.as_ref().filter(|body| types.contains_key(*body));
             bodies.extend(body.cloned());
             let body = body.map(|body| format!("[{body}](#{})", body.to_lowercase())).unwrap_or_default();
             let does =
                 if route.note.is_empty() { route.title.clone() } else { format!("{}: {}", route.title, route.note) };
-            writeln!(page, "| `{}` | {does} | {} | {body} |", route.name, query.join(", ")).unwrap();
+            writeln!(page, "| `{}` | {does} | {} | {body} |", route.name, quoted(&route.query)).unwrap();
         }
     }
     page += OWN_HEAD;
@@ -323,14 +350,12 @@ fn page(routes: &[Route], types: &Structs, own_types: &Structs) -> String {
 }
 
 fn own_rows(routes: &[Route], types: &Structs) -> Vec<String> {
-    let names =
-        |fields: &[Field]| fields.iter().map(|field| format!("`{}`", field.name)).collect::<Vec<_>>().join(", ");
     let is_dockers = |name: &str| routes.iter().any(|route| route.name == name && !route.title.is_empty());
     let mut own: Vec<_> = routes.iter().filter(|route| !is_dockers(&route.name)).collect();
     own.sort_by_key(|route| route.name.split_once(' ').map(|(method, path)| (path, method)));
     let row = |route: &&Route| {
-        let body = route.body.as_ref().and_then(|body| types.get(body)).map(|body| names(&fields(body, types)));
-        format!("| `{}` | {} | {} | {} |\n", route.name, route.note, names(&route.query), body.unwrap_or_default())
+        let body = route.body.as_ref().and_then(|body| types.get(body)).map(|body| quoted(&names(body, types)));
+        format!("| `{}` | {} | {} | {} |\n", route.name, route.note, quoted(&route.query), body.unwrap_or_default())
     };
     own.iter().map(row).collect()
 }

@@ -244,6 +244,8 @@ impl From<Vec<(String, String)>> for CreateQuery {
 
 /// `POST /images/create` (Engine API, Image, "Create an image"). Pulls the image `fromImage`, or imports the root file
 /// system `fromSrc`.
+///
+/// Query: `fromImage`, `fromSrc`, `repo`, `tag`, `message`, `platform`, `changes`.
 async fn create(
     State(app): State<App>,
     Query(pairs): Query<Vec<(String, String)>>,
@@ -317,6 +319,8 @@ fn show_failure(error: EngineError) -> json::Progress {
 }
 
 /// `POST /images/load` (Engine API, Image, "Import images"). `platform` may be given once.
+///
+/// Query: `platform`.
 async fn load(
     State(app): State<App>,
     Query(pairs): Query<Vec<(String, String)>>,

@@ -45,6 +45,8 @@ pub(crate) async fn route(
 }
 
 /// `GET /images/{name}/json` (Engine API, Image, "Inspect an image").
+///
+/// Query: `platform`.
 async fn inspect(app: &App, name: &str, query: &ImageQuery, version: ApiVersion) -> Result<Response, ApiError> {
     let image = app.engine().image(name).await.map_err(|e| ApiError::inspecting_image(name, e))?;
     check_platform(&image, name, &query.platform)?;
@@ -68,6 +70,8 @@ fn omit_empty(object: &mut serde_json::Value, keys: &[&str]) {
 }
 
 /// `GET /images/{name}/history` (Engine API, Image, "Get the history of an image").
+///
+/// Query: `platform`.
 async fn show_history(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
     let (image, document) = (app.engine().image(name).await?, app.engine().image_document(name).await?);
     check_platform(&image, name, &query.platform)?;
@@ -75,17 +79,23 @@ async fn show_history(app: &App, name: &str, query: &ImageQuery) -> Result<Respo
 }
 
 /// `GET /images/{name}/get` (Engine API, Image, "Export an image").
+///
+/// Query: `platform`.
 async fn save(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
     transfer::save(app, &[name.to_owned()], &query.platform).await
 }
 
 /// `POST /images/{name}/tag` (Engine API, Image, "Tag an image").
+///
+/// Query: `repo`, `tag`.
 async fn tag(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
     app.engine().tag(name, &super::full_reference(&query.repo, &query.tag, true)).await?;
     Ok(StatusCode::CREATED.into_response())
 }
 
 /// `DELETE /images/{name}` (Engine API, Image, "Remove an image").
+///
+/// Query: `force`, `noprune`.
 async fn remove(app: &App, name: &str, query: &ImageQuery) -> Result<Response, ApiError> {
     let (untagged, deleted) = app.engine().remove_image(name, query.force.0).await?;
     let untagged = untagged.into_iter().map(json::ImageDeleted::Untagged);

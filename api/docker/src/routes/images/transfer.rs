@@ -37,6 +37,8 @@ pub(crate) fn routes() -> Router<App> {
 }
 
 /// `GET /images/get` (Engine API, Image, "Export several images"). `names` is given once for each image.
+///
+/// Query: `names`, `platform`.
 async fn save_several(
     State(app): State<App>,
     Query(pairs): Query<Vec<(String, String)>>,
@@ -95,6 +97,8 @@ pub(crate) fn check_platform(image: &Image, name: &str, wanted: &str) -> Result<
 }
 
 /// `POST /images/{name}/push` (Engine API, Image, "Push an image"). Without a tag all tags are pushed.
+///
+/// Query: `tag`, `platform`.
 pub(crate) async fn push(
     app: &App,
     name: &str,
