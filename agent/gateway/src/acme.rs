@@ -143,7 +143,7 @@ async fn validate(order: &mut Order, kind: ChallengeType) -> Result<Option<Strin
         let mut authorization = authorization?;
         if authorization.status == AuthorizationStatus::Pending {
             let Some(mut challenge) = authorization.challenge(kind) else {
-                return Ok(Some("it offers no such challenge".into()));
+                return Ok(Some("the authority does not offer this type of challenge".into()));
             };
             // An earlier leader may have asked already.
             if challenge.status == instant_acme::ChallengeStatus::Pending {

@@ -11,9 +11,9 @@ use tokio::sync::OwnedRwLockReadGuard;
 use super::{RunError, Runner, volumes_of};
 
 /// How long a start waits for a lease: several attempts to renew it.
-const START_PATIENCE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a renewal waits for the shims. It continues in the background, so that the next one is not late.
-const RENEWAL_PATIENCE: Duration = Duration::from_millis(250);
+const RENEWAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Runner {
     /// Puts the containers that write to the volume under its lease, or releases them; also those that start later,
@@ -50,7 +50,7 @@ impl Runner {
                 tracing::warn!(%volume, error = %chain(&error), "cannot renew the lease of a container");
             }
         });
-        let _ = tokio::time::timeout(RENEWAL_PATIENCE, sending).await;
+        let _ = tokio::time::timeout(RENEWAL_TIMEOUT, sending).await;
     }
 
     /// [`Self::share_volumes`] for a start, when the container has the leases that it needs.
@@ -62,7 +62,7 @@ impl Runner {
         let written = container.mounts.iter().filter(|m| m.kind == "volume" && m.writable && container.state.pid == 0);
         let written: Vec<&str> = written.map(|mount| mount.name.as_str()).collect();
         // Without the locks, which a move or a freeze may need during the wait.
-        self.volumes.leases().wait_for(&written, START_PATIENCE).await?;
+        self.volumes.leases().wait_for(&written, START_TIMEOUT).await?;
         let shared = self.share_volumes(volumes_of(container).map(str::to_owned).collect()).await;
         self.volumes.leases().wait_for(&written, Duration::ZERO).await?;
         Ok(shared)

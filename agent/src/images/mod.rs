@@ -37,7 +37,7 @@ impl ImagePeers for Managers {
         let wire::FindResponse { manifest, index, ticket, peers } = found;
         let manifest = String::from_utf8(manifest.into());
         let manifest =
-            manifest.map_err(|_| ImageError::Malformed("a manager sent a manifest that is no text".into()))?;
+            manifest.map_err(|_| ImageError::Malformed("a manager sent a manifest that is not UTF-8".into()))?;
         let peers = peers.into_iter().filter_map(peer).collect();
         self.open(OfferedImage { manifest, index, ticket, peers }).map(Some)
     }
@@ -45,7 +45,7 @@ impl ImagePeers for Managers {
     fn open(&self, offered: OfferedImage) -> Result<PeerImage, ImageError> {
         let OfferedImage { manifest, index, ticket, peers } = offered;
         let index = (!index.is_empty()).then(|| index.parse()).transpose();
-        let index = index.map_err(|_| ImageError::Malformed("a manager sent an index that is no digest".into()))?;
+        let index = index.map_err(|_| ImageError::Malformed("a manager sent an index that is not a digest".into()))?;
         let connector = self.connector();
         let connect = |peer| Node::connect(connector.as_ref()?, peer, &ticket);
         let nodes = peers.iter().filter_map(connect).map(|node| Arc::new(node) as Arc<dyn PeerNode>).collect();

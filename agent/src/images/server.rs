@@ -19,14 +19,14 @@ impl Content for Service {
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
         let ReadRequest { ticket, digest, part } = request.into_inner();
-        let part = usize::try_from(part).map_err(|_| Status::invalid_argument("no blob has so many parts"))?;
+        let part = usize::try_from(part).map_err(|_| Status::invalid_argument("the part number is out of range"))?;
         let data = self.0.shared_part(&ticket, parse(&digest)?, part).await.map_err(|error| refuse(&error))?;
         Ok(Response::new(ReadResponse { data: data.into() }))
     }
 }
 
 fn parse(digest: &str) -> Result<Digest, Status> {
-    digest.parse().map_err(|_| Status::invalid_argument(format!("{digest:?} is no digest")))
+    digest.parse().map_err(|_| Status::invalid_argument(format!("{digest:?} is not a digest")))
 }
 
 fn refuse(error: &ImageError) -> Status {

@@ -6,6 +6,7 @@
 mod access;
 mod api_version;
 mod client_socket;
+mod connection_slots;
 mod error;
 mod extract;
 mod list;
@@ -13,7 +14,6 @@ mod listener;
 mod log_lines;
 mod names;
 mod peer;
-mod places;
 mod podman;
 mod proxy;
 mod remote;

@@ -18,9 +18,9 @@ use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
 use super::client_socket::ClientSocket;
+use super::connection_slots::{ConnectionSlot, ConnectionSlots, Counted};
 use super::listener::{self, Accepted, Listener};
 use super::peer::Peer;
-use super::places::{Counted, Place, Places};
 use super::request_body::RequestBody;
 
 /// Time limit for the headers of a request.
@@ -96,19 +96,19 @@ pub async fn serve(
 }
 
 async fn serve_at_most(limit: usize, listener: Listener, router: Router, stop: CancellationToken, grace: Duration) {
-    let places = Places::new(limit);
+    let slots = ConnectionSlots::new(limit);
     let connections = TaskTracker::new();
     let ends = Ends { stop, abort: CancellationToken::new() };
     loop {
-        let next = async { Ok::<_, io::Error>((listener.accept().await?, places.take().await)) };
+        let next = async { Ok::<_, io::Error>((listener.accept().await?, slots.take().await)) };
         let accepted = tokio::select! {
             () = ends.stop.cancelled() => break,
             accepted = next => accepted,
         };
         match accepted {
-            Ok((accepted, place)) => {
-                let evicted = place.evicted();
-                let served = serve_client(accepted, place, router.clone(), ends.clone());
+            Ok((accepted, slot)) => {
+                let evicted = slot.evicted();
+                let served = serve_client(accepted, slot, router.clone(), ends.clone());
                 connections.spawn(evicted.run_until_cancelled_owned(served));
             }
             Err(error) => {
@@ -133,16 +133,16 @@ struct Ends {
     abort: CancellationToken,
 }
 
-async fn serve_client(accepted: Accepted, place: Place, router: Router, ends: Ends) {
+async fn serve_client(accepted: Accepted, slot: ConnectionSlot, router: Router, ends: Ends) {
     match accepted {
         Accepted::Unix(stream) => {
             let peer = Peer::unix(&stream);
-            until_end(Counted::new(ClientSocket::new(stream), place), router, peer, ends).await;
+            until_end(Counted::new(ClientSocket::new(stream), slot), router, peer, ends).await;
         }
         Accepted::Tcp(stream) => {
             if listener::prepare(&stream).is_ok() {
                 let peer = Peer::tcp(&stream);
-                until_end(Counted::new(ClientSocket::new(stream), place), router, peer, ends).await;
+                until_end(Counted::new(ClientSocket::new(stream), slot), router, peer, ends).await;
             }
         }
         Accepted::Tls(stream, client, settings) => {
@@ -152,7 +152,7 @@ async fn serve_client(accepted: Accepted, place: Place, router: Router, ends: En
                 () = ends.stop.cancelled() => return,
             };
             match handshake {
-                Ok(stream) => until_end(Counted::new(stream, place), router, peer, ends).await,
+                Ok(stream) => until_end(Counted::new(stream, slot), router, peer, ends).await,
                 Err(error) => tracing::info!(%client, %error, "a client of the API was refused"),
             }
         }

@@ -8,9 +8,10 @@ use skep_proto::model::{Service, ServiceSpec, TaskState, Timestamp, autoscale};
 use super::Input;
 use crate::store::State;
 
-/// A step with fewer requests proves nothing, and lasts up to that many intervals.
+/// A step with fewer requests proves nothing.
 const ENOUGH: u64 = 20;
-const PATIENCE: u32 = 5;
+/// How many intervals a step waits for enough requests.
+const MAX_INTERVALS: u32 = 5;
 
 /// Gives a service that gets `spec` its canary, and its previous spec for a rollback.
 pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, state: &State) {
@@ -58,7 +59,7 @@ pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
     let ready_at = tasks.next()?.into_iter().chain(tasks.map(|at| at.unwrap_or(u64::MAX))).max()?;
     let waited = now.since(canary.since.max(Timestamp(ready_at)));
     let is_proved = new.requests >= ENOUGH;
-    if waited < rules.interval || !(is_proved || (!rules.needs_traffic && waited >= rules.interval * PATIENCE)) {
+    if waited < rules.interval || !(is_proved || (!rules.needs_traffic && waited >= rules.interval * MAX_INTERVALS)) {
         return None;
     }
     let proof = if is_proved { format!("it failed {counts}") } else { format!("with only {} requests", new.requests) };

@@ -14,7 +14,7 @@ use crate::gateway;
 use crate::store::Change;
 
 /// For the leader's counts. Pages and metrics wait for them.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+const TRAFFIC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 #[async_trait]
 impl Routes for Control {
@@ -23,7 +23,7 @@ impl Routes for Control {
         if !state.has_routes() {
             return Ok(Vec::new());
         }
-        let mut traffic = tokio::time::timeout(PATIENCE, self.parts.vitals.traffic()).await.unwrap_or_default();
+        let mut traffic = tokio::time::timeout(TRAFFIC_TIMEOUT, self.parts.vitals.traffic()).await.unwrap_or_default();
         let (mut certificates, mut all) = (BTreeMap::new(), Vec::new());
         for (reference, service) in state.services().iter().filter(|(_, service)| !service.pending_delete) {
             for route in route::of(&service.spec.annotations.labels) {

@@ -115,7 +115,7 @@ impl Default for Timing {
 
 impl Timing {
     /// How long a node may send nothing before it counts as down.
-    fn patience(&self, heartbeat: Duration) -> Duration {
+    fn node_timeout(&self, heartbeat: Duration) -> Duration {
         heartbeat * self.missed
     }
 }

@@ -59,7 +59,7 @@ impl Serving {
 
     /// A node with a session here has sent a message, or was sent the period `heartbeat`.
     pub(super) fn heard(&self, node: NodeId, heartbeat: Duration) {
-        if !self.extend_deadline(node, self.timing.patience(heartbeat)) {
+        if !self.extend_deadline(node, self.timing.node_timeout(heartbeat)) {
             lock(&self.sharing).for_leader.heard.insert(node);
         }
     }
@@ -67,7 +67,7 @@ impl Serving {
     /// However short the heartbeats are, the loss of its manager is noticed before the node's deadline.
     pub(super) fn heard_elsewhere(&self, node: NodeId) {
         let heartbeat = self.heartbeat();
-        self.extend_deadline(node, self.timing.patience(heartbeat).max(heartbeat + LOSS_NOTICED));
+        self.extend_deadline(node, self.timing.node_timeout(heartbeat).max(heartbeat + LOSS_NOTICED));
     }
 
     /// The node has become ready. The report of its first message may have been lost with its manager.
@@ -106,16 +106,16 @@ impl Serving {
     }
 
     fn end_of_grace(&self) -> Instant {
-        Instant::now() + self.timing.grace + self.timing.patience(self.heartbeat())
+        Instant::now() + self.timing.grace + self.timing.node_timeout(self.heartbeat())
     }
 
     /// Returns whether this manager leads.
-    fn extend_deadline(&self, node: NodeId, patience: Duration) -> bool {
+    fn extend_deadline(&self, node: NodeId, timeout: Duration) -> bool {
         let now = Instant::now();
         self.change_deadlines(|watchdog| {
             watchdog.returning.arrived(node, now);
-            watchdog.congestion.heard(node, now, patience);
-            watchdog.deadlines.set(node, now + patience);
+            watchdog.congestion.heard(node, now, timeout);
+            watchdog.deadlines.set(node, now + timeout);
         })
     }
 
@@ -143,7 +143,7 @@ impl Serving {
                 () = sleep_until_or_never(next) => {}
             }
             if due.is_some_and(|due| due.elapsed() > STALL) {
-                let until = Instant::now() + self.timing.patience(self.heartbeat());
+                let until = Instant::now() + self.timing.node_timeout(self.heartbeat());
                 self.change_deadlines(|watchdog| watchdog.congestion.last_until(until));
             }
             let lost = lock(&self.watchdog).as_mut().map(Watchdog::take_lost).unwrap_or_default();

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::control::{Link, greet};
 
 /// A process that is silent for this long is killed: it would route by an old table.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Process {
     /// Of its control socket.
@@ -37,7 +37,7 @@ pub struct Process {
 impl Process {
     /// Also returns the listeners that it has.
     pub async fn connect(name: String, stream: UnixStream, listeners: &[OwnedFd]) -> io::Result<(Self, Vec<OwnedFd>)> {
-        let (link, pid, own) = timeout(PATIENCE, greet(stream, 0, listeners)).await??;
+        let (link, pid, own) = timeout(REPLY_TIMEOUT, greet(stream, 0, listeners)).await??;
         let ports = if own.is_empty() { listeners } else { &own }.iter().filter_map(super::port_of).collect();
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
         Ok((Self { name, ports, busy: Vec::new(), pid, link, sent: None, sequence: 0, confirmed: 0 }, own))
@@ -57,7 +57,7 @@ impl Process {
 
     pub async fn call(&mut self, request: GatewayRequest, usage: &mut Vec<RouteUsage>) -> io::Result<()> {
         self.sequence += 1;
-        let called = timeout(PATIENCE, async {
+        let called = timeout(REPLY_TIMEOUT, async {
             self.link.send(encode(&GatewayRequest { sequence: self.sequence, ..request })).await?;
             while self.confirmed < self.sequence {
                 usage.extend(self.next().await?);

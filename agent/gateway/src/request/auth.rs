@@ -11,7 +11,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use skep_proto::model::users::{PasswordHash, Users};
 use tokio::sync::Semaphore;
 
-use super::own::Own;
+use super::local_response::LocalResponse;
 use crate::lock;
 
 /// Bytes of a name and a password together.
@@ -33,21 +33,21 @@ impl Passwords {
         Self { users: Users::read(htpasswd).unwrap_or_default(), accepted: Mutex::default() }
     }
 
-    pub async fn check(&self, header: Option<&HeaderValue>) -> Result<(), Own> {
-        let credentials = header.and_then(decode).ok_or(Own::Unauthorized)?;
+    pub async fn check(&self, header: Option<&HeaderValue>) -> Result<(), LocalResponse> {
+        let credentials = header.and_then(decode).ok_or(LocalResponse::Unauthorized)?;
         let remembered = digest(&SHA256, credentials.as_bytes()).as_ref().to_vec();
         if lock(&self.accepted).contains(&remembered) {
             return Ok(());
         }
-        let (name, password) = credentials.split_once(':').ok_or(Own::Unauthorized)?;
+        let (name, password) = credentials.split_once(':').ok_or(LocalResponse::Unauthorized)?;
         let own = self.users.0.get(name);
         // An unknown name takes as long as a known one.
-        let hash = own.or_else(|| self.users.0.values().next()).ok_or(Own::Unauthorized)?.clone();
-        let _place = WAITING.try_acquire().map_err(|_| Own::TooMany)?;
+        let hash = own.or_else(|| self.users.0.values().next()).ok_or(LocalResponse::Unauthorized)?.clone();
+        let _place = WAITING.try_acquire().map_err(|_| LocalResponse::TooMany)?;
         let (turn, password) = (HASHING.acquire().await, password.to_owned());
         let is_right = tokio::task::spawn_blocking(move || (matches(&hash, password.as_bytes()), drop(turn)).0).await;
         if !(is_right.unwrap_or(false) && own.is_some()) {
-            return Err(Own::Unauthorized);
+            return Err(LocalResponse::Unauthorized);
         }
         let mut accepted = lock(&self.accepted);
         if accepted.len() == MAX_REMEMBERED {

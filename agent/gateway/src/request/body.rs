@@ -11,7 +11,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use skep_proto::model::route::{Route, TaskProtocol};
 
 use super::exchange::Exchange;
-use super::own::Own;
+use super::local_response::LocalResponse;
 use crate::connection::Client;
 use crate::table::task::Lease;
 
@@ -45,7 +45,7 @@ pub struct Answer {
 }
 
 enum Content {
-    Own(Bytes),
+    LocalResponse(Bytes),
     Relayed(Incoming),
 }
 
@@ -60,11 +60,11 @@ impl Upload {
 }
 
 /// The response to a request whose own body has failed.
-pub fn cause(error: &hyper::Error) -> Option<Own> {
+pub fn cause(error: &hyper::Error) -> Option<LocalResponse> {
     let found = std::iter::successors(error.source(), |error| (*error).source()).find_map(|error| error.downcast_ref());
     found.map(|error| match error {
-        UploadError::TooLarge => Own::TooLarge,
-        UploadError::Broken => Own::Invalid,
+        UploadError::TooLarge => LocalResponse::TooLarge,
+        UploadError::Broken => LocalResponse::Invalid,
     })
 }
 
@@ -112,11 +112,11 @@ impl Error for UploadError {}
 
 impl Answer {
     pub fn empty() -> Self {
-        Self { content: Content::Own(Bytes::new()), exchange: None, _lease: None, is_stalled: false }
+        Self { content: Content::LocalResponse(Bytes::new()), exchange: None, _lease: None, is_stalled: false }
     }
 
     pub fn own(text: Bytes, exchange: Exchange) -> Self {
-        Self::new(Content::Own(text), None, exchange)
+        Self::new(Content::LocalResponse(text), None, exchange)
     }
 
     pub fn relayed(body: Incoming, lease: Option<Lease>, exchange: Exchange) -> Self {
@@ -138,7 +138,9 @@ impl Body for Answer {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         let Self { content, exchange, is_stalled, .. } = &mut *self;
         let polled = match content {
-            Content::Own(text) => Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text))))),
+            Content::LocalResponse(text) => {
+                Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
+            }
             Content::Relayed(body) => Pin::new(body).poll_frame(cx),
         };
         if let Some(exchange) = exchange {
@@ -157,14 +159,14 @@ impl Body for Answer {
 
     fn is_end_stream(&self) -> bool {
         match &self.content {
-            Content::Own(text) => text.is_empty(),
+            Content::LocalResponse(text) => text.is_empty(),
             Content::Relayed(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Own(text) => SizeHint::with_exact(text.len() as u64),
+            Content::LocalResponse(text) => SizeHint::with_exact(text.len() as u64),
             Content::Relayed(body) => body.size_hint(),
         }
     }

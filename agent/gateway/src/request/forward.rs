@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::body::{self, Upload};
 use super::exchange::Exchange;
-use super::own::Own;
+use super::local_response::LocalResponse;
 use crate::table::Target;
 use crate::table::counters::Counters;
 use crate::table::task::{AVOID_REFUSING, Lease};
@@ -33,7 +33,7 @@ pub async fn send(
     options: &Route,
     mark: Option<u64>,
     mut request: Request<Upload>,
-) -> Result<(Response<Incoming>, Lease), Own> {
+) -> Result<(Response<Incoming>, Lease), LocalResponse> {
     let has_body = !request.body().is_end_stream();
     let is_repeatable = request.method().is_idempotent() && !has_body;
     exchange.forward_to(target);
@@ -50,7 +50,7 @@ pub async fn send(
                 // An upload may take any time.
                 let progress = exchange.client.activity.progress.load(Relaxed);
                 if std::mem::replace(&mut seen, progress) == progress || !has_body {
-                    return Err(Own::Timeout);
+                    return Err(LocalResponse::Timeout);
                 }
             }
         };
@@ -66,7 +66,7 @@ pub async fn send(
                 (*again.method_mut(), *again.uri_mut(), *again.headers_mut()) = copy;
                 again
             }
-            _ => return Err(body::cause(&error.into_error()).unwrap_or(Own::Failed)),
+            _ => return Err(body::cause(&error.into_error()).unwrap_or(LocalResponse::Failed)),
         };
     }
 }
@@ -78,7 +78,7 @@ async fn acquire(
     hold: Duration,
     mark: Option<u64>,
     is_repeatable: bool,
-) -> Result<Lease, Own> {
+) -> Result<Lease, LocalResponse> {
     let (mut held, mut now) = (None, exchange.began);
     if exchange.retries > 0 || target.passwords.is_some() {
         now = Instant::now();
@@ -106,11 +106,13 @@ async fn acquire(
             exchange.has_failed |= *is_canary && task.should_listen();
         }
         let is_withdrawn = chosen.as_ref().is_some_and(|(task, _)| task.is_withdrawn());
-        let left =
-            hold.checked_sub(exchange.began.elapsed()).or(is_withdrawn.then_some(Duration::ZERO)).ok_or(Own::NoTask)?;
+        let left = hold
+            .checked_sub(exchange.began.elapsed())
+            .or(is_withdrawn.then_some(Duration::ZERO))
+            .ok_or(LocalResponse::NoTask)?;
         if chosen.is_none() {
             if held.is_none() {
-                held = Some(Held::new(&target.counters).ok_or(Own::NoTask)?);
+                held = Some(Held::new(&target.counters).ok_or(LocalResponse::NoTask)?);
                 if !has_tasks {
                     exchange.client.gateway.urgent.notify_one();
                 }

@@ -5,7 +5,7 @@ pub mod body;
 mod exchange;
 mod forward;
 mod headers;
-mod own;
+mod local_response;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use skep_proto::model::route::{TaskProtocol, Tls, path};
 
 use self::body::{Answer, Upload};
 use self::exchange::Exchange;
-use self::own::Own;
+use self::local_response::LocalResponse;
 use crate::connection::Client;
 use crate::table::{Rule, Table};
 
@@ -49,7 +49,7 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
         return own.into_response(exchange);
     }
     if first.route.max_body.is_some_and(|most| body.size_hint().lower() > most) {
-        return Own::TooLarge.into_response(exchange);
+        return LocalResponse::TooLarge.into_response(exchange);
     }
 
     let (target, mark) = headers::sticky(&rule, &head.headers).unwrap_or_else(|| (rule.draw(), None));
@@ -71,7 +71,7 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
     let is_stream = is_upgrade || headers::is_event_stream(response.headers());
     headers::to_client(&mut response, cookie);
     if is_upgrade && upgrade.is_none() {
-        return Own::Failed.into_response(exchange);
+        return LocalResponse::Failed.into_response(exchange);
     }
     exchange.answered(response.status(), is_stream);
     // A stream may last for ever, so a task that is to stop does not wait for it.
@@ -86,7 +86,7 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
 }
 
 /// Finds the rule, and makes the request's target the one by which it was found.
-fn select(client: &Client, head: &mut Parts, exchange: &mut Exchange) -> Result<(Arc<Rule>, Origin), Own> {
+fn select(client: &Client, head: &mut Parts, exchange: &mut Exchange) -> Result<(Arc<Rule>, Origin), LocalResponse> {
     let table = client.gateway.table.load();
     let origin = headers::origin(client, &table.settings, &head.headers);
     let host = headers::take_host(head);
@@ -94,45 +94,49 @@ fn select(client: &Client, head: &mut Parts, exchange: &mut Exchange) -> Result<
         exchange.log(head, origin.address, host.as_deref().unwrap_or_default());
     }
     if head.uri.path() == READY_PATH {
-        return Err(if table.settings.is_drained { Own::Drained } else { Own::Text("ready".into()) });
+        return Err(if table.settings.is_drained {
+            LocalResponse::Drained
+        } else {
+            LocalResponse::Text("ready".into())
+        });
     }
-    let host = host.ok_or(Own::Invalid)?;
+    let host = host.ok_or(LocalResponse::Invalid)?;
     // hyper removes the chunks alone; a task could not tell that another coding remains.
     let mut codings = head.headers.get_all(TRANSFER_ENCODING).iter();
     if codings.next().is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
         || codings.next().is_some()
         || head.method == Method::CONNECT
     {
-        return Err(Own::NotImplemented);
+        return Err(LocalResponse::NotImplemented);
     }
     if client.activity.is_abusive() {
-        return Err(Own::TooMany);
+        return Err(LocalResponse::TooMany);
     }
-    if let Cow::Owned(path) = path::normalised(head.uri.path()).ok_or(Own::Invalid)? {
-        head.uri = with_path(&head.uri, &path).ok_or(Own::Invalid)?;
+    if let Cow::Owned(path) = path::normalised(head.uri.path()).ok_or(LocalResponse::Invalid)? {
+        head.uri = with_path(&head.uri, &path).ok_or(LocalResponse::Invalid)?;
     }
     let path = head.uri.path();
     if let Some(answer) = challenge(&table, &host, path) {
-        return Err(Own::Text(answer));
+        return Err(LocalResponse::Text(answer));
     }
-    let rule = table.rule(&host, path).ok_or(Own::NoRoute)?;
+    let rule = table.rule(&host, path).ok_or(LocalResponse::NoRoute)?;
     // A task that reads the path leniently must not find one behind another rule's guards.
     if path::lenient(path).is_some_and(|other| table.rule(&host, &other).is_none_or(|other| !Arc::ptr_eq(other, rule)))
     {
-        return Err(Own::Invalid);
+        return Err(LocalResponse::Invalid);
     }
     exchange.count_for(rule.first());
     guard(&table, rule, &host, &head.uri, &origin).map(|()| (Arc::clone(rule), origin))
 }
 
-fn guard(table: &Table, rule: &Rule, host: &str, uri: &Uri, origin: &Origin) -> Result<(), Own> {
+fn guard(table: &Table, rule: &Rule, host: &str, uri: &Uri, origin: &Origin) -> Result<(), LocalResponse> {
     let route = &rule.first().route;
     if !(route.allow.is_empty() || route.allow.iter().any(|allowed| allowed.contains(&origin.address))) {
-        return Err(Own::Forbidden);
+        return Err(LocalResponse::Forbidden);
     }
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
     if !route.redirect_to.is_empty() {
-        return Err(Own::Redirect(format!(
+        return Err(LocalResponse::Redirect(format!(
             "{}{}",
             route.redirect_to,
             &target[route.path.trim_end_matches('/').len()..]
@@ -141,9 +145,11 @@ fn guard(table: &Table, rule: &Rule, host: &str, uri: &Uri, origin: &Origin) -> 
     if !origin.is_https && route.redirects_http && route.tls != Tls::None {
         let port = Some(table.settings.https_port).filter(|port| *port != 443).map(|port| format!(":{port}"));
         match table.certificate(Some(host)) {
-            Some(_) => return Err(Own::Redirect(format!("https://{host}{}{target}", port.unwrap_or_default()))),
+            Some(_) => {
+                return Err(LocalResponse::Redirect(format!("https://{host}{}{target}", port.unwrap_or_default())));
+            }
             // Nobody is asked for a password in the clear by accident.
-            None if !route.basic_auth.is_empty() => return Err(Own::NoCertificate),
+            None if !route.basic_auth.is_empty() => return Err(LocalResponse::NoCertificate),
             None => {}
         }
     }

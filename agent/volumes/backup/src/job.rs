@@ -16,8 +16,8 @@ use crate::store::Name;
 use crate::{Error, Progress, forget, restore, save, verify};
 
 /// How long a small request may take. A person waits for a probe; other jobs should outlast a server's restart.
-const PROBE_PATIENCE: Duration = Duration::from_secs(12);
-const PATIENCE: Duration = Duration::from_secs(120);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Storage {
@@ -101,7 +101,7 @@ pub(crate) fn run_watched(
     progress: &Progress,
     failure: Arc<FirstError>,
 ) -> Result<Outcome, Error> {
-    let session = Session::open(repository, if *job == Job::Probe { PROBE_PATIENCE } else { PATIENCE }, failure)?;
+    let session = Session::open(repository, if *job == Job::Probe { PROBE_TIMEOUT } else { REQUEST_TIMEOUT }, failure)?;
     match job {
         Job::Probe => probe(&session).and_then(|()| session.create()).map(|()| Outcome::Done),
         Job::List | Job::Forget(_) if !session.exists => {

@@ -36,9 +36,13 @@ struct Config {
 }
 
 impl<'a> Session<'a> {
-    pub fn open(repository: &'a Repository, patience: Duration, failure: Arc<FirstError>) -> Result<Self, Error> {
+    pub fn open(
+        repository: &'a Repository,
+        request_timeout: Duration,
+        failure: Arc<FirstError>,
+    ) -> Result<Self, Error> {
         let cipher = Cipher::new(&repository.key)?;
-        let store = store::open(&repository.storage, &repository.path, patience)?;
+        let store = store::open(&repository.storage, &repository.path, request_timeout)?;
         let config = store.get(Name::CONFIG, None)?;
         let session = Self { repository, store, cipher, failure, exists: config.is_some() };
         if let Some(config) = config {

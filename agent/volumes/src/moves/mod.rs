@@ -60,7 +60,8 @@ impl Mover {
                 let orders = this.orders.borrow().clone().unwrap_or_default();
                 let moved = orders.volumes.iter().filter(|volume| volume.role != VolumeRole::Own).map(|v| &v.name);
                 let in_use = moved.chain(orders.restores.iter().map(|restore| &restore.name)).cloned().collect();
-                let next = this.store.collect(in_use).await.inspect_err(|error| warn!(%error, "old replicas stay"));
+                let next =
+                    this.store.collect(in_use).await.inspect_err(|error| warn!(%error, "cannot delete old replicas"));
                 if OptionFuture::from(next.ok().flatten().map(sleep)).await.is_none() {
                     return;
                 }
@@ -123,5 +124,5 @@ impl Mover {
 }
 
 fn peer(volume: &AssignedVolume) -> Result<TransferPeer, TransferError> {
-    volume.peer.ok_or_else(|| TransferError::Permanent("the manager has not named the other node".into()))
+    volume.peer.ok_or_else(|| TransferError::Permanent("the manager's order for the move names no peer node".into()))
 }

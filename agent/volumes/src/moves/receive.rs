@@ -22,7 +22,7 @@ const IDLE: Duration = Duration::from_secs(5);
 /// The pause after a connection has failed. The first one often does, when the source gets its assignment later.
 const RECONNECT: Duration = Duration::from_millis(100);
 /// How long connections may fail without a complete pass in between. The managers notice a lost node earlier.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Mover {
     pub(super) async fn receive(&self, volume: &AssignedVolume, report: &Report) -> Result<(), TransferError> {
@@ -38,9 +38,9 @@ impl Mover {
             };
             debug!(volume = volume.name, %error, "the connection for a move has failed");
             // A connection that lasted has copied something, which the next one keeps.
-            let known = failing.filter(|_| began.elapsed() < 2 * PATIENCE);
+            let known = failing.filter(|_| began.elapsed() < 2 * RECONNECT_TIMEOUT);
             let (since, failures) = known.unwrap_or_else(|| (Instant::now(), 0));
-            if since.elapsed() >= PATIENCE {
+            if since.elapsed() >= RECONNECT_TIMEOUT {
                 return Err(error);
             }
             failing = Some((since, failures + 1));

@@ -64,7 +64,11 @@ impl NodeDownload {
         let answers = TransfersClient::new(source).pull(ReceiverStream::new(stream)).await;
         let mut answers = answers.map_err(|status| of_status(&status))?.into_inner();
         let first = answers.message().await.map_err(|status| of_status(&status))?;
-        let labels = first.ok_or_else(|| TransferError::Connection("the source has ended the call".into()))?.labels;
+        let labels = first
+            .ok_or_else(|| {
+                TransferError::Connection("the source closed the connection before it sent the volume".into())
+            })?
+            .labels;
         let mut this = Self {
             receiver: None,
             volumes: volumes.clone(),
@@ -92,7 +96,10 @@ impl NodeDownload {
         &mut self,
         work: impl FnOnce(&mut Receiver) -> Result<(), TransferError> + Send + 'static,
     ) -> Result<(), TransferError> {
-        let mut receiver = self.receiver.take().ok_or_else(|| TransferError::Connection("a pass has failed".into()))?;
+        let mut receiver = self
+            .receiver
+            .take()
+            .ok_or_else(|| TransferError::Connection("the connection was closed after a failed pass".into()))?;
         let mut working = std::pin::pin!(blocking(move || work(&mut receiver).map(|()| receiver)));
         let (began, before) = (Instant::now(), self.progress.bytes());
         loop {
@@ -145,7 +152,7 @@ impl Receiver {
             self.replica.apply(&mut self.pipe, &self.progress).map_err(|error| failure(&self.pipe, &error))?;
         // Only a last pass has been verified.
         if summary.kind != expected {
-            return Err(TransferError::Permanent("the source has sent another pass than was requested".into()));
+            return Err(TransferError::Permanent("the source sent a different type of pass than requested".into()));
         }
         Ok(())
     }

@@ -70,7 +70,7 @@ impl NodeFollower {
         let mut answers = answers.map_err(|status| of_status(&status))?.into_inner();
         let offered = answers.message().await.map_err(|status| of_status(&status))?.unwrap_or_default().volumes;
         if !offered.keys().eq(&names) {
-            return Err(TransferError::Connection("the source has offered other volumes".into()));
+            return Err(TransferError::Connection("the source's volumes differ from those of this standby".into()));
         }
         let labels = offered.into_iter().map(|(name, volume)| (name, volume.labels)).collect();
         let note = Note { format: 1, epoch, at: now(), labels };
@@ -93,8 +93,10 @@ impl NodeFollower {
 #[async_trait]
 impl Follower for NodeFollower {
     async fn round(&mut self) -> Result<(), TransferError> {
-        let mut receiver =
-            self.receiver.take().ok_or_else(|| TransferError::Connection("a round has failed".into()))?;
+        let mut receiver = self
+            .receiver
+            .take()
+            .ok_or_else(|| TransferError::Connection("the connection was closed after a failed round".into()))?;
         self.receiver = Some(blocking(move || receiver.round().map(|()| receiver)).await?);
         Ok(())
     }

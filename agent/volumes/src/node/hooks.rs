@@ -145,7 +145,7 @@ impl Drop for After {
         tokio::spawn(async move {
             for hooked in hooks {
                 if let Err(error) = hooked.run(AFTER_BACKUP_LABEL, &hooked.hooks.after, None).await {
-                    tracing::warn!(error, "after a backup that was cancelled");
+                    tracing::warn!(error, "the command after a cancelled backup failed");
                 }
             }
         });

@@ -33,7 +33,7 @@ use super::pipe::QUEUE;
 /// The file of the managers' state within its backup.
 pub const STATE_FILE: &str = "state";
 /// How long the node of a target may be unreachable, or lack its order.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub struct Workers {
@@ -50,7 +50,7 @@ pub enum JobError {
     Missing(String),
     #[error("cannot use a folder in /run: {0}")]
     Scratch(#[from] std::io::Error),
-    #[error("the backup worker has answered another question")]
+    #[error("unexpected response from the backup worker")]
     Unexpected,
 }
 
@@ -105,7 +105,7 @@ impl Workers {
                 .expect("the queue is empty");
             match TransfersClient::new(self.peers.channel(peer)?).store(ReceiverStream::new(stream)).await {
                 Ok(answers) => return Ok((requests, answers.into_inner())),
-                Err(status) if began.elapsed() > PATIENCE || status.code() == Code::FailedPrecondition => {
+                Err(status) if began.elapsed() > CONNECT_TIMEOUT || status.code() == Code::FailedPrecondition => {
                     return Err(status.message().to_owned());
                 }
                 Err(_) => sleep(Duration::from_millis(100)).await,

@@ -45,39 +45,39 @@ impl Transfers for Service {
 
     async fn pull(&self, request: Request<Streaming<PullRequest>>) -> Answers {
         let (PullRequest { volume, epoch, .. }, requests) = open(request).await?;
-        let offer = self.copies.volumes.offered(&volume, epoch, self.caller).ok_or_else(no_order)?;
+        let offer = self.copies.volumes.offered(&volume, epoch, self.caller).ok_or_else(unauthorised)?;
         let labels = PullResponse { labels: offer.volume.labels.clone(), ..PullResponse::default() };
         Ok(answer(requests, labels, offer.calls.next(), move |pipe, progress| send(&offer, pipe, progress)))
     }
 
     async fn follow(&self, request: Request<Streaming<PullRequest>>) -> Answers {
         let (PullRequest { volume, epoch, .. }, requests) = open(request).await?;
-        let rounds = self.copies.offered_rounds(&volume, epoch, self.caller).ok_or_else(no_order)?;
+        let rounds = self.copies.offered_rounds(&volume, epoch, self.caller).ok_or_else(unauthorised)?;
         Ok(answer(requests, rounds.labels()?, rounds.calls.next(), move |pipe, progress| rounds.send(pipe, progress)))
     }
 
     async fn grant(&self, request: Request<GrantRequest>) -> Result<Response<GrantResponse>, Status> {
         let is_granted = self.copies.grants().grant(request.into_inner().epoch, self.caller);
-        if is_granted { Ok(Response::new(GrantResponse {})) } else { Err(no_order()) }
+        if is_granted { Ok(Response::new(GrantResponse {})) } else { Err(unauthorised()) }
     }
 
     async fn store(&self, request: Request<Streaming<PullRequest>>) -> Answers {
         let (PullRequest { volume, .. }, requests) = open(request).await?;
-        let access = self.copies.folders.admit(&volume, self.caller).ok_or_else(no_order)?;
+        let access = self.copies.folders.admit(&volume, self.caller).ok_or_else(unauthorised)?;
         access.check().await?;
         Ok(answer(requests, PullResponse::default(), CancellationToken::new(), move |pipe, _| access.serve(pipe)))
     }
 }
 
 /// Not final: this node may get its order later than the caller.
-fn no_order() -> Status {
-    Status::permission_denied("the node has no order to serve this one")
+fn unauthorised() -> Status {
+    Status::permission_denied("transfer not authorised: the managers have not assigned it to the other node")
 }
 
 async fn open(request: Request<Streaming<PullRequest>>) -> Result<(PullRequest, Streaming<PullRequest>), Status> {
     let mut requests = request.into_inner();
     let first = tokio::time::timeout(OPENING, requests.message()).await.unwrap_or(Ok(None))?;
-    Ok((first.ok_or_else(|| Status::invalid_argument("no volume is named"))?, requests))
+    Ok((first.ok_or_else(|| Status::invalid_argument("the request names no volume"))?, requests))
 }
 
 /// Sends `first`, and lets `work` continue on a thread, until the caller goes away or `cancel`.
@@ -135,7 +135,9 @@ fn send(offer: &Offer, pipe: &mut Pipe<Answer>, progress: &Progress) -> Result<(
                 pipe.wait(offer.sealed.cancelled()).map_err(broken)?;
                 return source.pass(Pass::Last, pipe, progress).map(drop).map_err(failed);
             }
-            [other] => return Err(Status::failed_precondition(format!("the source does not know the pass {other}"))),
+            [other] => {
+                return Err(Status::failed_precondition(format!("the source does not support passes of type {other}")));
+            }
         }
     }
 }

@@ -146,7 +146,7 @@ impl VolumeStore for NodeVolumes {
         self.runner.kill_volume_users(name).await.map_err(permanent)?;
         let set_aside = move |runner: &Runner, name: &str| {
             if is_in_use(runner, name) {
-                return Err(TransferError::Permanent("a container has started with the volume".into()));
+                return Err(TransferError::Permanent("a container that uses the volume started meanwhile".into()));
             }
             runner.volumes.set_aside(name, &diverged_name(epoch)).map_err(permanent)
         };

@@ -18,7 +18,7 @@ use crate::workers::{Report, persist, wait_for};
 /// The first pause after a connection has failed; the owner may get its order later than this node.
 const RECONNECT: Duration = Duration::from_millis(250);
 /// Connections that fail for longer are reported.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REPORT_FAILURE_AFTER: Duration = Duration::from_secs(30);
 /// The first pause after a failed round. Each may have frozen the owner's containers, so the pauses grow.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
 const IMAGE_RETRY: Duration = Duration::from_secs(60);
@@ -151,7 +151,9 @@ impl Protector {
             let pause = first_pause * 2u32.pow(*count);
             *count = (*count + 1).min(doublings);
             debug!(volume = order.volumes[0], %error, "a standby was not updated");
-            if matches!(error, TransferError::Permanent(_)) || succeeded.elapsed() > order.interval + PATIENCE {
+            if matches!(error, TransferError::Permanent(_))
+                || succeeded.elapsed() > order.interval + REPORT_FAILURE_AFTER
+            {
                 report.fail(&error);
             }
             sleep(pause).await;

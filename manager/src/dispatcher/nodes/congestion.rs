@@ -12,8 +12,8 @@ use tokio::time::Instant;
 /// Late messages that mean congestion: one for each so many nodes, and at least [`MIN_LATE`].
 const NODES_PER_LATE: usize = 20;
 const MIN_LATE: usize = 8;
-/// A node that is silent for so many times its patience is lost, also under congestion.
-const MAX_PATIENCES: u32 = 10;
+/// A node that is silent for this many of its timeouts is lost, also under congestion.
+const MAX_TIMEOUTS: u32 = 10;
 
 #[derive(Debug, Default)]
 pub struct Congestion {
@@ -26,13 +26,13 @@ pub struct Congestion {
 
 impl Congestion {
     /// A message is late if it comes in the second half of the time that its node may be silent.
-    pub fn heard(&mut self, node: NodeId, now: Instant, patience: Duration) {
-        let before = self.heard.insert(node, (now, patience));
-        if before.is_some_and(|(at, patience)| now > at + patience / 2) {
+    pub fn heard(&mut self, node: NodeId, now: Instant, timeout: Duration) {
+        let before = self.heard.insert(node, (now, timeout));
+        if before.is_some_and(|(at, timeout)| now > at + timeout / 2) {
             self.late.drain(..self.late.partition_point(|until| *until <= now));
-            self.late.push_back(now + patience);
+            self.late.push_back(now + timeout);
             if self.late.len() >= MIN_LATE.max(self.heard.len() / NODES_PER_LATE) {
-                self.last_until(now + patience);
+                self.last_until(now + timeout);
             }
         }
     }
@@ -43,8 +43,8 @@ impl Congestion {
 
     /// Until when the node does not count as down.
     pub fn excuses(&self, node: NodeId, now: Instant) -> Option<Instant> {
-        let (at, patience) = self.heard.get(&node)?;
-        Some(self.ends?.min(*at + *patience * MAX_PATIENCES)).filter(|until| now < *until)
+        let (at, timeout) = self.heard.get(&node)?;
+        Some(self.ends?.min(*at + *timeout * MAX_TIMEOUTS)).filter(|until| now < *until)
     }
 
     pub fn forget(&mut self, node: NodeId) {
@@ -56,17 +56,17 @@ impl Congestion {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(6);
+    const TIMEOUT: Duration = Duration::from_secs(6);
     const SILENT: NodeId = NodeId(0);
 
     /// Of 1,000 nodes, `late` send a message every four seconds until `end`, and one is silent.
     fn excuse(late: u128, end: u64) -> Option<u64> {
         let (start, mut congestion) = (Instant::now(), Congestion::default());
         let at = |seconds| start + Duration::from_secs(seconds);
-        (0..1000).for_each(|node| congestion.heard(NodeId(node), start, PATIENCE));
+        (0..1000).for_each(|node| congestion.heard(NodeId(node), start, TIMEOUT));
         for seconds in (2..=end).step_by(2) {
             let senders = (1..1000).filter(|node| *node > late || seconds % 4 == 0);
-            senders.for_each(|node| congestion.heard(NodeId(node), at(seconds), PATIENCE));
+            senders.for_each(|node| congestion.heard(NodeId(node), at(seconds), TIMEOUT));
         }
         congestion.excuses(SILENT, at(end)).map(|until| (until - start).as_secs())
     }

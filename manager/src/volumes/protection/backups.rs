@@ -76,7 +76,7 @@ pub fn request(
 ) -> Result<Group, ProtectionError> {
     let record = labels::find_only(state, name, rng)?;
     if request.cancel {
-        let run = record.backup_run.as_ref().ok_or_else(|| ProtectionError::Idle(name.to_owned()))?;
+        let run = record.backup_run.as_ref().ok_or_else(|| ProtectionError::NoBackupToCancel(name.to_owned()))?;
         let group = VolumeGroup { state, records: members(state, run) };
         return Ok(group.change(|record| end(record, None, "it was cancelled", state.now())));
     }

@@ -16,7 +16,7 @@ use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
 
 /// How long a usable copy waits for the reports of other standbys, beyond their grants.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPORT_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) fn request(
     state: &State,
@@ -103,7 +103,7 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
         let node = state.nodes().get(standby.node).filter(|node| !is_lost(node));
         node.is_some_and(|node| node.description.transfer(first.name(), first.epoch).is_none())
     };
-    if first.standbys.iter().any(is_coming) && !round.has_reached(recovery.since.after(LEASE_WAIT + PATIENCE)) {
+    if first.standbys.iter().any(is_coming) && !round.has_reached(recovery.since.after(LEASE_WAIT + REPORT_WAIT)) {
         return None;
     }
     let wait = records.iter().filter(|record| record.is_leased).map(|record| (round.lease_wait)(record.name())).max();

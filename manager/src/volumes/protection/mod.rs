@@ -63,8 +63,10 @@ pub enum ProtectionError {
     TargetGone(String),
     #[error("the volume {0} is being moved, restored or backed up: wait for that")]
     Busy(String),
-    #[error("nothing of that kind is in progress for the volume {0}")]
-    Idle(String),
+    #[error("the volume {0} has no backup or verification in progress")]
+    NoBackupToCancel(String),
+    #[error("the volume {0} has no restore or failover in progress")]
+    NoRecoveryToCancel(String),
     #[error("the new data of {0} is being put in place, so it is too late to cancel")]
     TooLate(String),
     #[error("the volume {0} has no standby: restore a backup with `skep volume restore {0}`")]

@@ -80,7 +80,7 @@ pub(super) fn begin(record: &mut ClusterVolume, recovery: &Recovery, epoch: u64)
 fn cancel(state: &State, name: &str, now: Timestamp) -> Result<Group, ProtectionError> {
     let records = state.volumes_named(name);
     let found = records.iter().find_map(|record| record.recovery.as_ref());
-    let recovery = found.ok_or_else(|| ProtectionError::Idle(name.to_owned()))?;
+    let recovery = found.ok_or_else(|| ProtectionError::NoRecoveryToCancel(name.to_owned()))?;
     if recovery.is_last {
         return Err(ProtectionError::TooLate(name.to_owned()));
     }

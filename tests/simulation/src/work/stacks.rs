@@ -20,7 +20,7 @@ use crate::machine::containers::Program;
 use crate::machine::{disk, lock};
 
 /// Longer than a leader waits for the rest of an apply, or for an object that is in use.
-const PATIENCE: Duration = Duration::from_secs(90);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Client {
     /// Applies a file with some of three services, and a config.
@@ -51,7 +51,7 @@ impl Client {
 
     /// Waits for the end of the last apply, and checks its result.
     pub(super) async fn await_apply(&mut self) -> Result<(), ControlError> {
-        let last = self.stacks().progress(STACK, None, PATIENCE).await.map_err(refusal)?;
+        let last = self.stacks().progress(STACK, None, APPLY_TIMEOUT).await.map_err(refusal)?;
         let state = self.control.current_state().await?;
         applies::check(lock(&self.ledger).apply.take(), last, &*state);
         Ok(())

@@ -50,13 +50,13 @@ pub struct Name {
     pub id: Id,
 }
 
-/// `patience` is the time that a small request may take.
-pub fn open(storage: &Storage, repository: &str, patience: Duration) -> Result<Arc<dyn Store>, Error> {
+/// `request_timeout` is the time that a small request may take.
+pub fn open(storage: &Storage, repository: &str, request_timeout: Duration) -> Result<Arc<dyn Store>, Error> {
     check_path(repository)?;
     Ok(match storage {
-        Storage::S3(bucket) => Arc::new(s3::S3::new(bucket, repository, patience)?),
+        Storage::S3(bucket) => Arc::new(s3::S3::new(bucket, repository, request_timeout)?),
         Storage::Folder(root) => Arc::new(folder::Folder::new(root.join(repository))),
-        Storage::Socket(socket) => Arc::new(socket::Socket::connect(socket, repository, patience)?),
+        Storage::Socket(socket) => Arc::new(socket::Socket::connect(socket, repository, request_timeout)?),
     })
 }
 

@@ -27,12 +27,12 @@ pub struct S3 {
     client: AmazonS3,
     bucket: String,
     prefix: Path,
-    patience: Duration,
+    request_timeout: Duration,
     runtime: Runtime,
 }
 
 impl S3 {
-    pub fn new(bucket: &Bucket, repository: &str, patience: Duration) -> Result<Self, Error> {
+    pub fn new(bucket: &Bucket, repository: &str, request_timeout: Duration) -> Result<Self, Error> {
         check(bucket)?;
         // It fails if the process has a provider already.
         _ = rustls::crypto::ring::default_provider().install_default();
@@ -56,7 +56,7 @@ impl S3 {
             // Not every server has that call.
             .with_disable_bulk_delete(true)
             // Retries end early enough that their cause is reported, and not the time limit.
-            .with_retry(RetryConfig { max_retries: 20, retry_timeout: patience / 4, ..RetryConfig::default() });
+            .with_retry(RetryConfig { max_retries: 20, retry_timeout: request_timeout / 4, ..RetryConfig::default() });
         if !bucket.endpoint.is_empty() {
             builder = builder.with_endpoint(bucket.endpoint.trim_end_matches('/'));
         }
@@ -65,7 +65,7 @@ impl S3 {
             .map_err(|_| Error::invalid("prefix of the backup target", shown(bucket.prefix.as_bytes())))?;
         let runtime =
             runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(Error::worker)?;
-        Ok(Self { client, bucket: shown(bucket.name.as_bytes()), prefix, patience, runtime })
+        Ok(Self { client, bucket: shown(bucket.name.as_bytes()), prefix, request_timeout, runtime })
     }
 
     fn path(&self, below: &str) -> Path {
@@ -75,7 +75,8 @@ impl S3 {
     /// `None` if the object does not exist.
     fn wait<T>(&self, kind: Kind, call: impl Future<Output = object_store::Result<T>>) -> Result<Option<T>, Error> {
         // Every job reads the configuration first, so a server that is away is noticed soon.
-        let limit = if matches!(kind, Kind::Config | Kind::Probe) { self.patience } else { 2 * TRANSFER_TIMEOUT };
+        let limit =
+            if matches!(kind, Kind::Config | Kind::Probe) { self.request_timeout } else { 2 * TRANSFER_TIMEOUT };
         match self.runtime.block_on(async { tokio::time::timeout(limit, call).await }) {
             Err(_) => Err(Error::Unreachable { cause: format!("no answer came within {} s", limit.as_secs()) }),
             Ok(Ok(value)) => Ok(Some(value)),

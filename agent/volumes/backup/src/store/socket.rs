@@ -20,10 +20,10 @@ use crate::format::Id;
 pub struct Socket(Mutex<Result<UnixStream, Error>>);
 
 impl Socket {
-    pub fn connect(socket: &Path, repository: &str, patience: Duration) -> Result<Self, Error> {
+    pub fn connect(socket: &Path, repository: &str, request_timeout: Duration) -> Result<Self, Error> {
         let stream = UnixStream::connect(socket).map_err(wire::broken)?;
-        stream.set_read_timeout(Some(patience)).map_err(wire::broken)?;
-        stream.set_write_timeout(Some(patience)).map_err(wire::broken)?;
+        stream.set_read_timeout(Some(request_timeout)).map_err(wire::broken)?;
+        stream.set_write_timeout(Some(request_timeout)).map_err(wire::broken)?;
         let client = Self(Mutex::new(Ok(stream)));
         client.call(&Hello { format: FORMAT, repository: repository.into() }, &[])?;
         Ok(client)

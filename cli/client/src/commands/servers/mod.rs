@@ -27,7 +27,7 @@ const SSH_LABEL: &str = "skep.ssh";
 /// Servers that are worked on at a time.
 const PARALLEL: usize = 8;
 /// How long a node may take to be ready.
-const PATIENCE: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Args)]
 struct Flags {
@@ -91,13 +91,13 @@ async fn on_all<'a>(
     Ok(())
 }
 
-/// Repeats `check` until it succeeds; fails with its last error after [`PATIENCE`].
+/// Repeats `check` until it succeeds; fails with its last error after [`READY_TIMEOUT`].
 async fn wait_until<T>(check: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + READY_TIMEOUT;
     loop {
         match check().await {
             Ok(found) => return Ok(found),
-            Err(error) if Instant::now() > end => bail!("after {} s: {}", PATIENCE.as_secs(), chain(&error)),
+            Err(error) if Instant::now() > end => bail!("after {} s: {}", READY_TIMEOUT.as_secs(), chain(&error)),
             Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
         }
     }

@@ -24,7 +24,7 @@ const LABEL: &str = "skep.run-of";
 /// Characters of the original's name that are kept.
 const NAME: usize = 50;
 /// How long the output of a command that has ended is asked for again.
-const OUTPUT_PATIENCE: Duration = Duration::from_secs(60);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Run a command in a running task of a service, on whichever node it is
 #[derive(Debug, Args)]
@@ -187,7 +187,7 @@ impl Output {
     fn is_retried(&mut self) -> bool {
         !self.is_over
             && self.failure.is_some()
-            && self.ended.get_or_insert_with(Instant::now).elapsed() < OUTPUT_PATIENCE
+            && self.ended.get_or_insert_with(Instant::now).elapsed() < OUTPUT_TIMEOUT
     }
 
     fn finish(self, code: u8) -> anyhow::Result<ExitCode> {

@@ -16,7 +16,7 @@ pub(super) const POLL: Duration = Duration::from_millis(200);
 /// Between two lines about the same phase.
 pub(super) const LINE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the list may fail, as it does while the managers elect a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub struct MoveArgs {
@@ -72,7 +72,7 @@ pub async fn copies(client: &Client) -> anyhow::Result<Vec<VolumeCopy>> {
     let began = Instant::now();
     loop {
         match client.get("/skep/volumes").await {
-            Err(_) if began.elapsed() < PATIENCE => sleep(POLL).await,
+            Err(_) if began.elapsed() < RETRY_TIMEOUT => sleep(POLL).await,
             answer => return answer,
         }
     }

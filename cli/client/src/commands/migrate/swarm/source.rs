@@ -23,7 +23,7 @@ const LABEL: &str = "io.skep.moved";
 pub const FOLDER: &str = "/skep-import";
 pub const POLL: Duration = Duration::from_millis(100);
 /// How long tasks may take to stop or to start.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+pub const TASK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What a service's tasks showed while they ran. Nodes are named by their ids.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -165,7 +165,7 @@ impl Source {
 
     /// Waits until no task of the service runs, and no container uses its volumes.
     pub async fn wait_until_stopped(&self, service: &Value, found: &Found) -> anyhow::Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TASK_TIMEOUT;
         while !self.containers(service).await?.is_empty() {
             ensure!(Instant::now() < end, "its tasks in the Swarm do not stop");
             sleep(POLL).await;

@@ -13,7 +13,7 @@ use skep_proto::reference::without_digest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Move, Plan};
-use super::source::{FOLDER, PATIENCE, POLL, Source};
+use super::source::{FOLDER, POLL, Source, TASK_TIMEOUT};
 use super::spec::{list, list_mut, volume_mounts};
 use crate::client::{Client, encode, for_each_line, is_not_found, parse};
 use crate::commands::service::wait_until_converged;
@@ -48,7 +48,7 @@ pub async fn all(plan: &Plan, source: &Source, client: &Client) -> anyhow::Resul
         println!("{names}: runs here, after {:.1} s", began.elapsed().as_secs_f64());
     }
     for one in &plan.moves {
-        let stays_up = timeout(PATIENCE, wait_until_converged(client, &one.name)).await;
+        let stays_up = timeout(TASK_TIMEOUT, wait_until_converged(client, &one.name)).await;
         stays_up.with_context(|| format!("{0} keeps failing: see skep service ps {0}, or go --back", one.name))??;
     }
     Ok(())
@@ -90,7 +90,7 @@ async fn switch(
 async fn wait_until_running(client: &Client, name: &str) -> anyhow::Result<()> {
     let (path, end) = (
         format!("/services?status=true&filters={}", filters(&[("name", [name.to_owned()])])),
-        Instant::now() + PATIENCE,
+        Instant::now() + TASK_TIMEOUT,
     );
     loop {
         sleep(POLL).await;
@@ -235,7 +235,7 @@ pub async fn remove(client: &Client, name: &str) -> anyhow::Result<()> {
 /// Returns when its tasks have ended.
 async fn remove_service(client: &Client, name: &str) -> anyhow::Result<()> {
     let Some(service) = find(client, "services", name).await? else { return Ok(()) };
-    let (id, end) = (text(&service["ID"]), Instant::now() + PATIENCE);
+    let (id, end) = (text(&service["ID"]), Instant::now() + TASK_TIMEOUT);
     let tasks = tasks_of(client, &id).await?;
     client.call(Method::DELETE, &format!("/services/{id}"), None).await?;
     for task in tasks {

@@ -6,7 +6,7 @@ use hyper::{Response, StatusCode};
 use super::body::Answer;
 use super::exchange::Exchange;
 
-pub enum Own {
+pub enum LocalResponse {
     Text(String),
     Redirect(String),
     Invalid,
@@ -24,7 +24,7 @@ pub enum Own {
     Timeout,
 }
 
-impl Own {
+impl LocalResponse {
     /// `Proxy-Status` (RFC 9209) tells these from an application's own errors.
     pub fn into_response(self, mut exchange: Exchange) -> Response<Answer> {
         let (status, error, text) = match &self {

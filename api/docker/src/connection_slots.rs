@@ -1,6 +1,6 @@
 //! The limit on the connections of a listener.
 //!
-//! A connection has its place until it is closed, also after an upgrade. When no place is free, the oldest connection
+//! A connection has its slot until it is closed, also after an upgrade. When no slot is free, the oldest connection
 //! that has not got an answer yet is closed; without one, the new client waits.
 
 use std::collections::BTreeMap;
@@ -18,23 +18,23 @@ use tokio_util::sync::CancellationToken;
 #[derive(Clone, Default)]
 struct Unanswered(Arc<Mutex<BTreeMap<u64, CancellationToken>>>);
 
-pub(super) struct Places {
+pub(super) struct ConnectionSlots {
     free: Arc<Semaphore>,
     arrivals: AtomicU64,
     unanswered: Unanswered,
 }
 
-pub(super) struct Place {
+pub(super) struct ConnectionSlot {
     _permit: OwnedSemaphorePermit,
     evicted: CancellationToken,
     /// Its entry among the unanswered connections, while it has one.
     waiting: Option<(Unanswered, u64)>,
 }
 
-/// A connection with its place.
+/// A connection with its slot.
 pub(super) struct Counted<S> {
     stream: S,
-    place: Place,
+    slot: ConnectionSlot,
 }
 
 impl Unanswered {
@@ -44,12 +44,12 @@ impl Unanswered {
     }
 }
 
-impl Places {
+impl ConnectionSlots {
     pub(super) fn new(limit: usize) -> Self {
         Self { free: Arc::new(Semaphore::new(limit)), arrivals: AtomicU64::new(0), unanswered: Unanswered::default() }
     }
 
-    pub(super) async fn take(&self) -> Place {
+    pub(super) async fn take(&self) -> ConnectionSlot {
         if self.free.available_permits() == 0 {
             match self.unanswered.lock().pop_first() {
                 Some((_, oldest)) => oldest.cancel(),
@@ -59,11 +59,11 @@ impl Places {
         let permit = self.free.clone().acquire_owned().await.expect("the semaphore is never closed");
         let (number, evicted) = (self.arrivals.fetch_add(1, Ordering::Relaxed), CancellationToken::new());
         self.unanswered.lock().insert(number, evicted.clone());
-        Place { _permit: permit, evicted, waiting: Some((self.unanswered.clone(), number)) }
+        ConnectionSlot { _permit: permit, evicted, waiting: Some((self.unanswered.clone(), number)) }
     }
 }
 
-impl Place {
+impl ConnectionSlot {
     /// Cancelled when the connection is to be closed for another one.
     pub(super) fn evicted(&self) -> CancellationToken {
         self.evicted.clone()
@@ -76,15 +76,15 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.stop_waiting();
     }
 }
 
 impl<S> Counted<S> {
-    pub(super) fn new(stream: S, place: Place) -> Self {
-        Self { stream, place }
+    pub(super) fn new(stream: S, slot: ConnectionSlot) -> Self {
+        Self { stream, slot }
     }
 }
 
@@ -96,7 +96,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.place.stop_waiting();
+        self.slot.stop_waiting();
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -105,7 +105,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.place.stop_waiting();
+        self.slot.stop_waiting();
         Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
     }
 
