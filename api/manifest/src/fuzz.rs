@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::compose::interpolate::{Interpolation, Variables};
-use crate::kube::known::Known;
+use crate::kube::known::ClusterContext;
 use crate::kube::objects::read_with;
 use crate::plan::{How, Observed, Wanted, plan};
 use crate::problem::{Problems, SourceLocation};
@@ -24,7 +24,7 @@ pub fn file(bytes: &[u8]) {
 pub fn objects(bytes: &[u8]) {
     let Ok(objects) = serde_json::from_slice::<Vec<Value>>(bytes) else { return };
     for subnet in [None, "10.42.0.0/15".parse().ok()] {
-        read_with("demo", &Vec::from_iter(&objects), Known { subnet, ..Known::default() });
+        read_with("demo", &Vec::from_iter(&objects), ClusterContext { subnet, ..ClusterContext::default() });
     }
 }
 

@@ -7,7 +7,7 @@ use skep_proto::model::container::{Driver, Mount, MountKind, Privileges, VolumeO
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, PortBinding, TaskOwner};
 use skep_proto::model::isolation::Isolation;
 use skep_proto::model::kube::details::{Folder, PodDetails};
-use skep_proto::model::kube::guest::Guest;
+use skep_proto::model::kube::guest::EphemeralContainer;
 use skep_proto::model::pod::Role;
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::task::{NetworkAttachment, Resources};
@@ -89,8 +89,8 @@ pub fn connection(
     }))
 }
 
-fn guest(unit: &TaskUnit) -> Option<Guest> {
-    PodDetails::of_task(&unit.spec.task).and_then(|_| Guest::of(&unit.spec.service_labels))
+fn guest(unit: &TaskUnit) -> Option<EphemeralContainer> {
+    PodDetails::of_task(&unit.spec.task).and_then(|_| EphemeralContainer::of(&unit.spec.service_labels))
 }
 
 /// The attachments of the task, each with the task's name and its aliases there.

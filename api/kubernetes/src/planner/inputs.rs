@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use skep_manifest::kube::NAME_ANNOTATION;
-use skep_manifest::kube::known::Known;
+use skep_manifest::kube::known::ClusterContext;
 use skep_manifest::kube::objects::{self, Read};
 use skep_proto::model::{Document, Service};
 
@@ -105,7 +105,11 @@ impl<'a> Inputs<'a> {
 
 /// Reads a StorageClass or PersistentVolume, which belongs to no namespace.
 pub fn read_shared(world: &World, object: &Value) -> Read {
-    objects::read_with("", &[&prepared(object)], Known { subnet: world.pod_subnet(), ..Known::default() })
+    objects::read_with(
+        "",
+        &[&prepared(object)],
+        ClusterContext { subnet: world.pod_subnet(), ..ClusterContext::default() },
+    )
 }
 
 /// Strips the fields that do not affect the service. Annotations would become service labels, so every apply would

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skep_manifest::kube::known::{Known, Model};
+use skep_manifest::kube::known::{ClusterContext, Model};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::service::Protocol;
@@ -13,12 +13,12 @@ use super::{Applied, Inputs};
 use crate::view::{World, revision};
 
 impl Inputs<'_> {
-    pub fn known(&self) -> Known {
+    pub fn known(&self) -> ClusterContext {
         self.known_with(None)
     }
 
     /// `other` replaces the manifest of the same kind and name.
-    pub(super) fn known_with(&self, other: Option<&Value>) -> Known {
+    pub(super) fn known_with(&self, other: Option<&Value>) -> ClusterContext {
         let key = |object: &Value| {
             let [kind, name] =
                 [&object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default().to_owned());
@@ -31,7 +31,7 @@ impl Inputs<'_> {
             let object = other.filter(|other| key(other) == key(stored)).unwrap_or(stored);
             Some((key(stored), self.model(service, object)))
         });
-        Known {
+        ClusterContext {
             generations: self.world.generations(self.namespace),
             subnet: self.world.pod_subnet(),
             models: models.collect(),

@@ -21,7 +21,7 @@ use http::Response;
 use skep_operations::Backend;
 use skep_operations::access::Credential;
 use skep_proto::model::TaskState;
-use skep_proto::model::kube::guest::Guest;
+use skep_proto::model::kube::guest::EphemeralContainer;
 
 use crate::kinds::known;
 use crate::options::{LogOptions, ProcessOptions, Query};
@@ -61,7 +61,7 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<C
     let (namespace, name) = (target.namespace(), target.name());
     let wanted = query.text("container");
     let guest = world.pod_task(namespace, &guest::pod_name(name, &wanted));
-    let guest = guest.filter(|pod| Guest::of(&pod.task.service_labels).is_some());
+    let guest = guest.filter(|pod| EphemeralContainer::of(&pod.task.service_labels).is_some());
     let Some(pod) = guest.or_else(|| world.pod_task(namespace, name)) else {
         let exists = world.get(target.kind, namespace, name).is_some();
         let waits = || Refusal::bad(format!("pod {name} has not been started yet"));

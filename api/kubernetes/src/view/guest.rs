@@ -1,7 +1,7 @@
 //! Ephemeral containers. The container `NAME` of the pod `POD` is stored and run as the pod `POD.NAME`, its guest.
 
 use serde_json::{Value, json};
-use skep_proto::model::kube::guest::{Guest, LABEL};
+use skep_proto::model::kube::guest::{EphemeralContainer, LABEL};
 use skep_proto::model::{Document, Task};
 
 use super::{World, meta, pod_status};
@@ -19,8 +19,8 @@ pub fn host_name(pod: &str) -> Option<&str> {
 }
 
 /// `None` for any other object.
-pub fn of(object: &Value) -> Option<Guest> {
-    Guest::parse(object["metadata"]["annotations"][LABEL].as_str().filter(|_| object["kind"] == "Pod")?)
+pub fn of(object: &Value) -> Option<EphemeralContainer> {
+    EphemeralContainer::parse(object["metadata"]["annotations"][LABEL].as_str().filter(|_| object["kind"] == "Pod")?)
 }
 
 impl World {

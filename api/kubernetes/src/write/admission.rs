@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skep_manifest::kube::PROVISIONER;
-use skep_manifest::kube::known::Known;
+use skep_manifest::kube::known::ClusterContext;
 use skep_manifest::kube::objects::{Finding, Read};
 use skep_proto::model::protection::is_reserved;
 use skep_proto::model::service::Protocol;
@@ -157,7 +157,7 @@ fn foreign_route(inputs: &Inputs<'_>, read: &Read) -> Option<String> {
         Vec::from_iter(read.parts.services.iter().flat_map(|service| addresses(&service.spec.annotations.labels)));
     let is_own = |name: &str| read.parts.services.iter().any(|service| service.spec.annotations.name == name);
     let services = inputs.world.0.services();
-    let Known { ports, gateway: (needed, _), .. } = inputs.known();
+    let ClusterContext { ports, gateway: (needed, _), .. } = inputs.known();
     let mut holders = needed.iter().filter_map(|port| Some((port, ports.get(&(Protocol::Tcp, *port))?)));
     if let Some((port, holder)) = holders.find(|(_, holder)| !wanted.is_empty() && !is_own(holder)) {
         return Some(format!("the gateway needs port {port}, which service {holder} publishes"));

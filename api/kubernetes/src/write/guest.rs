@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use skep_proto::model::TaskState;
-use skep_proto::model::kube::guest::{Guest, LABEL};
+use skep_proto::model::kube::guest::{EphemeralContainer, LABEL};
 
 use super::change::{Change, changed};
 use super::object;
@@ -64,7 +64,7 @@ fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value)
     let shared = (spec["shareProcessNamespace"] == true).then_some("");
     let position = wanted.as_str().or(shared).map(position).transpose()?.filter(|_| spec["hostPID"] != true);
     let name = pod_name(target.name(), container["name"].as_str().unwrap_or_default());
-    let guest = Guest { host: pod.task.id, target: position };
+    let guest = EphemeralContainer { host: pod.task.id, target: position };
     let annotations = json!({LABEL: guest.to_string(), TARGET: wanted.as_str().unwrap_or_default()});
     let mut spec = json!({"containers": [container], "restartPolicy": "Never", "automountServiceAccountToken": false,
         "terminationGracePeriodSeconds": 1, "tolerations": [{"operator": "Exists"}]});

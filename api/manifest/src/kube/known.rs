@@ -8,7 +8,7 @@ use skep_proto::model::service::Protocol;
 use super::workload::Workload;
 
 #[derive(Debug, Clone, Default)]
-pub struct Known {
+pub struct ClusterContext {
     /// The generations of the volumes of claims, by name. A claim that is not named has the first.
     pub generations: BTreeMap<String, u32>,
     /// Of the network that all pods share; `None` while a node has a release without it.
@@ -33,7 +33,7 @@ pub enum Model {
     },
 }
 
-impl Known {
+impl ClusterContext {
     /// Whether the cluster runs the second model, and enforces policies.
     pub fn is_current(&self) -> bool {
         self.subnet.is_some()

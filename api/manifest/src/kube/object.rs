@@ -9,7 +9,7 @@ use skep_proto::model::{FileKind, Labels};
 use super::claim::{self, Claim};
 use super::class::{self, PROVISIONER};
 use super::data::{self, Data};
-use super::known::{Known, NEEDS_API};
+use super::known::{ClusterContext, NEEDS_API};
 use super::meta;
 use super::service::{self, Service};
 use super::workload::{self, Kind, Workload};
@@ -25,7 +25,7 @@ pub struct Objects {
     claims: BTreeMap<(String, String), Claim>,
     /// The labels that skep's StorageClasses give to volumes, by name.
     pub classes: BTreeMap<String, Labels>,
-    pub known: Known,
+    pub known: ClusterContext,
     /// `automountServiceAccountToken` of the service accounts that set it, by name.
     pub automounts: BTreeMap<String, bool>,
     /// The `spec` of PersistentVolumes by name.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use skep_proto::model::kube::namespace::Namespace;
 
 use super::build;
-use super::known::Known;
+use super::known::ClusterContext;
 use super::object::Objects;
 use crate::check;
 use crate::problem::{FileId, Problem, Problems, SourceLocation};
@@ -41,11 +41,11 @@ pub struct Finding {
 
 /// Reads all objects as the stack of this name.
 pub fn read(stack: &str, objects: &[&Value]) -> Read {
-    read_with(stack, objects, Known::default())
+    read_with(stack, objects, ClusterContext::default())
 }
 
 /// As [`read`], for a namespace of a cluster.
-pub fn read_with(stack: &str, objects: &[&Value], known: Known) -> Read {
+pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read {
     let mut problems = Problems::of_separate_files();
     let mut fields = vec![String::new()];
     let mut found = Objects::default();

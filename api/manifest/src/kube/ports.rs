@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use skep_proto::model::route;
 use skep_proto::model::service::{Protocol, PublishMode};
 
-use super::known::Known;
+use super::known::ClusterContext;
 use crate::stack::StackService;
 
 /// Removes the ports of the routing mesh that another service or the gateway has, or is to get.
-pub fn settle(services: &mut [StackService], known: &Known) {
+pub fn settle(services: &mut [StackService], known: &ClusterContext) {
     let (gateway_ports, has_gateway) = &known.gateway;
     let has_gateway = *has_gateway || services.iter().any(|service| route::has_any(&service.spec.annotations.labels));
     let of_gateway = gateway_ports.iter().filter(|_| has_gateway).map(|port| (Protocol::Tcp, *port));

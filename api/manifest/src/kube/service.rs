@@ -93,7 +93,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     ],
 };
 
-/// Only with `is_current` is it an object of its own ([`super::known::Known::is_current`]).
+/// Only with `is_current` is it an object of its own ([`super::known::ClusterContext::is_current`]).
 pub fn read(node: &Node, meta: Meta, is_current: bool, problems: &mut Problems) -> Service {
     let mut service = Service {
         service_type: ServiceType::ClusterIp,

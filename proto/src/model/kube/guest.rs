@@ -9,13 +9,13 @@ pub const LABEL: &str = "io.skep.guest-of";
 
 /// Written as `TASK`, or `TASK/TARGET`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guest {
+pub struct EphemeralContainer {
     pub host: TaskId,
     /// The position of the container whose processes it sees.
     pub target: Option<usize>,
 }
 
-impl Guest {
+impl EphemeralContainer {
     pub fn of(labels: &Labels) -> Option<Self> {
         Self::parse(labels.get(LABEL)?)
     }
@@ -34,7 +34,7 @@ impl Guest {
     }
 }
 
-impl fmt::Display for Guest {
+impl fmt::Display for EphemeralContainer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.host)?;
         self.target.map_or(Ok(()), |target| write!(f, "/{target}"))
