@@ -1,8 +1,6 @@
-//! Upgrade compatibility: a new release opens an earlier release's data, and nodes of both interoperate during the
-//! upgrade.
+//! Nodes of two releases work together during an upgrade.
 //!
 //! `SKEP_RELEASE` lists directories, separated by colons, each with the `skep` and `skep-shim` of an earlier release.
-//! The stored clusters are in `tests/releases/`.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::net::Ipv4Addr;
@@ -14,7 +12,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_test_support::missing::optional;
-use skep_test_support::run;
 use skep_tests::api::Api;
 use skep_tests::churn::client::Clients;
 use skep_tests::load::Load;
@@ -47,7 +44,7 @@ pub fn wait_until_whole(lab: &Lab, from: &str) {
     });
 }
 
-fn wait_for_copy(lab: &Lab, copy: &str) {
+pub fn wait_for_copy(lab: &Lab, copy: &str) {
     eventually("the volume of a task from before the upgrade is recorded", || {
         let listed = lab.skep("m1", "volume ls --cluster")?;
         ensure!(listed.lines().any(|line| line.split_whitespace().take(3).eq(copy.split(' '))), "{listed}");
@@ -184,65 +181,4 @@ fn upgrade_from(release: &Path) {
         ensure!(now.len() == 5 && now.iter().all(|task| !before.0.contains(task)), "{now:?}");
         Ok(())
     });
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_stored_cluster_of_an_earlier_release_opens_whole() {
-    has_what_docker_made(&boot("0.1.0"));
-    let lab = boot("0.2.0");
-    has_what_docker_made(&lab);
-    has_what_kubectl_made(&lab);
-}
-
-fn boot(version: &str) -> Lab {
-    // Its records name absolute paths.
-    let dir = Path::new("/var/tmp/skep-released");
-    assert!(!dir.exists(), "{} is there already: skep lab down --dir {0}, then remove it", dir.display());
-    let archive = format!("{}/releases/{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    run(&format!("tar -C /var/tmp -xf '{archive}'"));
-    // The archive has zeros in place of the programs of its images.
-    let (shim, busybox) = (skep_test_support::programs::shim(), skep_test_support::programs::static_busybox());
-    for (inside, program) in [("whoami", shim), ("bin/busybox", busybox)] {
-        run(&format!("find {} -path '*/fs/{inside}' -exec cp '{}' {{}} ';'", dir.display(), program.display()));
-    }
-    let lab = Lab::boot(Programs::current(), dir);
-    wait_until_whole(&lab, "m1");
-    lab
-}
-
-fn has_what_kubectl_made(lab: &Lab) {
-    lab.wait_for_running("m1", "shop_front", 2);
-    lab.wait_for_running("m1", "shop_db", 1);
-    eventually("the node port answers", || lab.http("m1", 30080, "/health").map(drop));
-    assert!(lab.skep("m1", "token ls").unwrap().contains("looker"));
-    lab.docker("m1", "image inspect box:1").unwrap();
-    wait_for_copy(lab, "shop_data-db-0 m2 current");
-    let volume = lab.docker("m2", "volume inspect --format {{.Mountpoint}} shop_data-db-0").unwrap();
-    assert_eq!(std::fs::read_to_string(Path::new(volume.trim()).join("table")).unwrap().trim(), "rows");
-}
-
-fn has_what_docker_made(lab: &Lab) {
-    let names = |words: &[&str]| {
-        let listed = lab.docker("m1", words).unwrap();
-        let mut names: Vec<String> = listed.lines().map(str::to_owned).collect();
-        names.sort_unstable();
-        names
-    };
-    let mut services = names(&["service", "ls", "--format", "{{.Name}}"]);
-    services.retain(|name| !name.starts_with("shop_"));
-    assert_eq!(services, ["glob", "st_app", "st_job", "web"]);
-    lab.wait_for_running("m1", "web", 4);
-    lab.wait_for_running("m1", "st_app", 2);
-    lab.wait_for_running("m1", "glob", 1);
-    assert!(names(&["secret", "ls", "--format", "{{.Name}}"]).contains(&"s1".to_owned()));
-    assert!(names(&["config", "ls", "--format", "{{.Name}}"]).contains(&"c1".to_owned()));
-    let subnet = "{{range .IPAM.Config}}{{.Subnet}}{{end}}";
-    assert_eq!(lab.docker("m1", &format!("network inspect --format '{subnet}' back")).unwrap().trim(), "10.77.0.0/24");
-    assert_eq!(lab.docker("m1", "node inspect --format {{.Spec.Labels.zone}} w1").unwrap().trim(), "a");
-    lab.nodes().iter().for_each(|node| eventually("the port answers", || lab.http(node, 8080, "/health").map(drop)));
-    eventually("the plain container's port answers", || lab.http("m1", 9090, "/health").map(drop));
-    lab.docker("m1", "image inspect mine:v1").unwrap();
-    let volume = lab.docker("m1", "volume inspect --format {{.Mountpoint}} data1").unwrap();
-    assert_eq!(std::fs::read_to_string(Path::new(volume.trim()).join("marker")).unwrap().trim(), "kept");
 }

@@ -76,6 +76,7 @@ mod secrets;
 mod services;
 mod sharing;
 mod sidecars;
+mod stored_clusters;
 mod tokens;
 mod updates;
 mod volume_backups;

@@ -1,0 +1,128 @@
+//! A new release opens what earlier ones stored: the clusters in `tests/releases/`.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
+
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::ensure;
+use skep_test_support::run;
+use skep_tests::{Lab, Programs, eventually, host};
+
+use crate::earlier_release::{earlier_releases, programs, wait_for_copy, wait_until_whole};
+
+/// All stored clusters have the same folder. Under nextest a test group does what this lock does under `cargo test`.
+static FOLDER: Mutex<()> = Mutex::new(());
+
+#[test]
+#[ignore = "needs root"]
+fn each_opens_whole() {
+    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    // Each release has all that the earlier ones have.
+    let checks = [has_what_docker_made, has_what_kubectl_made, has_routes_and_protected_volumes];
+    for (index, version) in ["0.1.0", "0.2.0", "0.3.0"].into_iter().enumerate() {
+        let lab = boot(version, Programs::current());
+        checks[..=index].iter().for_each(|check| check(&lab));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
+    let Some(release) = earlier_releases().into_iter().find(|folder| folder.ends_with("189da18")) else { return };
+    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lab = boot("0.3.0", programs(&release));
+    let processes = |lab: &Lab| -> Vec<_> {
+        has_what_docker_made(lab);
+        has_what_kubectl_made(lab);
+        has_routes_and_protected_volumes(lab);
+        eventually("every service has all its tasks", || {
+            let listed = lab.docker("m1", "service ls --filter mode=replicated --format {{.Replicas}}")?;
+            let is_complete = |line: &str| line.split_once('/').is_some_and(|(running, wanted)| running == wanted);
+            ensure!(listed.lines().all(is_complete), "{listed}");
+            Ok(())
+        });
+        lab.nodes().iter().map(|node| host::pids_of(&lab.cgroup(), node)).collect()
+    };
+    let before = processes(&lab);
+    for node in ["m1", "w1", "m2", "m3"] {
+        lab.restart_with(&Programs::current(), &[node]);
+        wait_until_whole(&lab, "m1");
+    }
+    assert_eq!(processes(&lab), before);
+}
+
+fn boot(version: &str, programs: Programs) -> Lab {
+    // Its records name absolute paths.
+    let dir = Path::new("/var/tmp/skep-released");
+    assert!(!dir.exists(), "{} is there already: skep lab down --dir {0}, then remove it", dir.display());
+    let archive = format!("{}/releases/{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    run(&format!("tar -C /var/tmp -xf '{archive}'"));
+    // The archive has zeros in place of the programs of its images.
+    let (shim, busybox) = (skep_test_support::programs::shim(), skep_test_support::programs::static_busybox());
+    for (inside, program) in [("whoami", shim), ("bin/busybox", busybox)] {
+        run(&format!("find {} -path '*/fs/{inside}' -exec cp '{}' {{}} ';'", dir.display(), program.display()));
+    }
+    let lab = Lab::boot(programs, dir);
+    wait_until_whole(&lab, "m1");
+    lab.tolerate_silence();
+    lab
+}
+
+fn has_routes_and_protected_volumes(lab: &Lab) {
+    for service in ["site_db", "site_notes", "site_left", "site_right", "new_bare"] {
+        lab.wait_for_running("m1", service, 1);
+    }
+    for host in ["https://site.test/", "http://api.test/"] {
+        eventually("the route answers", || lab.curl("w1", &["-kL", host]).map(drop));
+    }
+    eventually("the automatic node port answers", || lab.http("m1", 30000, "/health").map(drop));
+    assert!(lab.skep("m1", "token ls").unwrap().contains("site-ci"));
+    let read = |node: &str, volume: &str, file: &str| {
+        let folder = lab.docker(node, &["volume", "inspect", "--format", "{{.Mountpoint}}", volume]).unwrap();
+        std::fs::read_to_string(Path::new(folder.trim()).join(file))
+    };
+    assert_eq!(read("m3", "site_data", "row").unwrap().trim(), "latest");
+    // Each of two services has its own copy of one volume.
+    assert!(read("w1", "site_media", "left").is_ok() && read("m3", "site_media", "right").is_ok());
+    eventually("the snapshot is listed", || {
+        let listed = lab.skep("m1", "volume snapshot ls site_data --format {{.Name}}")?;
+        ensure!(listed.lines().any(|name| name == "first"), "{listed}");
+        Ok(())
+    });
+}
+
+fn has_what_kubectl_made(lab: &Lab) {
+    lab.wait_for_running("m1", "shop_front", 2);
+    lab.wait_for_running("m1", "shop_db", 1);
+    eventually("the node port answers", || lab.http("m1", 30080, "/health").map(drop));
+    assert!(lab.skep("m1", "token ls").unwrap().contains("looker"));
+    lab.docker("m1", "image inspect box:1").unwrap();
+    wait_for_copy(lab, "shop_data-db-0 m2 current");
+    let volume = lab.docker("m2", "volume inspect --format {{.Mountpoint}} shop_data-db-0").unwrap();
+    assert_eq!(std::fs::read_to_string(Path::new(volume.trim()).join("table")).unwrap().trim(), "rows");
+}
+
+fn has_what_docker_made(lab: &Lab) {
+    let names = |words: &[&str]| {
+        let listed = lab.docker("m1", words).unwrap();
+        let mut names: Vec<String> = listed.lines().map(str::to_owned).collect();
+        names.sort_unstable();
+        names
+    };
+    let mut services = names(&["service", "ls", "--format", "{{.Name}}"]);
+    services.retain(|name| !["shop_", "site_", "new_"].iter().any(|prefix| name.starts_with(prefix)));
+    assert_eq!(services, ["glob", "st_app", "st_job", "web"]);
+    lab.wait_for_running("m1", "web", 4);
+    lab.wait_for_running("m1", "st_app", 2);
+    lab.wait_for_running("m1", "glob", 1);
+    assert!(names(&["secret", "ls", "--format", "{{.Name}}"]).contains(&"s1".to_owned()));
+    assert!(names(&["config", "ls", "--format", "{{.Name}}"]).contains(&"c1".to_owned()));
+    let subnet = "{{range .IPAM.Config}}{{.Subnet}}{{end}}";
+    assert_eq!(lab.docker("m1", &format!("network inspect --format '{subnet}' back")).unwrap().trim(), "10.77.0.0/24");
+    assert_eq!(lab.docker("m1", "node inspect --format {{.Spec.Labels.zone}} w1").unwrap().trim(), "a");
+    lab.nodes().iter().for_each(|node| eventually("the port answers", || lab.http(node, 8080, "/health").map(drop)));
+    eventually("the plain container's port answers", || lab.http("m1", 9090, "/health").map(drop));
+    lab.docker("m1", "image inspect mine:v1").unwrap();
+    let volume = lab.docker("m1", "volume inspect --format {{.Mountpoint}} data1").unwrap();
+    assert_eq!(std::fs::read_to_string(Path::new(volume.trim()).join("marker")).unwrap().trim(), "kept");
+}
