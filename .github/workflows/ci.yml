@@ -29,7 +29,20 @@ jobs:
       - uses: actions/setup-node@v4
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
+      - uses: actions/cache@v4
+        with:
+          path: /var/cache/skep-dev
+          key: programs-${{ hashFiles('tests/scripts/clients.sh', 'tests/scripts/lib.sh') }}
+          restore-keys: programs-
       - run: .ci/run
+      - if: startsWith(github.ref, 'refs/tags/v')
+        run: deploy/test release
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failed-labs
+          path: target/failed-labs
+          if-no-files-found: ignore
 
   advisories:
     runs-on: ubuntu-24.04

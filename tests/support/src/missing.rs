@@ -9,7 +9,7 @@ use std::path::PathBuf;
 /// With `CI=true`, where every test must run.
 pub fn left_out(what: &str) {
     let is_ci = std::env::var_os("CI").is_some_and(|value| value == "true");
-    assert!(!is_ci, "{what} is missing, and with CI=true every test must run; tests/scripts/clients.sh installs it");
+    assert!(!is_ci, "{what} is missing, and with CI=true every test must run; deploy/test fetches it");
     // The test harness would hide `eprintln!` of a test that passes.
     let _ = writeln!(std::io::stderr(), "left out: a test that needs {what}");
 }
