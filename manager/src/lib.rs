@@ -13,6 +13,7 @@ pub mod lock;
 pub mod manager;
 pub mod membership;
 pub mod orchestrator;
+pub mod placement;
 mod pods;
 pub mod raft;
 pub mod reaper;

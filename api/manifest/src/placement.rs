@@ -1,5 +1,5 @@
 //! Placement constraints and preferences: their format, and which nodes satisfy them. The rules are those of the
-//! scheduler (`manager/src/scheduler/constraint.rs`).
+//! scheduler (`manager/src/placement/constraint.rs`).
 
 use std::net::IpAddr;
 

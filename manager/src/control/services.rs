@@ -15,8 +15,9 @@ use skep_wire::convert::encode;
 
 use super::{Control, files, lookup, names, networks, pods};
 use crate::cron;
-use crate::orchestrator::{MustMove, must_move, rebalance};
-use crate::scheduler::constraint;
+use crate::orchestrator::rebalance;
+use crate::placement::constraint;
+use crate::placement::eviction::{MustMove, must_move};
 use crate::store::{Change, Group, State, VOLUMES_VERSION};
 
 /// Replicas of one service at most, so that a mistyped number does not fill the store.

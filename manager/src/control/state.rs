@@ -11,8 +11,7 @@ use skep_proto::model::{
 };
 
 use super::secrets::without_data;
-use crate::orchestrator::takes_tasks;
-use crate::scheduler::filter::suits;
+use crate::placement::filter::{suits, takes_tasks};
 use crate::store::{Changes, Kind, Reference, State, Store, Touched};
 
 /// A version of the store.

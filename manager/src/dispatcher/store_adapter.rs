@@ -18,11 +18,12 @@ use skep_proto::text::clip;
 use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, TaskFacts, Touched, TouchedTask,
 };
+use crate::placement::mounts;
 use crate::store::{
     self, Change, GATEWAY_VERSION, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose,
     ProposeError, Reference, Refusal, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
 };
-use crate::volumes::{mounts, orders};
+use crate::volumes::orders;
 
 /// Bytes of text in one proposal of statuses at most: half of an entry, to leave room for the encoding.
 const BATCH_BYTES: usize = store::MAX_ENTRY_BYTES / 2;

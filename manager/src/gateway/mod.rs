@@ -11,7 +11,7 @@ use skep_proto::model::gateway::{CertificateStatus, GatewaySettings};
 use skep_proto::model::route::{self, Tls};
 use skep_proto::model::{ServiceSpec, autoscale, canary::CanaryRules, users::Users};
 
-use crate::scheduler::constraint;
+use crate::placement::constraint;
 use crate::store::{GATEWAY_VERSION, State};
 
 /// Bytes of a secret that a route uses.

@@ -7,7 +7,7 @@ use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, Rout
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::{Availability, Document, Node, Service, canary, route};
 
-use crate::scheduler::constraint;
+use crate::placement::constraint;
 use crate::store::{GATEWAY_VERSION, State};
 
 /// `None` if the node runs no gateway.

@@ -3,8 +3,8 @@
 use super::slot::{Occupied, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
 use super::{Creation, Input, MustMove, Start, must_move, takes_tasks};
+use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
-use crate::scheduler::filter::suits;
 use crate::store::{Group, Reference};
 
 /// Plans a global service.

@@ -7,12 +7,12 @@ use skep_proto::model::{TaskId, TaskState, Timestamp};
 
 use super::slot::Slot;
 use super::{Creation, Input, MustMove, Start, desire, must_move, remove, takes_tasks};
-use crate::pods::budget::{self, Kept};
+use crate::placement::budget::{self, Kept};
+use crate::placement::eviction;
+use crate::placement::filter::satisfies_placement;
+use crate::placement::location::{Location, Locator, Query};
 use crate::reconcile::Env;
-use crate::scheduler::filter::satisfies_placement;
 use crate::store::{Change, Group, State, TaskRow};
-use crate::volumes::location::{Location, Locator, Query};
-use crate::volumes::moves;
 
 /// What becomes of a slot's running task, named by its handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,9 @@ impl<'a> Holds<'a> {
     pub(super) fn judge(&mut self, slot: &Slot<'_>, number: u32, now: Timestamp) -> Hold {
         let state = self.input.state;
         let is_leaving = |row: &TaskRow| {
-            row.node.and_then(|node| state.nodes().lookup(node)).is_some_and(|node| moves::must_stop(state, row, node))
+            row.node
+                .and_then(|node| state.nodes().lookup(node))
+                .is_some_and(|node| eviction::must_stop(state, row, node))
         };
         if let Some((handle, row)) = slot.tasks().find(|(_, row)| row.is_live() && is_leaving(row)) {
             // Without a next task the usual rules create one, so that the slot keeps its number.

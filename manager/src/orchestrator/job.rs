@@ -20,8 +20,8 @@ use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 
 use super::slot::{Slot, Verdict};
 use super::{Creation, Input, MustMove, Start, desire, must_move, remove, takes_tasks};
+use crate::placement::filter::satisfies_placement;
 use crate::reconcile::{Env, Plan};
-use crate::scheduler::filter::satisfies_placement;
 use crate::store::TaskRow;
 use crate::store::{Group, Reference, State};
 

@@ -21,16 +21,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::labels::REBALANCE_LABEL;
-use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::service::{UpdateOrder, UpdateState};
-use skep_proto::model::{Availability, Node, NodeState, Service, ServiceMode, TaskState, Timestamp};
+use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 use slot::Slot;
 
-use crate::pods::budget;
+use crate::placement::eviction::{MustMove, must_move};
+use crate::placement::filter::takes_tasks;
+use crate::placement::{budget, mounts};
 use crate::reconcile::{Env, Plan, Planner};
-use crate::scheduler::filter::satisfies_placement;
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, State, TaskRow, Touched};
-use crate::volumes::{mounts, moves};
 
 /// The planner. Its key is a service.
 #[derive(Debug, Default)]
@@ -145,36 +144,6 @@ pub(crate) fn remove(handle: u32, row: &TaskRow) -> Option<Change> {
 /// Changes the desired state of a task, unless it has that state or a later one.
 pub(crate) fn desire(handle: u32, row: &TaskRow, to: TaskState) -> Option<Change> {
     (row.desired < to).then(|| Change::Desire { task: row.reference(handle), if_version: row.version, to })
-}
-
-/// Why a task cannot stay on its node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MustMove {
-    /// The node is lost or was removed.
-    Lost,
-    /// The node is drained or no longer satisfies the constraints, or the task's volume is leaving it.
-    Unwanted,
-}
-
-/// Whether a task must leave its node; `None` for a task without a node.
-pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
-    let node = row.node?;
-    let Some(node) = state.nodes().lookup(node) else { return Some(MustMove::Lost) };
-    if matches!(node.state, NodeState::Down | NodeState::Disconnected) {
-        return Some(MustMove::Lost);
-    }
-    let is_evicted = |task| PodDetails::of_task(task).is_some_and(|pod| pod.is_evicted_from(node));
-    let fits = || {
-        state.spec_of(row).is_none_or(|spec| satisfies_placement(node, &spec.task.placement) && !is_evicted(&spec.task))
-    };
-    let returns = || row.state < TaskState::Running && moves::may_return(state, row, node);
-    let is_drained = node.spec.availability == Availability::Drain && !returns();
-    (is_drained || !fits() || moves::must_stop(state, row, node)).then_some(MustMove::Unwanted)
-}
-
-/// Whether the state and availability of a node allow new tasks.
-pub(crate) fn takes_tasks(node: &Node) -> bool {
-    node.state == NodeState::Ready && node.spec.availability == Availability::Active
 }
 
 /// A task to be created.

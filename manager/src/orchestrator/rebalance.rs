@@ -16,8 +16,8 @@ use skep_proto::model::{Service, Timestamp};
 
 use super::update::OccupiedSlot;
 use super::{Creation, Input, Start};
+use crate::placement;
 use crate::reconcile::{Env, Plan};
-use crate::scheduler;
 use crate::store::{Change, Group, Reference};
 
 /// Value of the label: whenever it is needed.
@@ -53,12 +53,12 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], env: &mut Env<
 /// The slot whose task should move to the node where the scheduler would put another task.
 fn next(input: &Input<'_>, slots: &[OccupiedSlot<'_>], now: Timestamp) -> Option<u32> {
     let state = input.state;
-    let to = scheduler::preferred_node(state, input.reference, input.service.spec_version, now)?;
+    let to = placement::preferred_node(state, input.reference, input.service.spec_version, now)?;
     // A move must make these counts more even: tasks in the domain of each preference, then on the node.
     let preferences = &input.service.spec.task.placement.preferences;
     let path = |node: u32| -> Option<Vec<String>> {
         let record = state.nodes().at(node)?;
-        let labels = preferences.iter().map(|preference| scheduler::rank::value(preference, record).to_owned());
+        let labels = preferences.iter().map(|preference| placement::rank::value(preference, record).to_owned());
         Some(labels.chain([node.to_string()]).collect())
     };
     let mut counts: BTreeMap<Vec<String>, usize> = BTreeMap::new();

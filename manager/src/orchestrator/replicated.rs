@@ -12,7 +12,7 @@ use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
 use super::{Creation, Input, MustMove, Start, desire, members, must_move, rebalance, remove};
-use crate::pods::budget;
+use crate::placement::budget;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, TaskRow};
 

@@ -6,7 +6,7 @@ use skep_proto::model::{Service, TaskState, Timestamp};
 
 use super::restart::{self, Decision};
 use super::{MustMove, desire, must_move};
-use crate::pods::budget::Kept;
+use crate::placement::budget::Kept;
 use crate::store::{Change, Group, ServiceRef, State, TaskRow};
 
 /// Attempts for a failed task of a scheduled run whose policy sets no limit: Kubernetes' number (batch/v1, `JobSpec`,

@@ -18,8 +18,8 @@ use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
 use super::{Creation, Input, Start, desire};
+use crate::placement;
 use crate::reconcile::{Env, Plan};
-use crate::scheduler;
 use crate::store::{Change, Group, TaskRow};
 
 /// A slot with a live task.
@@ -148,7 +148,7 @@ fn stop_older(input: &Input<'_>, slots: &[OccupiedSlot<'_>], plan: &mut Plan) {
             && !input.waits;
         let takes_over = slot.occupant.is_running || (starts_after_others && newest.state >= TaskState::Ready);
         for (handle, row) in slot.tasks().filter(|(handle, _)| slot.occupant.older.contains(handle)) {
-            if takes_over || scheduler::needs_room_of(input.state, newest, (handle, row), starts_after_others) {
+            if takes_over || placement::needs_room_of(input.state, newest, (handle, row), starts_after_others) {
                 plan.groups.extend(desire(handle, row, TaskState::Shutdown).map(Group::of));
             }
         }

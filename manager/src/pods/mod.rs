@@ -1,7 +1,5 @@
-//! Tasks as the pods of Kubernetes, for the planners that select them by labels: the scheduler for affinity, and the
-//! orchestrator and the moves of volumes for [`budget`]s. Pure.
+//! Tasks as the pods of Kubernetes, for affinity and disruption budgets, which select them by labels. Pure.
 
-pub mod budget;
 #[cfg(test)]
 pub(crate) mod fixture;
 
@@ -22,7 +20,7 @@ pub fn namespaces(state: &State) -> impl Iterator<Item = Namespace> {
         .filter_map(|document| serde_json::from_slice(&document.content.0).ok())
 }
 
-fn namespace(state: &State, name: &str) -> Option<Namespace> {
+pub fn namespace(state: &State, name: &str) -> Option<Namespace> {
     serde_json::from_slice(&state.documents().named(&Document::path(RESOURCE, name, NAME))?.content.0).ok()
 }
 

@@ -1,15 +1,9 @@
 //! Assigns a node to each task.
 //!
-//! Tasks of one spec are placed as a batch. Filters ([`filter`], `columns`, `affinity`) select the nodes that can take a task,
-//! and a heap distributes the tasks evenly over them ([`rank`]). If no node fits, the numbers of nodes that each filter
+//! Tasks of one spec are placed as a batch. The filters of [`crate::placement`] select the nodes that can take a task,
+//! and a heap distributes the tasks evenly over them. If no node fits, the numbers of nodes that each filter
 //! refused explain why. A `window` limits the rate to what the nodes accept.
 
-mod affinity;
-mod columns;
-pub mod constraint;
-pub mod filter;
-pub mod rank;
-pub mod targets;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -17,30 +11,24 @@ mod window;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use affinity::{Candidate, Neighbours};
-use columns::{Bits, Columns, Refused};
-use filter::Filter;
-use rank::{Domain, Key};
 use skep_proto::model::{NodeState, TaskState, Timestamp};
 use window::Window;
 
+use crate::placement::affinity::{Candidate, Neighbours};
+use crate::placement::columns::{Bits, Columns, Refused};
+use crate::placement::filter::Filter;
+use crate::placement::location::{self, Location, Locator, Query};
+use crate::placement::rank::{Domain, Key};
+use crate::placement::service_tasks::{ROUND, ServiceTasks};
+use crate::placement::{eviction, filter_by_affinity, mounts};
 use crate::reconcile::{Env, Plan, Planner, isolate};
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, SharedSpec, State, TaskRow, Touched};
-use crate::volumes::location::{self, Location, Locator, Query};
-use crate::volumes::{mounts, moves};
+use crate::volumes::moves;
 
-pub use columns::Cache;
+pub use crate::placement::columns::Cache;
 
-/// Placements of one spec in one round, so that a large service does not delay a small one.
-const ROUND: usize = 500;
 /// How often a full window is checked.
 const WINDOW_POLL: Duration = Duration::from_millis(20);
-/// How long a failure counts against its node (swarmkit's value).
-const FAILURE_MEMORY: Duration = Duration::from_secs(5 * 60);
-/// Failures from which on they take precedence over an even spread. swarmkit requires five. Here failures are counted
-/// in the history of tasks, so that a new leader knows them too, and by default the history contains only four tasks of
-/// a slot.
-const MIN_FAILURES: u32 = 3;
 
 /// The planner. It has one key, because all placements compete for the same resources.
 #[derive(Debug, Default)]
@@ -112,59 +100,6 @@ fn plan_within(room: usize, state: &State, cache: &mut Cache, now: Timestamp) ->
     round.plan
 }
 
-/// The handle of the node that would get another task of the service now.
-pub fn preferred_node(state: &State, service: ServiceRef, version: u64, now: Timestamp) -> Option<u32> {
-    // A task with a volume does not move.
-    let record = state.services().lookup(service)?;
-    let spec = state.spec(service, version).filter(|spec| !mounts::is_bound(&spec.task, record))?;
-    let mut cache = Cache::default();
-    cache.refresh(state);
-    let columns = Columns::of(state, &cache);
-    let mut fitting = columns.fitting(state, &mut cache, spec, &mut Refused::default(), None);
-    if let Some(neighbours) = Neighbours::of(state) {
-        neighbours.retain(Candidate::of_spec(service, version), &[], &mut fitting, &mut Refused::default());
-    }
-    let mut own = ServiceTasks::default();
-    own.count(state, service, version, now);
-    let allowed = fitting.iter().filter(|handle| own.allows(*handle, spec));
-    let keys = allowed.map(|node| own.key(node, &columns)).collect();
-    Domain::of(keys, &cache.preferences(state, &spec.task.placement.preferences)).place(&mut |_| None)
-}
-
-/// Whether a task that finds no node would fit on the node of an earlier task of its slot if that one stopped. A task
-/// that runs beside the earlier one must find resources of its own, and can only take over the host-mode ports.
-pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), starts_after: bool) -> bool {
-    let is_refused = task.state == TaskState::Pending
-        && task.service.is_some_and(|service| {
-            let of_task = state.reference(task.id).and_then(|task| state.extra(task.handle()));
-            state.explanation(service, task.spec_version).is_some() || of_task.is_some_and(|e| !e.error.is_empty())
-        });
-    let (Some(spec), Some(node), true) = (state.spec_of(task), earlier.1.node, is_refused) else { return false };
-    let mut cache = Cache::default();
-    cache.refresh(state);
-    let mut columns = Columns::of(state, &cache);
-    let only = Bits::one(node.handle());
-    let mut neighbours = Neighbours::of(state);
-    let mut fits = |columns: &Columns, neighbours: Option<&Neighbours<'_>>| {
-        let mut fitting = columns.fitting(state, &mut cache, spec, &mut Refused::default(), Some(&only));
-        filter_by_affinity(neighbours, task, &mut fitting, &mut Refused::default());
-        !fitting.is_empty()
-    };
-    // The refusal may be out of date, as when the node has just become active again.
-    if spec.task.placement.max_replicas == 0 && fits(&columns, neighbours.as_ref()) {
-        return false;
-    }
-    columns.without(node.handle(), earlier.0, state.spec_of(earlier.1).filter(|_| starts_after));
-    neighbours.iter_mut().for_each(|all| all.remove(earlier.0));
-    fits(&columns, neighbours.as_ref())
-}
-
-fn filter_by_affinity(neighbours: Option<&Neighbours<'_>>, row: &TaskRow, nodes: &mut Bits, refused: &mut Refused) {
-    if let Some((neighbours, service)) = neighbours.zip(row.service) {
-        neighbours.retain(Candidate::of(service, row), &[], nodes, refused);
-    }
-}
-
 /// Deletes explanations of specs without waiting tasks.
 fn delete_explanations(state: &State, plan: &mut Plan) {
     for (handle, spec_version, _) in state.explanations() {
@@ -187,64 +122,6 @@ struct Round<'a> {
     tried: BTreeSet<(ServiceRef, u64)>,
     neighbours: Option<Neighbours<'a>>,
     plan: Plan,
-}
-
-/// Tasks of the service that is being placed, by node. The columns are reset for each spec.
-#[derive(Default)]
-struct ServiceTasks {
-    tasks: Vec<u32>,
-    failures: Vec<u32>,
-    used: Vec<u32>,
-}
-
-impl ServiceTasks {
-    fn count(&mut self, state: &State, service: ServiceRef, version: u64, now: Timestamp) {
-        self.used.drain(..).for_each(|handle| (self.tasks[handle as usize], self.failures[handle as usize]) = (0, 0));
-        self.tasks.resize(state.nodes().handles(), 0);
-        self.failures.resize(state.nodes().handles(), 0);
-        // When a task is placed that waits for the other tasks of its slot to stop, those no longer count.
-        let successors = state.unplaced_of(service, version).filter(|(_, row)| row.desired == TaskState::Ready);
-        let replaced: BTreeSet<u32> = successors.take(ROUND).map(|(_, row)| row.slot_key()).collect();
-        for (_, row) in state.rows_of_service(service) {
-            let Some(node) = row.node else { continue };
-            let is_failure = || {
-                row.spec_version == version
-                    && matches!(row.state, TaskState::Failed | TaskState::Rejected)
-                    && now.since(Timestamp(row.updated_ms)) < FAILURE_MEMORY
-            };
-            let at = node.handle() as usize;
-            if row.is_live() && row.occupies_node() {
-                if replaced.contains(&row.slot_key()) {
-                    continue;
-                }
-                self.tasks[at] += 1;
-            } else if is_failure() {
-                self.failures[at] += 1;
-            } else {
-                continue;
-            }
-            self.used.push(node.handle());
-        }
-    }
-
-    fn take(&mut self, handle: u32) {
-        self.tasks[handle as usize] += 1;
-        self.used.push(handle);
-    }
-
-    /// Whether the node may have another task of the service.
-    fn allows(&self, handle: u32, spec: &SharedSpec) -> bool {
-        let most = spec.task.placement.max_replicas;
-        most == 0 || u64::from(self.tasks[handle as usize]) < most
-    }
-
-    fn key(&self, node: u32, columns: &Columns) -> Key {
-        Key { failures: self.failures(node), own: self.tasks[node as usize], tasks: columns.tasks[node as usize], node }
-    }
-
-    fn failures(&self, handle: u32) -> u32 {
-        Some(self.failures[handle as usize]).filter(|n| *n >= MIN_FAILURES).unwrap_or_default()
-    }
 }
 
 impl Round<'_> {
@@ -383,7 +260,8 @@ impl Round<'_> {
             (Some(node), _) => self.volumes.record_placement(query, node),
             (None, None) => self.explain_task(handle, row, refused.explain(&spec.task)),
             (None, Some(volume)) => {
-                self.explain_task(handle, row, location::explain(state, &volume, &nodes, &refused.explain(&spec.task)));
+                let why = location::explain(state, &volume, &nodes, &refused.explain(&spec.task), moves::is_due);
+                self.explain_task(handle, row, why);
             }
         }
     }
@@ -450,7 +328,7 @@ fn has_stopping_writer(query: Query<'_>, node: NodeRef) -> bool {
 fn returns(query: Query<'_>, handle: u32, row: &TaskRow, nodes: &[NodeRef]) -> bool {
     let state = query.state;
     let mut others = state.rows_in_slot(query.reference, query.slot).filter(|(other, _)| *other != handle);
-    nodes.iter().all(|node| state.nodes().lookup(*node).is_some_and(|node| moves::may_return(state, row, node)))
+    nodes.iter().all(|node| state.nodes().lookup(*node).is_some_and(|node| eviction::may_return(state, row, node)))
         && others.all(|(_, other)| !other.is_live())
 }
 

@@ -10,7 +10,7 @@ use skep_proto::template::task::{TaskContext, expand_text, is_template};
 
 use super::epochs::Epochs;
 use super::recorder::new_record;
-use super::{location, mounts};
+use crate::placement::{location, mounts};
 use crate::store::{Change, MOVES_VERSION, State, VOLUMES_VERSION};
 
 /// Why a choice is refused.

@@ -8,11 +8,11 @@ use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
 
 use super::moves::request::MoveError;
-use crate::pods::budget;
-use crate::scheduler::filter::satisfies_placement;
-use crate::scheduler::targets::Targets;
+use crate::placement::budget;
+use crate::placement::filter::satisfies_placement;
+use crate::placement::targets::Targets;
+use crate::placement::{location, mounts};
 use crate::store::{Change, Group, MOVES_VERSION, ServiceRef, State, TaskRow};
-use crate::volumes::{location, mounts};
 
 /// The volumes of a task, the tasks of those volumes, and so on, on one node.
 pub(super) struct VolumeGroup<'a> {

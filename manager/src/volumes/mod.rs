@@ -3,14 +3,13 @@
 //!
 //! Nodes report which volumes they have. When a task has run on one, the planner ([`recorder`]) records that copy as the
 //! current one. The record outlives the task, the service and the node; it ends when an operator removes the volume or
-//! chooses another copy ([`choice`]). [`location`] says where a task must run, and [`moves`] brings the data to
-//! another node. [`protection`] keeps standbys and backups, and restores from them. Nodes act on [`orders`].
+//! chooses another copy ([`choice`]). [`crate::placement`] says where a task must run, and [`moves`] brings
+//! the data to another node. [`protection`] keeps standbys and backups, and restores from them. Nodes act on
+//! [`orders`].
 
 pub mod choice;
 mod epochs;
 mod group;
-pub mod location;
-pub mod mounts;
 pub mod moves;
 pub mod orders;
 pub mod protection;

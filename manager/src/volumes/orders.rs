@@ -6,8 +6,8 @@ use skep_proto::model::transfer::{AssignedVolume, MovePhase, TransferPeer, Volum
 use skep_proto::model::{ClusterVolume, NodeId};
 
 use super::group::VolumeGroup;
-use super::moves::is_stopping;
 use super::protection;
+use crate::placement::eviction::is_stopping;
 use crate::store::{MOVES_VERSION, PROTECTION_VERSION, State};
 
 /// Only what the node's release can read.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Labels, Meta, Node, NodeState, Service, TaskState, Timestamp, VolumeId};
 
-use super::location::REPORTED_WITHIN;
-use super::mounts::{self, TaskVolume};
+use crate::placement::location::REPORTED_WITHIN;
+use crate::placement::mounts::{self, TaskVolume};
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Change, Kind, Reference, ServiceRef, State, TaskRow, Touched, VOLUMES_VERSION};
 

@@ -9,7 +9,7 @@ use skep_proto::model::volume::{MANY, MOVE, STAY, VolumeChoice};
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceId, ServiceMode, ServiceSpec, TaskState};
 
 use super::choice::{self, ChoiceError};
-use super::mounts;
+use crate::placement::mounts;
 use crate::store::{CLUSTER_VERSION, Change};
 use crate::world::World;
 

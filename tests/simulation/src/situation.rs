@@ -1,8 +1,8 @@
 //! Rare situations that the simulation is meant to reach. A long run fails if one of them never occurred.
 
 use serde::{Deserialize, Serialize};
+use skep_manager::placement::eviction;
 use skep_manager::store::State;
-use skep_manager::volumes::moves;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{NodeState, Service};
 
@@ -79,7 +79,7 @@ impl Situation {
                 None => Self::FailedOver,
             }));
         }
-        for old in before.volumes().values().filter(|record| record.moving.is_some() && moves::is_stopping(record)) {
+        for old in before.volumes().values().filter(|record| record.moving.is_some() && eviction::is_stopping(record)) {
             let new = after.volumes().get(old.id).filter(|new| new.epoch != old.epoch);
             found.extend(
                 new.map(|new| if new.owner == old.owner { Self::MoveEndedAfterStop } else { Self::VolumeMoved }),

@@ -7,7 +7,7 @@ use skep_proto::model::transfer::{Leftover, MoveFailure, MovePhase, TransferRepo
 use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp, VolumeId};
 use skep_proto::text::clip;
 
-use crate::scheduler::targets::Targets;
+use crate::placement::targets::Targets;
 use crate::store::{Group, State};
 use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
 

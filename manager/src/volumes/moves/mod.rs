@@ -9,8 +9,8 @@
 //! | copying, stopping | a node is lost, and an operator asked for the move | waiting, with a new epoch |
 //! | any | a failure, a time limit, a cancellation | at rest, with a new epoch |
 //!
-//! The orchestrator stops the tasks ([`must_stop`]), and the scheduler places none until the move has ended. Nodes act
-//! on [`super::orders`]; [`skep_proto::model::transfer`] says why only one of them writes.
+//! The orchestrator stops the tasks (`placement::eviction`), and the scheduler places none until the move has ended.
+//! Nodes act on [`super::orders`]; [`skep_proto::model::transfer`] says why only one of them writes.
 
 mod attempt;
 pub mod request;
@@ -21,17 +21,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_proto::model::transfer::{MoveFailure, MovePhase, TransferStage};
-use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, Timestamp};
+use skep_proto::model::{Availability, ClusterVolume, NodeId, Timestamp};
 
 use self::attempt::{Attempt, Step};
 use super::epochs::Epochs;
 use super::group::VolumeGroup;
-use super::location::REPORTED_WITHIN;
-use super::mounts;
+use crate::placement::eviction::is_stopping;
+use crate::placement::location::REPORTED_WITHIN;
+use crate::placement::targets::Targets;
 use crate::pods;
 use crate::reconcile::{Env, Plan, Planner};
-use crate::scheduler::targets::Targets;
-use crate::store::{Change, Group, Kind, MOVES_VERSION, State, TaskRow, Touched};
+use crate::store::{Change, Group, Kind, MOVES_VERSION, State, Touched};
 
 /// Moves that a node sends or receives at a time. More would only make each of them, and its downtime, longer.
 const PARALLEL: usize = 2;
@@ -110,28 +110,6 @@ pub fn is_due(state: &State, record: &ClusterVolume) -> bool {
     record.failure.as_ref().is_none_or(|failure| failure.requested)
         && state.cluster_version() >= MOVES_VERSION
         && VolumeGroup::leaving(state, record).is_some()
-}
-
-/// Whether the volume's tasks have to stop, for the end of a move, a restore or a failover.
-pub fn is_stopping(record: &ClusterVolume) -> bool {
-    record.moving.as_ref().is_some_and(|moving| moving.phase == MovePhase::Stopping)
-        || record.recovery.as_ref().is_some_and(|recovery| recovery.is_last)
-}
-
-/// Whether a task must stop, because one of its volumes is about to leave its node.
-pub fn must_stop(state: &State, row: &TaskRow, node: &Node) -> bool {
-    any_record(state, row, node, is_stopping)
-}
-
-/// Whether a task may start on a node that is not active, because a failed move has stopped the task before it.
-pub fn may_return(state: &State, row: &TaskRow, node: &Node) -> bool {
-    any_record(state, row, node, |record| record.interrupted)
-}
-
-fn any_record(state: &State, row: &TaskRow, node: &Node, holds: fn(&ClusterVolume) -> bool) -> bool {
-    let holds =
-        |volume: &mounts::TaskVolume| state.volume_on(&volume.name, node.id).is_some_and(|record| holds(record));
-    row.slot > 0 && state.volumes().handles() > 0 && mounts::of_task(state, row).iter().any(holds)
 }
 
 /// The state of one planning round.

@@ -8,11 +8,11 @@ use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Node, VolumeId};
 
 use super::attempt::{Attempt, Step};
-use crate::scheduler::targets::Targets;
+use crate::placement::mounts;
+use crate::placement::targets::Targets;
 use crate::store::{Group, MOVES_VERSION, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::VolumeGroup;
-use crate::volumes::mounts;
 use crate::volumes::recorder::new_record;
 
 /// Why a volume is not moved.

@@ -9,10 +9,11 @@ use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, NodeState, ServiceId, ServiceMode, TaskState};
 
 use super::request::{self, MoveError};
+use crate::placement::mounts;
 use crate::pods::fixture::{app, at_most_one_missing, details};
 use crate::store::{CLUSTER_VERSION, MOVES_VERSION};
+use crate::volumes::orders;
 use crate::volumes::tests::{claim, mount};
-use crate::volumes::{mounts, orders};
 use crate::world::World;
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -9,9 +9,9 @@ use skep_proto::model::transfer::Leftover;
 use skep_proto::model::{ClusterVolume, NodeId, TaskState};
 
 use super::Round;
+use crate::placement::mounts;
 use crate::store::State;
 use crate::volumes::group::hand_over;
-use crate::volumes::mounts;
 
 pub(super) fn adopt(round: &mut Round<'_>) {
     let state = round.state;

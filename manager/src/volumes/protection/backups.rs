@@ -12,11 +12,11 @@ use skep_proto::text::clip;
 
 use super::{ProtectionError, Round, check_node, labels, targets};
 use crate::cron::Calendar;
+use crate::placement::eviction::is_stopping;
+use crate::placement::location;
 use crate::store::{Group, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
-use crate::volumes::location;
-use crate::volumes::moves::is_stopping;
 use crate::volumes::moves::request::MoveError;
 
 /// Tries for one scheduled time. The pause before each is longer by [`RETRY`].

@@ -5,9 +5,9 @@ use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
 
 use super::{ProtectionError, Round, backups, check_managers};
+use crate::placement::mounts;
 use crate::store::{Group, State};
 use crate::volumes::group::VolumeGroup;
-use crate::volumes::mounts;
 use crate::volumes::moves::request::{self, MoveError};
 
 pub(super) fn has_any(spec: &ServiceSpec) -> bool {

@@ -27,10 +27,10 @@ use skep_proto::model::{ClusterVolume, Node, NodeState, Timestamp, VolumeId};
 use self::leases::Grants;
 use super::epochs::Epochs;
 use super::group::VolumeGroup;
-use super::location;
 use super::moves::request::{self, MoveError};
+use crate::placement::location;
+use crate::placement::targets::Targets;
 use crate::reconcile::{Env, Plan, Planner};
-use crate::scheduler::targets::Targets;
 use crate::store::{Kind, PROTECTION_VERSION, State, Touched};
 
 /// Records that one plan changes, so that they fit into an entry.

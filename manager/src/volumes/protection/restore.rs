@@ -9,12 +9,12 @@ use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, Volum
 
 use super::recovery::Step;
 use super::{ProtectionError, Round, check_node, failover, labels, recovery, targets, working_owner};
+use crate::placement::mounts;
+use crate::placement::targets::Targets;
 use crate::reconcile::Env;
-use crate::scheduler::targets::Targets;
 use crate::store::{Change, Group, ServiceRef, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::VolumeGroup;
-use crate::volumes::mounts;
 use crate::volumes::moves::request::{self as moves, MoveError};
 use crate::volumes::recorder::new_record;
 

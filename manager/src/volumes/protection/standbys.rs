@@ -10,7 +10,7 @@ use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId};
 
 use super::{Round, check_node, working_owner};
-use crate::scheduler::filter::satisfies_placement;
+use crate::placement::filter::satisfies_placement;
 use crate::store::State;
 use crate::volumes::group::{VolumeGroup, is_lost};
 

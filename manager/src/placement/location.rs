@@ -12,13 +12,13 @@ use skep_proto::model::transfer::{explain_moving, explain_recovering};
 use skep_proto::model::volume::EMPTY;
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 
+use super::eviction;
+use super::filter::satisfies_placement;
 use super::mounts::{self, TaskVolume};
-use super::moves;
-use crate::scheduler::filter::satisfies_placement;
 use crate::store::{NodeRef, ServiceRef, State, TaskRow};
 
 /// A node reports a new volume within this time.
-pub(super) const REPORTED_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 /// Nodes that an explanation names.
 const NAMED: usize = 10;
 
@@ -58,14 +58,21 @@ pub struct Locator {
     placed: Option<BTreeMap<String, NodeRef>>,
 }
 
-/// Explains why a task waits for the nodes with its volume. `refused` says why they cannot take it.
-pub fn explain(state: &State, volume: &TaskVolume, nodes: &[NodeRef], refused: &str) -> String {
+/// Explains why a task waits for the nodes with its volume. `refused` says why they cannot take it, and
+/// `is_due` whether a move of the volume is about to begin.
+pub fn explain(
+    state: &State,
+    volume: &TaskVolume,
+    nodes: &[NodeRef],
+    refused: &str,
+    is_due: fn(&State, &ClusterVolume) -> bool,
+) -> String {
     let record = match nodes {
         [only] => state.nodes().lookup(*only).and_then(|node| state.volume_on(&volume.name, node.id)),
         _ => None,
     };
     match record.map(|record| (record, record.failure.as_ref().filter(|failure| !failure.requested))) {
-        Some((record, _)) if record.is_busy() || moves::is_due(state, record) => moving(state, record),
+        Some((record, _)) if record.is_busy() || is_due(state, record) => moving(state, record),
         Some((record, Some(failure))) => waiting(
             volume,
             &format!("is on node {}: {refused}, and it was not moved: {}", record.owner_name, failure.reason),
@@ -131,7 +138,7 @@ impl Locator {
         let own = records.iter().find(|r| r.users.iter().any(|user| user.slot == slot && user.service == *name));
         let mut candidates = records.iter().filter(|record| own.is_none_or(|own| own.id == record.id));
         let is_awaited = |record: &ClusterVolume| record.recovery.is_some() && owner(state, record).is_err();
-        if let Some(record) = candidates.find(|record| moves::is_stopping(record) || is_awaited(record)) {
+        if let Some(record) = candidates.find(|record| eviction::is_stopping(record) || is_awaited(record)) {
             return Location::Nowhere(moving(state, record));
         }
         match (own, records.is_empty()) {
@@ -189,7 +196,7 @@ impl Locator {
 }
 
 /// The node of a record, or why it does not have the data.
-pub(super) fn owner(state: &State, record: &ClusterVolume) -> Result<NodeRef, String> {
+pub(crate) fn owner(state: &State, record: &ClusterVolume) -> Result<NodeRef, String> {
     let name = &record.owner_name;
     let found = state.nodes().reference(record.owner).zip(state.nodes().get(record.owner));
     let (reference, node) = found.ok_or_else(|| format!("is on node {name}, which was removed from the cluster"))?;

@@ -7,7 +7,7 @@ use skep_proto::model::container::MountKind;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::task::Placement;
-use skep_proto::model::{Node, TaskSpec};
+use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
 use skep_proto::platform::is_same_architecture;
 
 use super::constraint;
@@ -87,6 +87,11 @@ impl Filter {
     }
 }
 
+/// Whether the state and availability of a node allow new tasks.
+pub(crate) fn takes_tasks(node: &Node) -> bool {
+    node.state == NodeState::Ready && node.spec.availability == Availability::Active
+}
+
 /// Whether a node satisfies constraints and platform, which do not depend on its tasks.
 pub fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
     // Invalid constraints are refused when a service is created. One that an older release accepted matches no node.
@@ -99,7 +104,7 @@ pub fn suits(node: &Node, spec: &TaskSpec) -> bool {
     satisfies_placement(node, &spec.placement) && PodDetails::of_task(spec).is_none_or(|pod| pod.fits(node))
 }
 
-pub(super) fn runs_platform(node: &Node, placement: &Placement) -> bool {
+pub(crate) fn runs_platform(node: &Node, placement: &Placement) -> bool {
     let own = &node.description.platform;
     let same = |wanted: &str, own: &str| wanted.is_empty() || is_same_architecture(wanted, own);
     // Nodes of arm64 run 32-bit ARM images.
@@ -108,7 +113,7 @@ pub(super) fn runs_platform(node: &Node, placement: &Placement) -> bool {
 }
 
 /// What the operator of a node must allow for a task.
-pub(super) fn allowances(spec: &TaskSpec) -> Vec<Allowance> {
+pub(crate) fn allowances(spec: &TaskSpec) -> Vec<Allowance> {
     let asked = spec.containers.iter().filter_map(|container| container.privileges.as_ref());
     let (privileged, device) = asked.fold((false, false), |(privileged, device), asked| {
         (privileged || asked.privileged, device || !asked.devices.is_empty())
@@ -123,7 +128,7 @@ pub(super) fn allowances(spec: &TaskSpec) -> Vec<Allowance> {
 }
 
 /// The plug-ins that a task needs on its node, as (type, name), without the built-in ones.
-pub(super) fn plugins(spec: &TaskSpec) -> Vec<(String, String)> {
+pub(crate) fn plugins(spec: &TaskSpec) -> Vec<(String, String)> {
     let log = spec.log_driver.iter().filter(|d| d.name != "none").map(|d| ("Log".to_owned(), d.name.clone()));
     let mounts = spec.containers.iter().flat_map(|c| &c.mounts).filter(|m| m.kind == MountKind::Volume);
     let volumes = mounts.filter_map(|m| m.volume.as_ref()?.driver.as_ref());

@@ -24,17 +24,17 @@ const MAX_CLASSES: usize = 4096;
 
 /// One bit for each node handle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Bits(Vec<u64>);
+pub(crate) struct Bits(Vec<u64>);
 
 impl Bits {
     /// Contains only that handle.
-    pub(super) fn one(handle: u32) -> Self {
+    pub(crate) fn one(handle: u32) -> Self {
         let mut bits = Self::default();
         bits.set(handle, true);
         bits
     }
 
-    pub(super) fn set(&mut self, handle: u32, is: bool) {
+    pub(crate) fn set(&mut self, handle: u32, is: bool) {
         let (word, bit) = (handle as usize / 64, 1u64 << (handle % 64));
         if self.0.len() <= word {
             self.0.resize(word + 1, 0);
@@ -46,7 +46,7 @@ impl Bits {
         }
     }
 
-    pub(super) fn has(&self, handle: u32) -> bool {
+    pub(crate) fn has(&self, handle: u32) -> bool {
         self.0.get(handle as usize / 64).is_some_and(|word| word & (1 << (handle % 64)) != 0)
     }
 
@@ -62,17 +62,17 @@ impl Bits {
     }
 
     /// Removes those that do not pass. Returns how many were removed.
-    pub(super) fn retain(&mut self, mut passes: impl FnMut(u32) -> bool) -> usize {
+    pub(crate) fn retain(&mut self, mut passes: impl FnMut(u32) -> bool) -> usize {
         let refused: Vec<u32> = self.iter().filter(|handle| !passes(*handle)).collect();
         refused.iter().for_each(|handle| self.set(*handle, false));
         refused.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = u32> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u32> + '_ {
         (0u32..).zip(&self.0).flat_map(|(at, word)| {
             let mut left = *word;
             std::iter::from_fn(move || {
@@ -169,7 +169,7 @@ pub struct Cache {
     classes: BTreeMap<Class, Matches>,
     preferences: BTreeMap<String, Values>,
     /// The last plan has seen an affinity to pods, so any task, and the labels in any document, may decide a placement.
-    pub(super) has_affinity: bool,
+    pub(crate) has_affinity: bool,
 }
 
 /// The value of a preference on each node, as a small number.
@@ -198,7 +198,7 @@ impl Values {
 
 impl Cache {
     /// Reads every node whose record changed.
-    pub(super) fn refresh(&mut self, state: &State) {
+    pub(crate) fn refresh(&mut self, state: &State) {
         if self.nodes_index == state.nodes_index() && self.known.len() == state.nodes().handles() {
             return;
         }
@@ -235,12 +235,12 @@ impl Cache {
         }
     }
 
-    pub(super) fn node(&self, handle: u32) -> Option<NodeRef> {
+    pub(crate) fn node(&self, handle: u32) -> Option<NodeRef> {
         self.known.get(handle as usize).copied().flatten().map(|(reference, _)| reference)
     }
 
     /// The columns of a spec's preferences, the outermost first.
-    pub(super) fn preferences(&mut self, state: &State, wanted: &[String]) -> Vec<&[u32]> {
+    pub(crate) fn preferences(&mut self, state: &State, wanted: &[String]) -> Vec<&[u32]> {
         if self.preferences.len() >= MAX_CLASSES {
             self.preferences.clear();
         }
@@ -269,15 +269,15 @@ impl Cache {
 
 /// Number of nodes that each filter refused.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Refused([usize; Filter::ALL.len()]);
+pub(crate) struct Refused([usize; Filter::ALL.len()]);
 
 impl Refused {
-    pub(super) fn add(&mut self, filter: Filter, nodes: usize) {
+    pub(crate) fn add(&mut self, filter: Filter, nodes: usize) {
         self.0[filter as usize] += nodes;
     }
 
     /// Explains the counts, the largest first (swarmkit's form).
-    pub(super) fn explain(&self, spec: &TaskSpec) -> String {
+    pub(crate) fn explain(&self, spec: &TaskSpec) -> String {
         let mut counts: Vec<(usize, Filter)> = Filter::ALL.map(|f| (self.0[f as usize], f)).to_vec();
         counts.retain(|(count, _)| *count > 0);
         counts.sort_by_key(|(count, filter)| (std::cmp::Reverse(*count), *filter));
@@ -291,7 +291,7 @@ impl Refused {
 
 /// Free resources of nodes, decreased while a plan places tasks.
 #[derive(Debug, Clone)]
-pub(super) struct Columns {
+pub(crate) struct Columns {
     nano_cpus: Vec<i64>,
     memory: Vec<i64>,
     /// Tasks of all services.
@@ -309,7 +309,7 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    pub(super) fn of(state: &State, cache: &Cache) -> Self {
+    pub(crate) fn of(state: &State, cache: &Cache) -> Self {
         let (mut nano_cpus, mut memory) = (cache.nano_cpus.clone(), cache.memory.clone());
         let mut tasks = vec![0; cache.known.len()];
         for (handle, load) in state.loads() {
@@ -333,7 +333,7 @@ impl Columns {
     }
 
     /// Treats a task as if it had left its node: its ports are free, and the reservations of `spec`.
-    pub(super) fn without(&mut self, node: u32, task: u32, spec: Option<&SharedSpec>) {
+    pub(crate) fn without(&mut self, node: u32, task: u32, spec: Option<&SharedSpec>) {
         self.leaving = Some(task);
         let Some(spec) = spec else { return };
         let at = node as usize;
@@ -346,7 +346,7 @@ impl Columns {
 
     /// The nodes that can take a task of `spec`, not considering the service's other tasks. The others are counted at
     /// the first filter that refuses them.
-    pub(super) fn fitting(
+    pub(crate) fn fitting(
         &self,
         state: &State,
         cache: &mut Cache,
@@ -383,7 +383,7 @@ impl Columns {
     }
 
     /// The filter that refuses a node after it took a task of `spec`; `None` if it can take another one.
-    pub(super) fn refusal(&self, state: &State, handle: u32, spec: &SharedSpec) -> Option<Filter> {
+    pub(crate) fn refusal(&self, state: &State, handle: u32, spec: &SharedSpec) -> Option<Filter> {
         if !self.has_room(state, handle, spec) {
             Some(Filter::Resources)
         } else if !self.has_ports(state, handle, spec) {
@@ -422,7 +422,7 @@ impl Columns {
         })
     }
 
-    pub(super) fn take(&mut self, handle: u32, spec: &SharedSpec) {
+    pub(crate) fn take(&mut self, handle: u32, spec: &SharedSpec) {
         let at = handle as usize;
         self.nano_cpus[at] = self.nano_cpus[at].saturating_sub(spec.nano_cpus);
         self.memory[at] = self.memory[at].saturating_sub(spec.memory);

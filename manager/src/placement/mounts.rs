@@ -31,11 +31,11 @@ impl TaskVolume {
     }
 }
 
-pub(super) fn is_pinned(mount: &Mount) -> bool {
+pub(crate) fn is_pinned(mount: &Mount) -> bool {
     mount.volume.as_ref().is_some_and(|volume| volume.pinned)
 }
 
-pub(super) fn is_local(mount: &Mount) -> bool {
+pub(crate) fn is_local(mount: &Mount) -> bool {
     let options = mount.volume.as_ref();
     options.is_none_or(|o| !o.scratch && o.driver.as_ref().is_none_or(|d| d.options.is_empty()))
 }

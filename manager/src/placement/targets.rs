@@ -2,11 +2,11 @@
 
 use skep_proto::model::{NodeId, Timestamp};
 
-use super::ServiceTasks;
 use super::affinity::{Candidate, Neighbours};
 use super::columns::{Bits, Cache, Columns, Refused};
 use super::filter::Filter;
 use super::rank::Domain;
+use super::service_tasks::ServiceTasks;
 use crate::store::{Reference, ServiceRef, SharedSpec, State};
 
 /// The free resources of nodes, less those of tasks that are on their way. A task is named by its service, whose present

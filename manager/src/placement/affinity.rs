@@ -14,13 +14,13 @@ use skep_proto::model::kube::placement::{self, PodTerm};
 use skep_proto::model::{Labels, TaskState};
 
 use super::columns::{Bits, Refused};
+use super::eviction::{MustMove, must_move};
 use super::filter::Filter;
-use crate::orchestrator::{MustMove, must_move};
 use crate::pods;
 use crate::store::{Reference, ServiceRef, State, TaskRow};
 
 /// The pods on all nodes.
-pub(super) struct Neighbours<'a> {
+pub(crate) struct Neighbours<'a> {
     state: &'a State,
     namespaces: Vec<Namespace>,
     /// The positions of the namespace and of the workload in it, by the name of the service.
@@ -32,7 +32,7 @@ pub(super) struct Neighbours<'a> {
 
 /// A task that needs a node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Candidate {
+pub(crate) struct Candidate {
     identity: Identity,
     /// The key of its slot, if it starts only when the other tasks there have stopped.
     replaces: Option<u32>,
@@ -77,11 +77,11 @@ type Domains<'a> = BTreeSet<(&'a str, &'a str)>;
 
 impl Candidate {
     /// Any task of the spec.
-    pub(super) fn of_spec(service: ServiceRef, version: u64) -> Self {
+    pub(crate) fn of_spec(service: ServiceRef, version: u64) -> Self {
         Self { identity: Identity { service, version, slot: 0 }, replaces: None }
     }
 
-    pub(super) fn of(service: ServiceRef, row: &TaskRow) -> Self {
+    pub(crate) fn of(service: ServiceRef, row: &TaskRow) -> Self {
         let identity = Identity { service, version: row.spec_version, slot: row.slot };
         Self { identity, replaces: (row.desired == TaskState::Ready).then(|| row.slot_key()) }
     }
@@ -89,7 +89,7 @@ impl Candidate {
 
 impl<'a> Neighbours<'a> {
     /// `None` if no spec has a term.
-    pub(super) fn of(state: &'a State) -> Option<Self> {
+    pub(crate) fn of(state: &'a State) -> Option<Self> {
         let has_terms = |pod: &PodDetails| !(pod.pod_affinity.is_empty() && pod.pod_anti_affinity.is_empty());
         if !pods::exist(state) || !state.specs().any(|spec| PodDetails::of_task(&spec.task).is_some_and(has_terms)) {
             return None;
@@ -124,17 +124,17 @@ impl<'a> Neighbours<'a> {
     }
 
     /// Counts a task that has got a node.
-    pub(super) fn add(&mut self, candidate: Candidate, node: u32) {
+    pub(crate) fn add(&mut self, candidate: Candidate, node: u32) {
         self.insert(candidate.identity, Placed { task: None, slot_key: None, node, is_live: true, must_move: false });
     }
 
     /// Treats a task as if it had stopped.
-    pub(super) fn remove(&mut self, task: u32) {
+    pub(crate) fn remove(&mut self, task: u32) {
         self.groups.values_mut().for_each(|peers| peers.tasks.retain(|placed| placed.task != Some(task)));
     }
 
     /// Whether any term restricts the nodes of the candidate.
-    pub(super) fn concerns(&self, candidate: Candidate) -> bool {
+    pub(crate) fn concerns(&self, candidate: Candidate) -> bool {
         self.pod(candidate.identity).is_some_and(|pod| {
             let avoids =
                 |peers: &Peers<'_>| peers.pod.anti_affinity.iter().any(|term| self.selects(&peers.pod, term, &pod));
@@ -143,7 +143,7 @@ impl<'a> Neighbours<'a> {
     }
 
     /// Removes the nodes that the terms refuse. Tasks of the `companions` go to the same node, whichever it is.
-    pub(super) fn retain(
+    pub(crate) fn retain(
         &self,
         candidate: Candidate,
         companions: &[Candidate],

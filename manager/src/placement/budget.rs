@@ -17,8 +17,9 @@ use skep_proto::model::service::UpdateOrder;
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, Labels, Node, NodeState, Service, ServiceMode, TaskId};
 
+use super::{eviction, mounts};
+use crate::pods;
 use crate::store::{Reference, ServiceRef, State, TaskRow};
-use crate::volumes::{mounts, moves};
 
 /// The tasks that stay, with the reason.
 pub type Kept = BTreeMap<TaskId, String>;
@@ -37,7 +38,7 @@ pub fn is_draining(state: &State, reference: ServiceRef) -> bool {
 pub fn kept(state: &State, reference: ServiceRef) -> Kept {
     let service = state.services().lookup(reference).filter(|_| is_draining(state, reference));
     let namespace =
-        service.and_then(|service| super::namespace(state, service.spec.annotations.labels.get(STACK_LABEL)?));
+        service.and_then(|service| pods::namespace(state, service.spec.annotations.labels.get(STACK_LABEL)?));
     let Some(namespace) = namespace.filter(|namespace| !namespace.budgets.is_empty()) else { return Kept::new() };
     let pods = pods_of(state, &namespace);
     let mut accounts: Vec<Account<'_>> = namespace.budgets.iter().map(|one| Account::of(state, one, &pods)).collect();
@@ -93,7 +94,7 @@ fn pods_of<'a>(state: &'a State, namespace: &Namespace) -> Vec<Pod<'a>> {
         let mut slots = BTreeMap::new();
         for (handle, row) in state.rows_of_service(reference) {
             let is_healthy = row.is_running()
-                && ready_node(state, row).is_some_and(|node| !moves::must_stop(state, row, node))
+                && ready_node(state, row).is_some_and(|node| !eviction::must_stop(state, row, node))
                 && state.extra(handle).is_none_or(|extra| Progress::is_ready(&extra.message));
             let rank = (is_healthy, row.is_running(), row.created_index);
             let best = slots.entry(row.slot_key()).or_insert((rank, row));
@@ -102,7 +103,7 @@ fn pods_of<'a>(state: &'a State, namespace: &Namespace) -> Vec<Pod<'a>> {
             }
         }
         pods.extend(slots.into_values().filter_map(|((is_healthy, ..), row)| {
-            let labels = super::labels(workload, service, state.spec_of(row)?, row.slot);
+            let labels = pods::labels(workload, service, state.spec_of(row)?, row.slot);
             Some(Pod { service, reference, row, labels, is_healthy })
         }));
     }
@@ -120,7 +121,7 @@ impl Pod<'_> {
         let node = ready_node(state, row).filter(|node| node.spec.availability == Availability::Drain)?;
         if !row.is_running()
             || !matches!(spec.mode, ServiceMode::Replicated { .. })
-            || moves::must_stop(state, row, node)
+            || eviction::must_stop(state, row, node)
         {
             return None;
         }

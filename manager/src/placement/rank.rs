@@ -11,7 +11,7 @@ use skep_proto::model::Node;
 
 /// The order of the fields is the ranking. The node is last, so that the order is total and deterministic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Key {
+pub(crate) struct Key {
     /// Recent failures of tasks of the spec on the node; zero below the number that counts.
     pub failures: u32,
     /// Tasks of the service on the node.
@@ -23,7 +23,7 @@ pub(super) struct Key {
 
 /// The nodes that fit, arranged in domains.
 #[derive(Debug)]
-pub(super) enum Domain {
+pub(crate) enum Domain {
     /// There are no further preferences.
     Nodes(BinaryHeap<Reverse<Key>>),
     /// One domain for each value of a preference, with the number of the service's tasks in it.
@@ -63,7 +63,7 @@ pub fn value<'a>(preference: &str, node: &'a Node) -> &'a str {
 impl Domain {
     /// Arranges the nodes by the values of the preferences, the outermost first. A preference is a column that
     /// contains, for each node, a small number for its value.
-    pub(super) fn of(keys: Vec<Key>, preferences: &[&[u32]]) -> Self {
+    pub(crate) fn of(keys: Vec<Key>, preferences: &[&[u32]]) -> Self {
         let Some((first, rest)) = preferences.split_first() else {
             return Self::Nodes(keys.into_iter().map(Reverse).collect());
         };
@@ -81,7 +81,7 @@ impl Domain {
 
     /// Takes the best node. `next_key` returns the node's key with the additional task; `None` if it cannot take
     /// another one.
-    pub(super) fn place(&mut self, next_key: &mut impl FnMut(Key) -> Option<Key>) -> Option<u32> {
+    pub(crate) fn place(&mut self, next_key: &mut impl FnMut(Key) -> Option<Key>) -> Option<u32> {
         match self {
             Self::Nodes(heap) => {
                 let mut best = heap.peek_mut()?;

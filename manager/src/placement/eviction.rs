@@ -1,0 +1,56 @@
+//! Whether a task can stay on its node.
+
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::transfer::MovePhase;
+use skep_proto::model::{Availability, ClusterVolume, Node, NodeState, TaskState};
+
+use super::filter::satisfies_placement;
+use super::mounts;
+use crate::store::{State, TaskRow};
+
+/// Why a task cannot stay on its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MustMove {
+    /// The node is lost or was removed.
+    Lost,
+    /// The node is drained or no longer satisfies the constraints, or the task's volume is leaving it.
+    Unwanted,
+}
+
+/// Whether a task must leave its node; `None` for a task without a node.
+pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
+    let node = row.node?;
+    let Some(node) = state.nodes().lookup(node) else { return Some(MustMove::Lost) };
+    if matches!(node.state, NodeState::Down | NodeState::Disconnected) {
+        return Some(MustMove::Lost);
+    }
+    let is_evicted = |task| PodDetails::of_task(task).is_some_and(|pod| pod.is_evicted_from(node));
+    let fits = || {
+        state.spec_of(row).is_none_or(|spec| satisfies_placement(node, &spec.task.placement) && !is_evicted(&spec.task))
+    };
+    let returns = || row.state < TaskState::Running && may_return(state, row, node);
+    let is_drained = node.spec.availability == Availability::Drain && !returns();
+    (is_drained || !fits() || must_stop(state, row, node)).then_some(MustMove::Unwanted)
+}
+
+/// Whether the volume's tasks have to stop, for the end of a move, a restore or a failover.
+pub fn is_stopping(record: &ClusterVolume) -> bool {
+    record.moving.as_ref().is_some_and(|moving| moving.phase == MovePhase::Stopping)
+        || record.recovery.as_ref().is_some_and(|recovery| recovery.is_last)
+}
+
+/// Whether a task must stop, because one of its volumes is about to leave its node.
+pub fn must_stop(state: &State, row: &TaskRow, node: &Node) -> bool {
+    any_record(state, row, node, is_stopping)
+}
+
+/// Whether a task may start on a node that is not active, because a failed move has stopped the task before it.
+pub fn may_return(state: &State, row: &TaskRow, node: &Node) -> bool {
+    any_record(state, row, node, |record| record.interrupted)
+}
+
+fn any_record(state: &State, row: &TaskRow, node: &Node, holds: fn(&ClusterVolume) -> bool) -> bool {
+    let holds =
+        |volume: &mounts::TaskVolume| state.volume_on(&volume.name, node.id).is_some_and(|record| holds(record));
+    row.slot > 0 && state.volumes().handles() > 0 && mounts::of_task(state, row).iter().any(holds)
+}
