@@ -63,7 +63,7 @@ impl Leader {
         self.run_planner(parts, crate::volumes::Recorder, stop);
         self.run_planner(parts, crate::volumes::moves::Moves::default(), stop);
         self.grants.begin_term();
-        self.run_planner(parts, Protector { grants: Arc::clone(&self.grants) }, stop);
+        self.run_planner(parts, Protector::new(Arc::clone(&self.grants)), stop);
         parts.spawn(Arc::clone(&self.control).run_state_backups(stop.clone()));
         self.run_planner(parts, Autoscaler::new(self.dispatcher.reports()), stop);
         parts.spawn(reconcile::drive(

@@ -1,15 +1,18 @@
 //! A task that nothing could replace keeps running when its node is lost or drained.
 //!
 //! Its slot gets a *standby* task, which waits for a node and says why it finds none. When the standby can be placed,
-//! the first task is stopped; when the node returns, the standby is removed and nothing was interrupted.
+//! the first task is stopped; when the node returns, the standby is removed and nothing was interrupted. Every running
+//! task of a lost node takes this way, because only the scheduler knows which of them get the room that is left.
+
+#[cfg(test)]
+mod tests;
 
 use skep_proto::model::{TaskId, TaskState, Timestamp};
 
 use super::slot::Slot;
-use super::{Creation, Input, MustMove, Start, desire, must_move, remove, takes_tasks};
+use super::{Creation, Input, MustMove, Start, desire, must_move, remove};
 use crate::placement::budget::{self, Kept};
 use crate::placement::eviction;
-use crate::placement::filter::satisfies_placement;
 use crate::placement::location::{Location, Locator, Query};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State, TaskRow};
@@ -31,13 +34,11 @@ pub(super) struct Holds<'a> {
     /// Tasks that need no replacement yet.
     kept: &'a Kept,
     volumes: Locator,
-    /// Whether any node may take a task of the service.
-    has_node: Option<bool>,
 }
 
 impl<'a> Holds<'a> {
     pub(super) fn new(input: &'a Input<'a>, kept: &'a Kept) -> Self {
-        Self { input, kept, volumes: Locator::default(), has_node: None }
+        Self { input, kept, volumes: Locator::default() }
     }
 
     pub(super) fn judge(&mut self, slot: &Slot<'_>, number: u32, now: Timestamp) -> Hold {
@@ -58,7 +59,7 @@ impl<'a> Holds<'a> {
         // Otherwise it is the next task of an update.
         let is_same_spec = standby.is_some_and(|(_, next)| next.spec_version == row.spec_version);
         let end = match (must_move(state, row).filter(|_| !self.kept.contains_key(&row.id)), standby) {
-            (Some(why), _) if !self.can_replace(row, why, number, now) => return Hold::Keep(handle),
+            (Some(why), _) if !self.can_replace(slot, row, why, number, now) => return Hold::Keep(handle),
             (Some(why), Some(_)) if is_same_spec || why == MustMove::Lost => desire(handle, row, TaskState::Shutdown),
             (None, Some((standby, next))) if is_same_spec => remove(standby, next),
             (Some(_) | None, _) => None,
@@ -67,16 +68,18 @@ impl<'a> Holds<'a> {
     }
 
     /// A drain stops every task that has no data on the node, as in Docker.
-    fn can_replace(&mut self, row: &TaskRow, why: MustMove, slot: u32, now: Timestamp) -> bool {
+    fn can_replace(&mut self, slot: &Slot<'_>, row: &TaskRow, why: MustMove, number: u32, now: Timestamp) -> bool {
         let Input { state, reference, service, .. } = *self.input;
+        if why == MustMove::Lost {
+            let is_placed = |other: &TaskRow| other.node.is_some() && must_move(state, other) != Some(MustMove::Lost);
+            return slot.tasks().any(|(_, other)| other.is_live() && is_placed(other));
+        }
         let spec = &service.spec.task;
-        let has_data_elsewhere = match self.volumes.locate(Query { state, reference, service, spec, slot, now }) {
+        match self.volumes.locate(Query { state, reference, service, spec, slot: number, now }) {
             Location::Anywhere | Location::Preferred(_) => true,
             Location::Required { nodes, .. } => nodes.iter().any(|node| Some(*node) != row.node),
             Location::Nowhere(_) => false,
-        };
-        let has_node = || state.nodes().values().any(|n| takes_tasks(n) && satisfies_placement(n, &spec.placement));
-        has_data_elsewhere && (why == MustMove::Unwanted || *self.has_node.get_or_insert_with(has_node))
+        }
     }
 }
 
@@ -113,7 +116,8 @@ impl Hold {
         }
         let others = slot.tasks().filter(|(handle, _)| *handle != kept);
         let stops = others.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
-        let standby = input.create(Creation::in_slot(number, Start::AfterOthers, Vec::new()), env);
+        let restarts = input.state.extra(kept).map(|extra| extra.restarts.clone()).unwrap_or_default();
+        let standby = input.create(Creation::in_slot(number, Start::AfterOthers, restarts), env);
         Some(stops.chain([standby]).collect::<Vec<_>>().into())
     }
 }

@@ -20,7 +20,7 @@ use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 
 use super::slot::{Slot, Verdict};
 use super::{Creation, Input, MustMove, Start, desire, must_move, remove, takes_tasks};
-use crate::placement::filter::satisfies_placement;
+use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
 use crate::store::TaskRow;
 use crate::store::{Group, Reference, State};
@@ -115,9 +115,7 @@ pub fn is_in_progress(state: &State, service: &Service, now: Timestamp) -> bool 
             (1..=wanted).any(|number| !is_finished(number))
         }
         ServiceMode::GlobalJob => state.nodes().iter().any(|(node, record)| {
-            takes_tasks(record)
-                && satisfies_placement(record, &service.spec.task.placement)
-                && !is_finished(node.handle())
+            takes_tasks(record) && suits(record, &service.spec.task) && !is_finished(node.handle())
         }),
         ServiceMode::Replicated { .. } | ServiceMode::Global => false,
     }
@@ -203,7 +201,7 @@ fn global(input: &Input<'_>, env: &mut Env<'_>) -> Plan {
     for (node, record) in input.state.nodes().iter() {
         let slot = slots.remove(&node.handle()).unwrap_or_default();
         input.start_ready(&slot, env, &mut plan);
-        let is_wanted = takes_tasks(record) && satisfies_placement(record, &input.service.spec.task.placement);
+        let is_wanted = takes_tasks(record) && suits(record, &input.service.spec.task);
         match judge(input, &slot, env.now) {
             // A task on a lost node may still complete there.
             Verdict::Replace { .. } if slot.is_lost(input.state) => {}

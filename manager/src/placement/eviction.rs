@@ -1,10 +1,9 @@
 //! Whether a task can stay on its node.
 
-use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::transfer::MovePhase;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeState, TaskState};
 
-use super::filter::satisfies_placement;
+use super::filter::allows_staying;
 use super::mounts;
 use crate::store::{State, TaskRow};
 
@@ -24,10 +23,7 @@ pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
     if matches!(node.state, NodeState::Down | NodeState::Disconnected) {
         return Some(MustMove::Lost);
     }
-    let is_evicted = |task| PodDetails::of_task(task).is_some_and(|pod| pod.is_evicted_from(node));
-    let fits = || {
-        state.spec_of(row).is_none_or(|spec| satisfies_placement(node, &spec.task.placement) && !is_evicted(&spec.task))
-    };
+    let fits = || state.spec_of(row).is_none_or(|spec| allows_staying(node, &spec.task));
     let returns = || row.state < TaskState::Running && may_return(state, row, node);
     let is_drained = node.spec.availability == Availability::Drain && !returns();
     (is_drained || !fits() || must_stop(state, row, node)).then_some(MustMove::Unwanted)

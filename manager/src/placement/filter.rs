@@ -93,7 +93,7 @@ pub(crate) fn takes_tasks(node: &Node) -> bool {
 }
 
 /// Whether a node satisfies constraints and platform, which do not depend on its tasks.
-pub fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
+pub(super) fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
     // Invalid constraints are refused when a service is created. One that an older release accepted matches no node.
     let holds = |text: &String| constraint::parse(text).is_ok_and(|c| c.matches(node));
     placement.constraints.iter().all(holds) && runs_platform(node, placement)
@@ -102,6 +102,11 @@ pub fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
 /// Whether a node may get a new task of `spec`, as far as that depends on the node alone.
 pub fn suits(node: &Node, spec: &TaskSpec) -> bool {
     satisfies_placement(node, &spec.placement) && PodDetails::of_task(spec).is_none_or(|pod| pod.fits(node))
+}
+
+/// Whether a task of `spec` that is on the node already may stay there, as far as that depends on the node alone.
+pub fn allows_staying(node: &Node, spec: &TaskSpec) -> bool {
+    satisfies_placement(node, &spec.placement) && PodDetails::of_task(spec).is_none_or(|pod| !pod.is_evicted_from(node))
 }
 
 pub(crate) fn runs_platform(node: &Node, placement: &Placement) -> bool {

@@ -9,7 +9,7 @@ use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Se
 
 use super::moves::request::MoveError;
 use crate::placement::budget;
-use crate::placement::filter::satisfies_placement;
+use crate::placement::filter::allows_staying;
 use crate::placement::targets::Targets;
 use crate::placement::{location, mounts};
 use crate::store::{Change, Group, MOVES_VERSION, ServiceRef, State, TaskRow};
@@ -51,7 +51,7 @@ impl User<'_> {
             Availability::Drain => true,
         };
         (is_refused && !node.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL))
-            || !satisfies_placement(node, &self.service.spec.task.placement)
+            || !allows_staying(node, &self.service.spec.task)
     }
 
     /// Whether the slot has a task, but none on a node.
@@ -118,6 +118,26 @@ impl<'a> VolumeGroup<'a> {
             slots.entry(service).or_default().extend(is_live.then_some(slot));
         }
         slots.into_iter().flat_map(|(service, slots)| std::iter::repeat_n(service, slots.len().max(1))).collect()
+    }
+
+    /// The service of each task that wants to run and cannot without one of the volumes. A task of a global service
+    /// does not follow them, and neither does a plain container.
+    pub fn dependent_tasks(&self) -> Vec<ServiceRef> {
+        let state = self.state;
+        let is_member = |name: String| self.records.iter().any(|record| record.name() == name);
+        let owner = state.nodes().reference(self.owner());
+        let is_stranded =
+            |row: &TaskRow| row.node.is_none_or(|node| Some(node) == owner || state.nodes().lookup(node).is_none());
+        let mut tasks = Vec::new();
+        // The records do not name a service that has yet to run with the volumes.
+        for (reference, service) in state.services().iter().filter(|(_, one)| mounts::is_bound(&one.spec.task, one)) {
+            let live = state.rows_of_service(reference).map(|(_, row)| row).filter(|row| row.is_live());
+            let slots: BTreeSet<u32> =
+                live.filter(|row| row.slot > 0 && is_stranded(row)).map(|row| row.slot).collect();
+            let needs = |slot: &u32| User { service, slot: *slot }.volumes().any(is_member);
+            tasks.extend(slots.into_iter().filter(needs).map(|_| reference));
+        }
+        tasks
     }
 
     pub fn images(&self) -> Vec<TaskImage> {

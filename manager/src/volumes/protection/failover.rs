@@ -5,13 +5,14 @@ use std::time::Duration;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::standby::{LEASE_WAIT, Standby, StandbyCopy};
 use skep_proto::model::transfer::{MovePhase, TransferStage};
-use skep_proto::model::{ClusterVolume, NodeState};
+use skep_proto::model::{ClusterVolume, NodeId, NodeState};
 use skep_proto::text::clip;
 
 use super::recovery::{self, Step};
 use super::{ProtectionError, Round, labels, standbys, working_owner};
+use crate::placement::location::REPORTED_WITHIN;
 use crate::reconcile::Env;
-use crate::store::{Group, State};
+use crate::store::{Group, ServiceRef, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
 
@@ -57,16 +58,32 @@ fn can_begin(records: &[&ClusterVolume]) -> bool {
     })
 }
 
+/// Whether an automatic failover of the record depends on tasks now.
+pub(super) fn is_considered(state: &State, record: &ClusterVolume) -> bool {
+    record.is_leased && working_owner(state, record).is_none()
+}
+
+/// A failover loses the last writes, so it begins only if a task would run afterwards.
 pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
-    let nodes = round.state.nodes();
-    let is_ready = |standby: &Standby| nodes.get(standby.node).is_some_and(|node| node.state == NodeState::Ready);
-    let is_due = record.is_leased
-        && nodes.get(record.owner).is_none_or(|owner| is_lost(owner))
+    let state = round.state;
+    let is_due = is_considered(state, record)
         && record.recovery_failure.as_ref().is_none_or(|failure| failure.requested)
-        && record.standbys.iter().any(is_ready);
-    let records = is_due.then(|| standbys::members(round.state, record)).filter(|records| can_begin(records))?;
+        && state.nodes().get(record.owner).is_none_or(|owner| {
+            // A node that is up has lost the data, unless its list of volumes is older than the record.
+            is_lost(owner)
+                || (owner.state == NodeState::Ready && round.has_reached(record.meta.updated_at.after(REPORTED_WITHIN)))
+        });
+    let records = is_due.then(|| standbys::members(state, record)).filter(|records| can_begin(records))?;
+    let tasks = VolumeGroup { state, records: records.clone() }.dependent_tasks();
+    if tasks.is_empty() || !record.standbys.iter().any(|standby| can_run(round, standby.node, &tasks)) {
+        return None;
+    }
     let (recovery, epoch) = (recovery::automatic(record, round.now), round.epochs.next());
     round.change(records, |record| recovery::begin(record, &recovery, epoch))
+}
+
+fn can_run(round: &mut Round<'_>, node: NodeId, tasks: &[ServiceRef]) -> bool {
+    round.targets().best(&[node], tasks).is_ok()
 }
 
 /// The next step while the standbys are being fenced.
@@ -75,6 +92,10 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
     if working_owner(state, first).is_some() {
         let is_back = || Step::Fail(format!("node {} is back, with its data", first.owner_name));
         return Some(if recovery.requested { is_back() } else { Step::Withdraw });
+    }
+    let tasks = VolumeGroup { state, records: records.to_vec() }.dependent_tasks();
+    if tasks.is_empty() && !recovery.requested {
+        return Some(Step::Withdraw);
     }
     let (mut usable, mut refusals, mut awaited) = (Vec::new(), Vec::new(), false);
     for standby in &first.standbys {
@@ -91,11 +112,12 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
             }
         };
         match verdict {
-            Ok(age) => usable.push((age, node.id)),
+            // An operator gets the newest copy, and can move it.
+            Ok(age) => usable.push((!(recovery.requested || can_run(round, node.id, &tasks)), age, node.id)),
             Err(why) => refusals.push(format!("on node {}: {why}", node.description.hostname)),
         }
     }
-    let Some((_, newest)) = usable.into_iter().min() else {
+    let Some((.., newest)) = usable.into_iter().min() else {
         let why = if refusals.is_empty() { "their nodes were removed".to_owned() } else { refusals.join("; ") };
         return (!awaited).then(|| Step::Fail(format!("no standby can take over: {why}")));
     };

@@ -1,6 +1,7 @@
 //! The labels for the protection of volumes: their checks, and how they get into the records.
 
 use rand::RngCore;
+use skep_proto::labels::FAILOVER_LABEL;
 use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
 
@@ -62,7 +63,15 @@ pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) 
         record.settings.insert(key.clone(), value.clone());
     }
     record.settings.retain(|_, value| !value.is_empty());
-    read(&record.protection_labels()).map_err(ProtectionError::Invalid)?;
+    let protection = read(&record.protection_labels()).map_err(ProtectionError::Invalid)?;
+    // A lease would freeze its containers for nothing. The record of a new task's volume may come a moment later.
+    let is_mounted = || {
+        let mut rows = state.nodes().reference(record.owner).into_iter().flat_map(|node| state.rows_on_node(node));
+        rows.any(|(_, row)| mounts::of_task(state, row).iter().any(|volume| volume.name == name))
+    };
+    if protection.is_automatic && settings.contains_key(FAILOVER_LABEL) && record.users.is_empty() && !is_mounted() {
+        return Err(ProtectionError::NoService(name.to_owned()));
+    }
     Ok(VolumeGroup { state, records: vec![&record] }.change(|_| ()))
 }
 

@@ -71,6 +71,11 @@ pub enum ProtectionError {
     TooLate(String),
     #[error("the volume {0} has no standby: restore a backup with `skep volume restore {0}`")]
     NoStandby(String),
+    #[error(
+        "no service has run with the volume {0}, and a plain container cannot follow it to a standby: use \
+         skep.failover=manual, or deploy the service first"
+    )]
+    NoService(String),
     #[error("node {node} is up and has the volume {volume}: `skep volume move` brings it to another node without loss")]
     OwnerIsUp { volume: String, node: String },
     #[error(
@@ -90,7 +95,15 @@ impl From<MoveError> for ProtectionError {
 
 /// The planner. It has one key, because standbys compete for nodes.
 pub struct Protector {
-    pub grants: Arc<Grants>,
+    grants: Arc<Grants>,
+    /// An automatic failover waits for a task that needs the volume, or for room on a standby.
+    watches_tasks: bool,
+}
+
+impl Protector {
+    pub fn new(grants: Arc<Grants>) -> Self {
+        Self { grants, watches_tasks: false }
+    }
 }
 
 impl Planner for Protector {
@@ -111,10 +124,11 @@ impl Planner for Protector {
             touched.objects.iter().any(|object| object.kind == Kind::Service)
                 && state.volumes().values().any(|record| is_protected(record))
         };
-        Vec::from_iter((is_due || may_be_due()).then_some(()))
+        Vec::from_iter((is_due || (self.watches_tasks && !touched.tasks.is_empty()) || may_be_due()).then_some(()))
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
+        self.watches_tasks = state.volumes().values().any(|record| failover::is_considered(state, record));
         plan(state, env, &|volume| self.grants.remaining(volume))
     }
 }

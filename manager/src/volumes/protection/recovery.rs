@@ -28,7 +28,7 @@ pub(super) enum Step {
     /// Into the last phase, on that node.
     Replace(NodeId),
     Commit(NodeId),
-    /// The owner is back, and nobody waits for the result.
+    /// Nobody waits for the result: the owner is back, or no task needs the volumes.
     Withdraw,
     Fail(String),
 }

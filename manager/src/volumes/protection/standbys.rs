@@ -10,7 +10,7 @@ use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId};
 
 use super::{Round, check_node, working_owner};
-use crate::placement::filter::satisfies_placement;
+use crate::placement::filter;
 use crate::store::State;
 use crate::volumes::group::{VolumeGroup, is_lost};
 
@@ -118,7 +118,7 @@ fn choose<'a>(
 fn suits(group: &VolumeGroup<'_>, node: &Node) -> bool {
     let is_leaving = node.spec.availability == Availability::Drain
         && !node.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL);
-    !is_leaving && group.services().all(|service| satisfies_placement(node, &service.spec.task.placement))
+    !is_leaving && group.services().all(|service| filter::suits(node, &service.spec.task))
 }
 
 /// Of the nodes with room for the tasks, one with the fewest standbys.

@@ -1,3 +1,5 @@
+mod failover;
+
 use std::time::Duration;
 
 use skep_identity::recovery::RecoveryPassword;

@@ -1,0 +1,91 @@
+use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::task::Reservations;
+use skep_proto::model::{NodeId, NodeState, ServiceId, ServiceMode, ServiceSpec, TaskId, TaskState};
+
+use super::why_kept;
+use crate::world::World;
+
+fn settled(nodes: usize, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> (World, ServiceId) {
+    let mut world = World::new().nodes(nodes);
+    let id = world.add_service("web", ServiceMode::Replicated { replicas }, change);
+    world.settle();
+    assert_eq!(world.running(id).len() as u64, replicas);
+    (world, id)
+}
+
+fn set_state(world: &mut World, nodes: &[NodeId], state: NodeState) {
+    nodes.iter().for_each(|node| world.update_node(*node, |node| node.state = state));
+    world.settle();
+}
+
+fn running(world: &World, id: ServiceId) -> Vec<TaskId> {
+    world.running(id).iter().map(|task| task.id).collect()
+}
+
+fn one_per_node(spec: &mut ServiceSpec) {
+    spec.task.placement.max_replicas = 1;
+}
+
+/// Three of the four CPUs of a node.
+fn reserve_most(spec: &mut ServiceSpec) {
+    spec.task.resources.reservations = Some(Reservations { nano_cpus: 3_000_000_000, ..Reservations::default() });
+}
+
+fn publish_on_host(spec: &mut ServiceSpec) {
+    let port = PortConfig {
+        name: String::new(),
+        protocol: Protocol::Tcp,
+        target: 80,
+        published: Some(80),
+        mode: PublishMode::Host,
+    };
+    spec.endpoint.get_or_insert_default().ports.push(port);
+}
+
+#[test]
+fn a_task_outlives_the_absence_of_its_node_whichever_filter_refuses_the_other_nodes() {
+    for (change, why) in [
+        (one_per_node as fn(&mut ServiceSpec), "max replicas"),
+        (reserve_most as fn(&mut ServiceSpec), "insufficient resources"),
+        (publish_on_host as fn(&mut ServiceSpec), "host-mode port"),
+    ] {
+        let (mut world, id) = settled(4, 4, change);
+        let (before, task) = (running(&world, id), world.running(id).remove(0));
+        set_state(&mut world, &[task.node.unwrap()], NodeState::Down);
+        assert!(why_kept(&world.view(), task.id).is_some_and(|reason| reason.to_string().contains(why)), "{why}");
+        set_state(&mut world, &[task.node.unwrap()], NodeState::Ready);
+        assert_eq!((running(&world, id), world.tasks(id).len()), (before, 4), "{why}");
+    }
+}
+
+#[test]
+fn a_node_with_a_full_disk_is_no_reason_to_stop_a_task() {
+    let (mut world, id) = settled(1, 1, |_| {});
+    world.add_node("full", |node| node.description.health.get_or_insert_default().disk_full = true);
+    let task = world.running(id).remove(0);
+    set_state(&mut world, &[task.node.unwrap()], NodeState::Down);
+    assert_eq!(running(&world, id), [task.id]);
+}
+
+#[test]
+fn of_two_lost_tasks_only_the_one_that_gets_the_last_room_is_stopped() {
+    let (mut world, id) = settled(3, 2, reserve_most);
+    let before = world.running(id);
+    let lost = Vec::from_iter(before.iter().filter_map(|task| task.node));
+    set_state(&mut world, &lost, NodeState::Down);
+    let stopped = world.tasks(id).into_iter().filter(|task| task.desired == TaskState::Shutdown);
+    assert_eq!(stopped.count(), 1);
+    set_state(&mut world, &lost, NodeState::Ready);
+    let after = running(&world, id);
+    assert_eq!((after.len(), before.iter().filter(|task| after.contains(&task.id)).count()), (2, 1));
+}
+
+#[test]
+fn a_kept_task_is_replaced_when_room_appears() {
+    let (mut world, id) = settled(2, 2, reserve_most);
+    let first = world.view().nodes().values().next().unwrap().id;
+    set_state(&mut world, &[first], NodeState::Down);
+    world.add_node("n3", |_| {});
+    world.settle();
+    assert_eq!(world.nodes_of(id), "n2 n3");
+}
