@@ -1,24 +1,16 @@
-//! Label and field selectors of queries (apimachinery `pkg/labels`, `pkg/fields`).
+//! Label and field selectors of queries (apimachinery `pkg/labels`, `pkg/fields`), and label selectors in objects.
+//! This reads them; [`LabelSelector`] evaluates them.
 
 use serde_json::Value;
+use skep_proto::model::kube::selector::{Operator, Requirement, Selector as LabelSelector};
 
 use crate::kinds::Kind;
 
 /// Which objects of a list a client wants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selector {
-    labels: Vec<(String, Test)>,
-    fields: Vec<(Field, Test)>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Test {
-    Exists,
-    Absent,
-    In(Vec<String>),
-    NotIn(Vec<String>),
-    Above(i64),
-    Below(i64),
+    labels: LabelSelector,
+    fields: Vec<(Field, Requirement)>,
 }
 
 /// A field that can be selected: its name in selectors, its path in objects, and its text where it is absent.
@@ -80,55 +72,41 @@ impl Selector {
             c == ',' && !was_escaped
         });
         Ok(Self {
-            labels: terms.filter(|_| !labels.trim().is_empty()).map(label).collect::<Result<_, _>>()?,
+            labels: LabelSelector {
+                requirements: terms.filter(|_| !labels.trim().is_empty()).map(label).collect::<Result<_, _>>()?,
+            },
             fields: fields.filter(|term| !term.is_empty()).map(|term| field(kind, term)).collect::<Result<_, _>>()?,
         })
     }
 
     /// Selects only the object of this name.
     pub fn only(&mut self, name: &str) {
-        self.fields.insert(0, (NAME, Test::In(vec![name.to_owned()])));
+        self.fields.insert(0, (NAME, requirement(NAME.0, Operator::In, vec![name.to_owned()])));
     }
 
     pub fn matches(&self, object: &Value) -> bool {
-        let label = |key: &str| object["metadata"]["labels"].get(key).and_then(Value::as_str);
         let text = |(_, path, default): &Field| match path.split('.').fold(object, |at, key| &at[key]) {
             Value::Null => (*default).to_owned(),
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        self.labels.iter().all(|(key, test)| test.holds(label(key)))
+        matches_labels(&self.labels, &object["metadata"]["labels"])
             && self.fields.iter().all(|(field, test)| test.holds(Some(&text(field))))
     }
 
     /// The only name that can match, if there is one.
     pub fn name(&self) -> Option<&str> {
         self.fields.iter().find_map(|term| match term {
-            (NAME, Test::In(names)) => names.first().map(String::as_str),
+            (NAME, Requirement { operator: Operator::In, values, .. }) => values.first().map(String::as_str),
             _ => None,
         })
     }
 }
 
-impl Test {
-    fn holds(&self, value: Option<&str>) -> bool {
-        let is_in = |values: &[String]| values.iter().any(|wanted| Some(wanted.as_str()) == value);
-        let number = || value.and_then(|value| value.parse::<i64>().ok());
-        match self {
-            Self::Exists => value.is_some(),
-            Self::Absent => value.is_none(),
-            Self::In(values) => is_in(values),
-            Self::NotIn(values) => !is_in(values),
-            Self::Above(bound) => number().is_some_and(|number| number > *bound),
-            Self::Below(bound) => number().is_some_and(|number| number < *bound),
-        }
-    }
-}
-
-fn label(term: &str) -> Option<(String, Test)> {
+fn label(term: &str) -> Option<Requirement> {
     let term = term.trim();
     if let Some(key) = term.strip_prefix('!').map(str::trim) {
-        return is_key(key).then(|| (key.to_owned(), Test::Absent));
+        return is_key(key).then(|| requirement(key, Operator::Absent, Vec::new()));
     }
     let (key, rest) =
         term.split_at(term.find(|c: char| c.is_whitespace() || "=!<>(".contains(c)).unwrap_or(term.len()));
@@ -137,17 +115,22 @@ fn label(term: &str) -> Option<(String, Test)> {
     let set =
         |list: &str| list.trim().strip_prefix('(')?.strip_suffix(')')?.split(',').map(value).collect::<Option<_>>();
     let operator = ["==", "!=", "=", ">", "<", "in", "notin", ""].into_iter().find(|word| rest.starts_with(word))?;
-    let test = match (operator, &rest[operator.len()..]) {
-        ("", "") => Test::Exists,
-        ("=" | "==", text) => Test::In(vec![value(text)?]),
-        ("!=", text) => Test::NotIn(vec![value(text)?]),
-        (">", text) => Test::Above(value(text)?.parse().ok()?),
-        ("<", text) => Test::Below(value(text)?.parse().ok()?),
-        ("in", list) => Test::In(set(list)?),
-        ("notin", list) => Test::NotIn(set(list)?),
+    let bound = |text: &str| value(text).filter(|value| value.parse::<i64>().is_ok());
+    let (operator, values) = match (operator, &rest[operator.len()..]) {
+        ("", "") => (Operator::Exists, Vec::new()),
+        ("=" | "==", text) => (Operator::In, vec![value(text)?]),
+        ("!=", text) => (Operator::NotIn, vec![value(text)?]),
+        (">", text) => (Operator::Greater, vec![bound(text)?]),
+        ("<", text) => (Operator::Less, vec![bound(text)?]),
+        ("in", list) => (Operator::In, set(list)?),
+        ("notin", list) => (Operator::NotIn, set(list)?),
         _ => return None,
     };
-    is_key(key).then(|| (key.to_owned(), test))
+    is_key(key).then(|| requirement(key, operator, values))
+}
+
+fn requirement(key: &str, operator: Operator, values: Vec<String>) -> Requirement {
+    Requirement { key: key.to_owned(), operator, values }
 }
 
 fn is_key(key: &str) -> bool {
@@ -166,7 +149,7 @@ fn is_name(text: &str) -> bool {
         && text.chars().all(|c| is_edge(c) || "-_.".contains(c))
 }
 
-fn field(kind: Option<&Kind>, term: &str) -> Result<(Field, Test), String> {
+fn field(kind: Option<&Kind>, term: &str) -> Result<(Field, Requirement), String> {
     let invalid = || format!("invalid field selector: can't understand {term:?}");
     let (name, written) = term.split_once('=').ok_or_else(invalid)?;
     let (name, is_negated) = name.strip_suffix('!').map_or((name, false), |name| (name, true));
@@ -182,52 +165,48 @@ fn field(kind: Option<&Kind>, term: &str) -> Result<(Field, Test), String> {
     let of_kind = FIELDS.iter().filter(|(of, _)| kind.is_some_and(|kind| kind.kind == *of)).map(|(_, field)| *field);
     let mut fields = [NAME, plain("metadata.namespace")].into_iter().chain(of_kind);
     let field = fields.find(|field| field.0 == name).ok_or_else(|| format!("field label not supported: {name}"))?;
-    Ok((field, if is_negated { Test::NotIn(vec![value]) } else { Test::In(vec![value]) }))
+    Ok((field, requirement(name, if is_negated { Operator::NotIn } else { Operator::In }, vec![value])))
+}
+
+/// Reads a `LabelSelector` of meta/v1. `None` for null and for an invalid one, which select nothing; an empty one
+/// selects all.
+pub fn read_label_selector(selector: &Value) -> Option<LabelSelector> {
+    selector.as_object()?;
+    let mut read = read_pairs(&selector["matchLabels"])?;
+    for term in selector["matchExpressions"].as_array().into_iter().flatten() {
+        let operator = Operator::named(term["operator"].as_str()?);
+        let operator = operator.filter(|operator| !matches!(operator, Operator::Greater | Operator::Less))?;
+        let values = term["values"].as_array().into_iter().flatten().map(|value| text_of(value).map(str::to_owned));
+        read.requirements.push(requirement(term["key"].as_str()?, operator, values.collect::<Option<_>>()?));
+    }
+    Some(read)
+}
+
+fn read_pairs(pairs: &Value) -> Option<LabelSelector> {
+    let pair = |(key, value): (&String, &Value)| Some((key.clone(), text_of(value)?.to_owned()));
+    pairs.as_object().into_iter().flatten().map(pair).collect::<Option<_>>().map(LabelSelector::of_labels)
+}
+
+/// Go decodes null as an empty string.
+fn text_of(value: &Value) -> Option<&str> {
+    value.as_str().or(value.is_null().then_some(""))
+}
+
+fn matches_labels(selector: &LabelSelector, labels: &Value) -> bool {
+    selector.matches_with(|key| text_of(labels.get(key)?))
+}
+
+/// Whether a `LabelSelector` of meta/v1 selects an object with these labels.
+pub fn matches_label_selector(selector: &Value, labels: &Value) -> bool {
+    read_label_selector(selector).is_some_and(|selector| matches_labels(&selector, labels))
 }
 
 /// Whether a `LabelSelector` of an object, or a plain map of labels, selects these labels. An empty one selects nothing
 /// here: no workload or Service can have it.
 pub fn selects(selector: &Value, labels: &Value) -> bool {
-    let plain = if selector["matchLabels"].is_object() || selector["matchExpressions"].is_array() {
-        &selector["matchLabels"]
-    } else {
-        selector
-    };
-    let pairs = plain.as_object();
-    let expressions = selector["matchExpressions"].as_array();
-    let is_empty = pairs.is_none_or(serde_json::Map::is_empty) && expressions.is_none_or(Vec::is_empty);
-    let expression = |expression: &Value| {
-        let value = expression["key"].as_str().and_then(|key| labels.get(key));
-        let is_in = expression["values"].as_array().into_iter().flatten().any(|wanted| Some(wanted) == value);
-        match expression["operator"].as_str() {
-            Some("In") => is_in,
-            Some("NotIn") => !is_in,
-            Some("Exists") => value.is_some(),
-            Some("DoesNotExist") => value.is_none(),
-            _ => false,
-        }
-    };
-    !is_empty
-        && pairs.into_iter().flatten().all(|(key, value)| labels.get(key) == Some(value))
-        && expressions.into_iter().flatten().all(expression)
-}
-
-/// Whether a `LabelSelector` of meta/v1 selects an object with these labels. Null selects nothing, and an empty one all.
-pub fn matches_label_selector(selector: &Value, labels: &Value) -> bool {
-    let holds = |term: &Value| {
-        let label = labels.get(term["key"].as_str().unwrap_or_default());
-        let is_listed = label.is_some_and(|label| term["values"].as_array().is_some_and(|all| all.contains(label)));
-        match term["operator"].as_str() {
-            Some("In") => is_listed,
-            Some("NotIn") => !is_listed,
-            Some("Exists") => label.is_some(),
-            Some("DoesNotExist") => label.is_none(),
-            _ => false,
-        }
-    };
-    selector.is_object()
-        && selector["matchLabels"].as_object().into_iter().flatten().all(|(key, value)| labels[key] == *value)
-        && selector["matchExpressions"].as_array().into_iter().flatten().all(holds)
+    let is_plain = !(selector["matchLabels"].is_object() || selector["matchExpressions"].is_array());
+    let selector = if is_plain { read_pairs(selector) } else { read_label_selector(selector) };
+    selector.is_some_and(|selector| !selector.is_empty() && matches_labels(&selector, labels))
 }
 
 #[cfg(test)]
@@ -280,5 +259,31 @@ mod tests {
         assert!(!selects(&json!({}), &labels) && !selects(&json!({"app": "db"}), &labels));
         let expression = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["web", "db"]}]});
         assert!(selects(&expression, &labels));
+    }
+
+    /// "Labels and Selectors", and `LabelSelectorAsSelector` of apimachinery.
+    #[test]
+    fn a_selector_means_the_same_in_a_query_and_in_an_object() {
+        let object = json!({"metadata": {"labels": {"app": "web", "tier": ""}}});
+        let labels = &object["metadata"]["labels"];
+        for (query, key, operator, values, expected) in [
+            ("app in (db,web)", "app", "In", json!(["db", "web"]), true),
+            ("other in (web)", "other", "In", json!(["web"]), false),
+            ("app notin (web)", "app", "NotIn", json!(["web"]), false),
+            ("other notin (web)", "other", "NotIn", json!(["web"]), true),
+            ("tier", "tier", "Exists", Value::Null, true),
+            ("!tier", "tier", "DoesNotExist", Value::Null, false),
+        ] {
+            let selector = json!({"matchExpressions": [{"key": key, "operator": operator, "values": values}]});
+            let of_query = read(query, "").unwrap().matches(&object);
+            assert_eq!(
+                [of_query, matches_label_selector(&selector, labels), selects(&selector, labels)],
+                [expected; 3],
+                "{query}"
+            );
+        }
+        assert!(matches_label_selector(&json!({}), labels) && !matches_label_selector(&Value::Null, labels));
+        let of_nodes = json!({"matchExpressions": [{"key": "app", "operator": "Gt", "values": ["1"]}]});
+        assert_eq!(read_label_selector(&of_nodes), None);
     }
 }

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use skep_proto::model::ServiceMode;
 use skep_proto::model::kube::budget::{self, Amount};
-use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 
 use super::World;
-use crate::selector::matches_label_selector;
+use crate::selector::{matches_label_selector, read_label_selector};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
@@ -49,29 +48,11 @@ pub fn read(name: &str, spec: &Value) -> Option<budget::Budget> {
     };
     Some(budget::Budget {
         name: name.to_owned(),
-        pods: selector(&spec["selector"])?,
+        pods: read_label_selector(&spec["selector"])?,
         min_available: amount(&spec["minAvailable"]),
         max_unavailable: amount(&spec["maxUnavailable"]),
         frees_unhealthy: spec["unhealthyPodEvictionPolicy"] == "AlwaysAllow",
     })
-}
-
-fn selector(value: &Value) -> Option<Selector> {
-    let labels = value.as_object()?.get("matchLabels").filter(|labels| !labels.is_null());
-    let labels = labels.map(|labels| serde_json::from_value(labels.clone())).transpose().ok()?;
-    let mut selector = Selector::of_labels(labels.unwrap_or_default());
-    for term in value["matchExpressions"].as_array().into_iter().flatten() {
-        let operator = match term["operator"].as_str()? {
-            "In" => Operator::In,
-            "NotIn" => Operator::NotIn,
-            "Exists" => Operator::Exists,
-            "DoesNotExist" => Operator::Absent,
-            _ => return None,
-        };
-        let values = serde_json::from_value(term["values"].clone()).unwrap_or_default();
-        selector.requirements.push(Requirement { key: term["key"].as_str()?.to_owned(), operator, values });
-    }
-    Some(selector)
 }
 
 /// Ready, and not being deleted.

@@ -35,18 +35,15 @@ pub fn expression(node: &Node, problems: &mut Problems) -> Option<Requirement> {
         }
     }
     let is_number = matches!(values.as_slice(), [value] if value.parse::<i64>().is_ok());
-    let operator = match operator.as_str() {
-        "In" if !values.is_empty() => Operator::In,
-        "NotIn" if !values.is_empty() => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "DoesNotExist" => Operator::Absent,
-        "Gt" if is_number => Operator::Greater,
-        "Lt" if is_number => Operator::Less,
-        other => {
-            let text = format!("an operator is In or NotIn with values, Exists or DoesNotExist, not {other:?}");
-            problems.add(node.location, text);
-            return None;
-        }
+    let has_values = |operator: &Operator| match operator {
+        Operator::In | Operator::NotIn => !values.is_empty(),
+        Operator::Exists | Operator::Absent => true,
+        Operator::Greater | Operator::Less => is_number,
+    };
+    let Some(operator) = Operator::named(&operator).filter(has_values) else {
+        let text = format!("an operator is In or NotIn with values, Exists or DoesNotExist, not {operator:?}");
+        problems.add(node.location, text);
+        return None;
     };
     Some(Requirement { key, operator, values })
 }

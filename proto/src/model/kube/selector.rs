@@ -41,16 +41,38 @@ impl Selector {
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.requirements.iter().all(|requirement| requirement.holds(labels.get(&requirement.key)))
+        self.matches_with(|key| labels.get(key).map(String::as_str))
+    }
+
+    /// The same for labels in another form. `label` returns the value of a key.
+    pub fn matches_with<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.requirements.iter().all(|requirement| requirement.holds(label(&requirement.key)))
+    }
+}
+
+impl Operator {
+    /// By its name in manifests. `Gt` and `Lt` are only for nodes.
+    pub fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "In" => Self::In,
+            "NotIn" => Self::NotIn,
+            "Exists" => Self::Exists,
+            "DoesNotExist" => Self::Absent,
+            "Gt" => Self::Greater,
+            "Lt" => Self::Less,
+            _ => return None,
+        })
     }
 }
 
 impl Requirement {
-    fn holds(&self, label: Option<&String>) -> bool {
+    /// Whether it holds for this value of its key.
+    pub fn holds(&self, label: Option<&str>) -> bool {
+        let is_listed = || label.is_some_and(|value| self.values.iter().any(|listed| listed == value));
         let numbers = || Some((label?.parse::<i64>().ok()?, self.values.first()?.parse::<i64>().ok()?));
         match self.operator {
-            Operator::In => label.is_some_and(|value| self.values.contains(value)),
-            Operator::NotIn => label.is_none_or(|value| !self.values.contains(value)),
+            Operator::In => is_listed(),
+            Operator::NotIn => !is_listed(),
             Operator::Exists => label.is_some(),
             Operator::Absent => label.is_none(),
             Operator::Greater => numbers().is_some_and(|(own, limit)| own > limit),
