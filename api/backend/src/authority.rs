@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_proto::model::Timestamp;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
+use skep_proto::model::document::Unreadable;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::repository::Confidential;
 
@@ -60,4 +61,7 @@ pub enum AuthorityError {
     NoAccount,
     #[error("the authority refuses: {0}")]
     Refused(String),
+    /// The stored account. The authority was not asked.
+    #[error(transparent)]
+    Unreadable(Unreadable),
 }

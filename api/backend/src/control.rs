@@ -11,6 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use ipnet::IpNet;
+use skep_proto::model::document::Unreadable;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
@@ -511,4 +512,10 @@ pub enum ControlError {
         context: String,
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+}
+
+impl From<Unreadable> for ControlError {
+    fn from(error: Unreadable) -> Self {
+        Self::FailedPrecondition(error.to_string())
+    }
 }

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use skep_proto::model::ServiceSpec;
-use skep_proto::model::certificate::ACCOUNTS;
+use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{GatewaySettings, LETS_ENCRYPT, RouteStatus};
 use skep_proto::model::route::{self, Tls};
 
@@ -25,7 +25,7 @@ pub fn terms(spec: &ServiceSpec, control: &dyn crate::ControlPlane) -> Option<St
     route::of(&spec.annotations.labels).iter().find(|route| route.tls == Tls::Acme)?;
     let state = control.state();
     let is_usual = state.cluster()?.gateway.as_ref().is_none_or(|settings| settings.acme_directory == LETS_ENCRYPT);
-    (is_usual && state.documents(ACCOUNTS).is_empty()).then(|| {
+    (is_usual && state.documents(&Kind::AcmeAccount.prefix()).is_empty()).then(|| {
         "certificates are ordered from Let's Encrypt, which means agreeing to https://letsencrypt.org/repository/"
             .into()
     })

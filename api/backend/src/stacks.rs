@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_proto::model::document::Stored;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
     ConfigId, ConfigSpec, Document, DocumentId, Meta, NetworkId, NetworkSpec, SecretId, SecretSpec, ServiceId,
@@ -101,6 +102,16 @@ pub struct Draft {
 impl Draft {
     pub fn new(replaces: Option<&Document>, path: String, content: SecretData) -> Self {
         Self { replaces: replaces.map(|stored| (stored.id, stored.meta)), path, content }
+    }
+
+    /// A new document of skep's own.
+    pub fn create<T: Stored>(namespace: &str, name: &str, value: &T) -> Self {
+        Self::new(None, T::KIND.path(namespace, name), value.content())
+    }
+
+    /// The next version of a document that was read as a `T`.
+    pub fn update<T: Stored>(stored: &Document, value: &T) -> Self {
+        Self::new(Some(stored), stored.path.clone(), value.content())
     }
 
     /// The document to write, with a random id if it is new.

@@ -9,17 +9,18 @@ use std::time::Duration;
 
 use hmac::{Hmac, Mac};
 use rand::Rng;
-use serde::{Deserialize, Serialize};
 use sha2::Sha256;
+use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 pub use skep_docker_json::types::extensions::Grant;
-use skep_operations::access;
+use skep_proto::model::document::Kind;
+use skep_proto::model::document::records::SessionKey;
+use skep_proto::model::repository::Confidential;
 use skep_proto::model::role::Role;
-use skep_proto::model::{Document, Timestamp, Version};
+use skep_proto::model::{Timestamp, Version};
 
-/// Path of the document with the key.
-const KEY_RESOURCE: &str = "keys.skep";
+/// Name of the document with the key.
 const KEY_NAME: &str = "sessions";
 /// How long a link can be used.
 const LINK: Duration = Duration::from_secs(600);
@@ -34,12 +35,6 @@ pub struct Session {
     pub expires: Timestamp,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Key {
-    /// Hexadecimal digits.
-    key: String,
-}
-
 /// The key that signs sessions; made when it is needed first.
 ///
 /// # Errors
@@ -49,24 +44,26 @@ pub async fn key(control: &dyn ControlPlane) -> Result<Vec<u8>, ControlError> {
         return Ok(key);
     }
     let key: [u8; 32] = rand::rng().random();
-    let document = access::document(KEY_RESOURCE, KEY_NAME, &Key { key: hex::encode(key) })?;
+    let document = Draft::create("", KEY_NAME, &SessionKey { key: Confidential(hex::encode(key)) }).into_document();
     match control.put_document(document).await {
         // Another manager was faster.
         Ok(_) | Err(ControlError::NameConflict(_)) => {}
         Err(error) => return Err(error),
     }
     let state = control.current_state().await?;
+    state.document(&key_path()).map_or(Ok(()), |document| document.check())?;
     read_key(&*state).ok_or_else(|| ControlError::FailedPrecondition("the key of sessions was just removed".into()))
 }
 
 pub fn key_path() -> String {
-    Document::path(KEY_RESOURCE, "", KEY_NAME)
+    Kind::SessionKey.path("", KEY_NAME)
 }
 
+/// `None` also for a key that cannot be read, so that no session is valid.
 pub fn read_key(state: &dyn ClusterState) -> Option<Vec<u8>> {
     let document = state.document(&key_path())?;
-    let key: Key = serde_json::from_slice(&document.content.0).ok()?;
-    Some(key.key.into_bytes()).filter(|key| !key.is_empty())
+    let key: SessionKey = document.read().ok()?;
+    Some(key.key.0.into_bytes()).filter(|key| !key.is_empty())
 }
 
 /// Ends all sessions and unused links, on all managers.

@@ -14,21 +14,23 @@ use http::StatusCode;
 use serde_json::json;
 use skep_backend::ControlPlane;
 use skep_backend::control::ControlError;
+use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_operations::access::create_token;
+use skep_proto::model::document::Kind;
+use skep_proto::model::document::records::ApiSetting;
 use skep_proto::model::kube::access::{Access, AccessRequest};
 use skep_proto::model::kube::namespace::{API_NAMES, api_address};
 use skep_proto::model::{NodeState, Version};
 use tokio::net::TcpStream;
 
-use crate::serve::record;
 use crate::view::World;
 use crate::view::meta::dns_label;
 use crate::write::random_suffix;
 
-/// The document that turns the API on, on all managers.
-pub const RECORD: &str = "settings.skep//kubernetes";
+/// The name of the document that turns the API on, on all managers.
+const SETTING: &str = "kubernetes";
 /// The name in managers' certificates, which a kubeconfig names in place of an address.
 pub const SERVER_NAME: &str = "swarm-manager";
 /// Time limit for the listener to open.
@@ -42,6 +44,15 @@ const MAX_TTL: u64 = 366 * 86_400;
 struct Local {
     backend: Backend,
     listen: SocketAddr,
+}
+
+pub fn setting_path() -> String {
+    Kind::Setting.path("", SETTING)
+}
+
+/// A setting that cannot be read leaves the API off.
+pub fn is_on(state: &dyn ClusterState) -> bool {
+    state.document(&setting_path()).is_some_and(|document| document.read::<ApiSetting>().is_ok())
 }
 
 /// The names and the address by which pods reach the API.
@@ -104,11 +115,13 @@ impl Local {
 
     /// Turns the API on, and waits until this manager serves it.
     async fn open(&self, control: &dyn ControlPlane) -> Result<(), ControlError> {
-        if control.current_state().await?.document(RECORD).is_none() {
-            match control.put_document(record()).await {
+        let stored = control.current_state().await?.document(&setting_path());
+        match stored {
+            Some(stored) => stored.check()?,
+            None => match control.put_document(Draft::create("", SETTING, &ApiSetting {}).into_document()).await {
                 Ok(_) | Err(ControlError::NameConflict(_)) => {}
                 Err(error) => return Err(error),
-            }
+            },
         }
         let address = SocketAddr::new(reachable(self.listen.ip()), self.listen.port());
         let opened = async {
@@ -128,7 +141,7 @@ impl Local {
     /// Turns the API off on all managers. Tokens stay valid for the next time.
     async fn close(&self) -> Result<(), ControlError> {
         let control = self.backend.control()?;
-        let record = control.current_state().await?.document(RECORD);
+        let record = control.current_state().await?.document(&setting_path());
         match record {
             Some(record) => control.remove_document(record.id, Version(0)).await,
             None => Ok(()),

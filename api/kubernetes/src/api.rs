@@ -99,12 +99,13 @@ impl Api {
                 let (account, claims, task) = Account::of_token(state, token, now)?;
                 let user =
                     Token { name: account.user(), role: Role::Admin, created: now, expires: None, stacks: Vec::new() };
-                let credential = Credential::new(&self.backend, state, &[access::RECORD], None);
+                let credential = Credential::new(&self.backend, state, &[&access::setting_path()], None);
                 let credential = credential.and(&self.backend, move |state| Account::of_task(state, task).is_some());
                 return claims.aud.iter().any(|one| one == ISSUER).then_some((user, Some(account), credential));
             }
             let user = find_token(state, token, now)?;
-            let credential = Credential::new(&self.backend, state, &[&user.path(), access::RECORD], user.expires);
+            let credential =
+                Credential::new(&self.backend, state, &[&user.path(), &access::setting_path()], user.expires);
             Some((user, None, credential))
         };
         if let Some(found) = find(&*control.state()) {

@@ -5,6 +5,7 @@ use axum::body::Body;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
 use skep_backend::{ControlError, RemoteError};
+use skep_proto::model::document::Unreadable;
 
 use crate::kinds::Kind;
 
@@ -128,6 +129,12 @@ impl From<RemoteError> for Refusal {
             RemoteError::Refused(text) => Self::bad(text),
             RemoteError::Failed(text) => Self::new(500, "InternalError", text),
         }
+    }
+}
+
+impl From<Unreadable> for Refusal {
+    fn from(error: Unreadable) -> Self {
+        Self::new(500, "InternalError", error.to_string())
     }
 }
 

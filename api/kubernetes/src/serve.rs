@@ -17,8 +17,6 @@ use rustls::ServerConfig;
 use skep_backend::ControlPlane;
 use skep_backend::state::Followed;
 use skep_proto::model::kube::namespace::API_PORT;
-use skep_proto::model::secret::SecretData;
-use skep_proto::model::{Document, DocumentId, Meta};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
@@ -173,21 +171,14 @@ impl Open {
 /// Waits until the record that turns the API on exists, or is gone; false when the manager stops.
 async fn until_record(control: &dyn ControlPlane, exists: bool) -> bool {
     let Followed { state, mut changes } = control.follow();
-    let mut is_there = state.document(access::RECORD).is_some();
+    let mut is_there = access::is_on(&*state);
     // A held version of the state costs memory.
     drop(state);
     while is_there != exists {
         let Some(change) = changes.next().await else { return false };
-        is_there = change.state.document(access::RECORD).is_some();
+        is_there = access::is_on(&*change.state);
     }
     true
-}
-
-/// The record that turns the API on.
-pub fn record() -> Document {
-    let id = DocumentId::random(&mut rand::rng());
-    let content = SecretData(b"{}".to_vec().into());
-    Document { id, meta: Meta::default(), path: access::RECORD.to_owned(), content }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! `skep top`, the metrics and webhooks have the same findings.
 
 mod backups;
+mod documents;
 mod failure;
 mod gateway;
 mod health;
@@ -38,6 +39,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(health::find(overview));
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
     found.extend(gateway::find(overview));
+    found.extend(documents::find(overview));
     found.extend(backups::of_state(overview));
     for record in &overview.volumes {
         found.extend(standbys::find(overview, record));
@@ -73,11 +75,13 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let needs = if failing == 1 { "needs" } else { "need" };
     let is_about_data = |f: &Finding| is_about_volume(f) || f.topic.starts_with("state-");
     let is_data_at_risk = found.iter().any(|f| f.outcome == Outcome::Failed && is_about_data(f));
+    let unreadable = overview.documents.unreadable.len();
     match (failing, down) {
         _ if !has_leader => "The managers have no leader: nothing can be changed".into(),
         (0, 0) if unwell > 0 => {
             format!("{} {} attention", count(unwell, "node"), if unwell == 1 { "needs" } else { "need" })
         }
+        (0, 0) if unreadable > 0 => format!("{} cannot be read", count(unreadable, "stored document")),
         (0, 0) if is_data_at_risk => "Backups or standbys need attention".into(),
         (0, 0) if services == 0 => format!("{} ready, no services yet", count(nodes, "node")),
         (0, 0) if updating > 0 => format!("{} {} being updated", count(updating, "service"), are(updating)),

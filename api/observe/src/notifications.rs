@@ -6,18 +6,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skep_proto::model::doctor::Outcome;
+use skep_proto::model::document::Kind;
+pub use skep_proto::model::document::records::Webhook;
 use skep_proto::model::finding::Finding;
 use skep_proto::model::{Document, Timestamp, Version};
 
+use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
-use skep_operations::access::document;
 
-/// Resource of webhooks in the paths of documents.
-const RESOURCE: &str = "webhooks.skep";
 /// A problem must last this long to be reported, and must be gone this long to be over: what comes and goes sends nothing.
 pub const SETTLED: Duration = Duration::from_secs(30);
 /// Findings in the text of one message.
@@ -25,19 +24,6 @@ const LISTED: usize = 10;
 const NAME: usize = 63;
 /// Shortest time between two regular messages, in seconds.
 const MIN_PERIOD: u64 = 10;
-
-/// A webhook as it is stored. The format is kept: fields may only be added.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Webhook {
-    pub url: String,
-    /// Problems that were reported and are not over, by their key.
-    #[serde(default)]
-    pub open: BTreeMap<String, String>,
-    /// Seconds between two messages that say that the cluster is alive; 0 for none.
-    #[serde(default)]
-    pub every: u64,
-}
 
 /// Creates a webhook.
 ///
@@ -57,25 +43,26 @@ pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) 
         )));
     }
     let webhook = Webhook { url: url.to_owned(), open: BTreeMap::new(), every };
-    control.put_document(document(RESOURCE, name, &webhook)?).await.map(drop).map_err(|error| match error {
+    control.put_document(Draft::create("", name, &webhook).into_document()).await.map(drop).map_err(|error| match error
+    {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a webhook {name} exists already")),
         other => other,
     })
 }
 
-/// The webhooks with their documents, by name.
+/// The webhooks with their documents, by name. One that cannot be read is a finding.
 pub fn list(state: &dyn ClusterState) -> Vec<(std::sync::Arc<Document>, Webhook)> {
     let read = |document: std::sync::Arc<Document>| {
-        let webhook = serde_json::from_slice(&document.content.0).ok()?;
+        let webhook = document.read().ok()?;
         Some((document, webhook))
     };
-    state.documents(&format!("{RESOURCE}//")).into_iter().filter_map(read).collect()
+    state.documents(&Kind::Webhook.prefix()).into_iter().filter_map(read).collect()
 }
 
 /// # Errors
 /// When there is no such webhook, and those of [`ControlPlane::remove_document`].
 pub async fn remove(control: &dyn ControlPlane, name: &str) -> Result<(), ControlError> {
-    let found = control.current_state().await?.document(&Document::path(RESOURCE, "", name));
+    let found = control.current_state().await?.document(&Kind::Webhook.path("", name));
     let found = found.ok_or_else(|| ControlError::NotFound { kind: "webhook", reference: name.to_owned() })?;
     control.remove_document(found.id, Version(0)).await
 }
@@ -85,9 +72,7 @@ pub async fn remove(control: &dyn ControlPlane, name: &str) -> Result<(), Contro
 /// # Errors
 /// When the webhook was changed or removed concurrently, and those of [`ControlPlane::put_document`].
 pub async fn store(control: &dyn ControlPlane, old: &Document, webhook: &Webhook) -> Result<(), ControlError> {
-    let mut new = document(RESOURCE, old.name(), webhook)?;
-    (new.id, new.meta) = (old.id, old.meta);
-    control.put_document(new).await.map(drop)
+    control.put_document(Draft::update(old, webhook).into_document()).await.map(drop)
 }
 
 /// Since when each problem exists, or is gone, as the leader has seen it.

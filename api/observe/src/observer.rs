@@ -86,7 +86,8 @@ impl Observer {
         {
             return Ok(latest.clone());
         }
-        let overview = Overview::new(&*state, &control.managers().await);
+        let managers = control.managers().await;
+        let overview = Overview::after(latest.as_ref().map(|latest| &latest.overview), &*state, &managers);
         self.inner.outputs.start(&self.backend, &overview);
         self.inner.loads.start(&self.backend, &overview);
         let findings = findings::find(&overview, &self.inner.outputs.known());

@@ -2,6 +2,7 @@
 //!
 //! A pure function of one version of the state. Findings, pages, metrics and `skep top` are functions of it.
 
+mod documents;
 mod slots;
 pub mod testing;
 
@@ -12,7 +13,8 @@ use std::sync::Arc;
 use skep_proto::labels::SCHEDULE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::StateBackups;
-use skep_proto::model::certificate::{self, CertificateRecord, OrderFailure};
+use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
+use skep_proto::model::document::Kind;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
 use skep_proto::model::standby::Standby;
@@ -23,6 +25,7 @@ use skep_proto::reference::without_digest;
 use skep_backend::control::ManagerStatus;
 use skep_backend::state::{ClusterState, TaskCounts};
 
+pub use documents::DocumentChecks;
 pub use slots::{Slot, is_live};
 
 /// The condition of a task or service, in the order of attention that it needs.
@@ -89,6 +92,7 @@ pub struct Overview {
     pub state_backups: Option<StateBackups>,
     /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
     pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
+    pub documents: DocumentChecks,
     /// Positions of the nodes.
     positions: HashMap<NodeId, usize>,
 }
@@ -202,6 +206,11 @@ fn natural(name: &str) -> (String, u64) {
 
 impl Overview {
     pub fn new(state: &dyn ClusterState, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
+        Self::after(None, state, managers)
+    }
+
+    /// The same, without reading the documents again that `earlier` has read.
+    pub fn after(earlier: Option<&Self>, state: &dyn ClusterState, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
         let now = state.now();
         let mut nodes: Vec<NodeOverview> = state
             .nodes()
@@ -237,13 +246,13 @@ impl Overview {
         volumes.sort_by(|a, b| a.name().cmp(b.name()));
         let state_backups = state.cluster().and_then(|cluster| cluster.state_backups.clone());
         let failing = |document: &Arc<skep_proto::model::Document>| {
-            let CertificateRecord { expires, failure, .. } = CertificateRecord::of(document);
+            let CertificateRecord { expires, failure, .. } = document.read().ok()?;
             Some((
                 document.name().to_owned(),
                 (expires, failure.filter(|failure| failure.count > 1 || failure.is_limited)?),
             ))
         };
-        let failing_certificates = state.documents(certificate::PREFIX).iter().filter_map(failing).collect();
+        let failing_certificates = state.documents(&Kind::Certificate.prefix()).iter().filter_map(failing).collect();
         Self {
             index: state.index(),
             now,
@@ -254,6 +263,7 @@ impl Overview {
             volumes,
             state_backups,
             failing_certificates,
+            documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             positions,
         }
     }

@@ -4,40 +4,25 @@
 
 mod credential;
 
-use bytes::Bytes;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
+use skep_proto::model::document::Kind;
+use skep_proto::model::document::records::TokenRecord;
 use skep_proto::model::role::Role;
-use skep_proto::model::secret::SecretData;
-use skep_proto::model::{Document, DocumentId, Meta, Timestamp, Version};
+use skep_proto::model::{Document, Timestamp, Version};
 
 pub use credential::Credential;
 
-/// Resource of tokens in the paths of documents.
-const RESOURCE: &str = "tokens.skep";
 /// Begins every token, so that scanners for secrets can find it.
 const PREFIX: &str = "skt_";
 /// Makes the hash match no token for a release that would ignore the limit.
 const LIMITED: &str = "limited:";
 /// Longest name of a token.
 const NAME: usize = 63;
-
-/// A token as it is stored. The format is kept: fields may only be added.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Stored {
-    /// SHA-256 of the whole token in hexadecimal digits.
-    hash: String,
-    role: Role,
-    /// `None` for a token that does not expire.
-    #[serde(default)]
-    expires: Option<Timestamp>,
-    /// Not empty for a token that is limited to these. Its `hash` then begins with [`LIMITED`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    stacks: Vec<String>,
-}
 
 /// A token without its secret part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +40,7 @@ pub struct Token {
 impl Token {
     /// The path of the document that it is valid with.
     pub fn path(&self) -> String {
-        Document::path(RESOURCE, "", &self.name)
+        Kind::Token.path("", &self.name)
     }
 }
 
@@ -83,18 +68,18 @@ pub async fn create_token(
     }
     let secret: [u8; 32] = rand::rng().random();
     let token = format!("{PREFIX}{name}_{}", hex::encode(secret));
-    let stored = Stored { hash: hash(&token, &stacks), role, expires, stacks };
-    control.put_document(document(RESOURCE, name, &stored)?).await.map_err(|error| match error {
+    let stored = TokenRecord { hash: hash(&token, &stacks), role, expires, stacks };
+    control.put_document(Draft::create("", name, &stored).into_document()).await.map_err(|error| match error {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a token {name} exists already")),
         other => other,
     })?;
     Ok(token)
 }
 
-/// The tokens, by name.
+/// The tokens, by name. One that cannot be read opens nothing, and is a finding.
 pub fn tokens(state: &dyn ClusterState) -> Vec<Token> {
     let read = |document: &std::sync::Arc<Document>| {
-        let stored: Stored = serde_json::from_slice(&document.content.0).ok()?;
+        let stored: TokenRecord = document.read().ok()?;
         let name = document.name().to_owned();
         Some(Token {
             name,
@@ -104,13 +89,13 @@ pub fn tokens(state: &dyn ClusterState) -> Vec<Token> {
             stacks: stored.stacks,
         })
     };
-    state.documents(&format!("{RESOURCE}//")).iter().filter_map(read).collect()
+    state.documents(&Kind::Token.prefix()).iter().filter_map(read).collect()
 }
 
 /// # Errors
 /// When there is no such token, and those of [`ControlPlane::remove_document`].
 pub async fn remove_token(control: &dyn ControlPlane, name: &str) -> Result<(), ControlError> {
-    let found = control.current_state().await?.document(&Document::path(RESOURCE, "", name));
+    let found = control.current_state().await?.document(&Kind::Token.path("", name));
     let found = found.ok_or_else(|| ControlError::NotFound { kind: "token", reference: name.to_owned() })?;
     control.remove_document(found.id, Version(0)).await
 }
@@ -128,24 +113,12 @@ pub fn find_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> Optio
 /// For callers that enforce [`Token::stacks`].
 pub fn find_any_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> Option<Token> {
     let (name, _) = text.strip_prefix(PREFIX)?.split_once('_')?;
-    let document = state.document(&Document::path(RESOURCE, "", name))?;
-    let stored: Stored = serde_json::from_slice(&document.content.0).ok()?;
+    let document = state.document(&Kind::Token.path("", name))?;
+    let stored: TokenRecord = document.read().ok()?;
     // Comparing hashes needs no constant time: timing reveals nothing about the token.
     let is_valid = stored.hash == hash(text, &stored.stacks) && stored.expires.is_none_or(|expires| now < expires);
     let (created, expires) = (document.meta.created_at, stored.expires);
     is_valid.then(|| Token { name: name.to_owned(), role: stored.role, created, expires, stacks: stored.stacks })
-}
-
-/// A new document with JSON as its content.
-pub fn document(resource: &str, name: &str, content: &impl Serialize) -> Result<Document, ControlError> {
-    let content = serde_json::to_vec(content)
-        .map_err(|error| ControlError::Internal { context: "encoding a document".into(), source: Box::new(error) })?;
-    Ok(Document {
-        id: DocumentId::random(&mut rand::rng()),
-        meta: Meta::default(),
-        path: Document::path(resource, "", name),
-        content: SecretData(Bytes::from(content)),
-    })
 }
 
 fn hash(text: &str, stacks: &[String]) -> String {
@@ -163,9 +136,13 @@ mod tests {
     fn a_token_is_valid_until_it_expires_and_only_as_a_whole() {
         let mut world = World::new(&["m1"]);
         let text = "skt_ci_abc";
-        let stored =
-            Stored { hash: hash(text, &[]), role: Role::Viewer, expires: Some(Timestamp(100)), stacks: Vec::new() };
-        world.documents.push(Arc::new(document(RESOURCE, "ci", &stored).unwrap()));
+        let stored = TokenRecord {
+            hash: hash(text, &[]),
+            role: Role::Viewer,
+            expires: Some(Timestamp(100)),
+            stacks: Vec::new(),
+        };
+        world.documents.push(Arc::new(Draft::create("", "ci", &stored).into_document()));
         let role = |text: &str, now| find_token(&world, text, Timestamp(now)).map(|token| token.role);
         assert_eq!(role(text, 99), Some(Role::Viewer));
         assert_eq!(role(text, 100), None);
@@ -173,5 +150,14 @@ mod tests {
             assert_eq!(role(wrong, 0), None, "{wrong}");
         }
         assert_eq!(tokens(&world).iter().map(|token| token.name.as_str()).collect::<Vec<_>>(), ["ci"]);
+    }
+
+    #[test]
+    fn a_token_of_a_later_version_opens_nothing() {
+        let mut world = World::new(&["m1"]);
+        let content = format!(r#"{{"format":2,"hash":"{}","role":"admin"}}"#, hash("skt_ci_abc", &[]));
+        let content = skep_proto::model::secret::SecretData(content.into());
+        world.documents.push(Arc::new(Draft::new(None, Kind::Token.path("", "ci"), content).into_document()));
+        assert_eq!(find_any_token(&world, "skt_ci_abc", Timestamp(0)), None);
     }
 }

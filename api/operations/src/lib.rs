@@ -5,6 +5,7 @@
 
 pub mod access;
 mod actions;
+pub mod documents;
 mod exec;
 pub mod image_pins;
 mod image_places;

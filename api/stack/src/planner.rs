@@ -69,7 +69,8 @@ impl StackPlanner for Applies {
         let may_wait = now < apply.document.meta.created_at.after(IN_USE_TIMEOUT);
         let failed = apply.targets(&**state).into_iter().filter_map(|document| {
             let failure = failures.iter().find(|failure| failure.concerns(document.id))?;
-            let target = read(&document).ok()?;
+            // `advance` ends the apply of one that cannot be read.
+            let target: Target = document.read().ok()?;
             let is_removal = matches!(target.wanted, Object::NoService(_) | Object::NoNetwork(_) | Object::NoFile(..));
             let is_gone = matches!(failure.error, ControlError::NotFound { .. });
             (!(is_removal && (may_wait || is_gone))).then(|| (document.id, target, failure.error.to_string()))
@@ -95,10 +96,10 @@ fn advance(state: &dyn ClusterState, apply: Apply) -> Vec<Action> {
         observe::files(state).into_iter().map(|file| ((file.kind, file.annotations.name), file.id.0)).collect();
     let (mut actions, mut failed, mut phase) = (Vec::new(), Vec::new(), apply.record.failed_phase);
     for document in documents.iter().take(BATCH) {
-        let target = match read(document) {
+        let target = match document.read::<Target>() {
             Ok(target) if target.phase == *phase.get_or_insert(target.phase) => target,
             Ok(_) => break,
-            Err(text) => return end(apply, Some(&text)),
+            Err(error) => return end(apply, Some(&record::cannot_be_read(&error))),
         };
         match step(state, &target, &files) {
             Ok(Some(step)) => actions.push(Action { step, concerns: vec![document.id], consumes: vec![document.id] }),
@@ -181,10 +182,4 @@ fn end(apply: Apply, failure: Option<&str>) -> Vec<Action> {
 
 fn remove(document: &Document) -> Action {
     Step::RemoveDocument(document.id, document.meta.version).into()
-}
-
-/// The error does not quote the content, which may be secret.
-fn read(document: &Document) -> Result<Target, String> {
-    serde_json::from_slice(&document.content.0)
-        .map_err(|_| format!("the stored step {} cannot be read", document.name()))
 }

@@ -1,7 +1,7 @@
 //! An apply in the store: its record, `applies.skep/STACK/NUMBER`, and a target for each object that is not yet as
-//! wanted, `targets.skep/STACK/NUMBER.POSITION`. Both formats are those of cluster version 5; fields may only be added.
+//! wanted, `targets.skep/STACK/NUMBER.POSITION`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,49 +9,12 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
-use skep_proto::model::secret::SecretData;
+pub use skep_proto::model::document::records::{ApplyRecord as Record, ApplyStage as Stage};
+use skep_proto::model::document::{Kind, Stored, Unreadable};
 use skep_proto::model::{Document, FileKind, ServiceSpec};
 use skep_wire::convert::{decode, encode};
 
 use crate::messages::{Base64, FileContent, Progress};
-
-const RECORDS: &str = "applies.skep";
-const TARGETS: &str = "targets.skep";
-/// Failures that a record keeps.
-const MAX_FAILURES: usize = 20;
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Record {
-    pub stage: Stage,
-    pub author: Option<String>,
-    pub targets: usize,
-    /// The services of the files. If one of them is removed during the apply, the stack is being taken down.
-    pub services: BTreeSet<String>,
-    pub failures: Vec<String>,
-    /// The phase in which a target failed. No later one begins.
-    pub failed_phase: Option<usize>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Stage {
-    /// Its targets are being written.
-    Storing,
-    Running,
-    #[default]
-    Ended,
-}
-
-impl Record {
-    pub fn fail(&mut self, text: &str) {
-        match self.failures.len() {
-            ..MAX_FAILURES => self.failures.push(skep_proto::text::clip(text).to_owned()),
-            MAX_FAILURES => self.failures.push("further failures are not listed".to_owned()),
-            _ => {}
-        }
-    }
-}
 
 /// A record with its place in the store.
 #[derive(Debug, Clone)]
@@ -64,17 +27,17 @@ pub struct Apply {
 impl Apply {
     /// The applies of a stack, oldest first. One that cannot be read has ended.
     pub fn all(state: &dyn ClusterState, stack: &str) -> Vec<Self> {
-        state.documents(&format!("{RECORDS}/{stack}/")).into_iter().map(Self::read).collect()
+        state.documents(&Kind::Apply.path(stack, "")).into_iter().map(Self::read).collect()
     }
 
     pub fn read(document: Arc<Document>) -> Self {
-        let unreadable = |_| Record { failures: vec!["its record cannot be read".into()], ..Record::default() };
-        let record = serde_json::from_slice(&document.content.0).unwrap_or_else(unreadable);
+        let unreadable = |error: Unreadable| Record { failures: vec![cannot_be_read(&error)], ..Record::default() };
+        let record = document.read().unwrap_or_else(unreadable);
         Self { number: document.name().parse().unwrap_or_default(), document, record }
     }
 
     pub fn create(stack: &str, number: u64, record: &Record) -> Draft {
-        Draft::new(None, Document::path(RECORDS, stack, &format!("{number:012}")), content(record))
+        Draft::create(stack, &format!("{number:012}"), record)
     }
 
     pub fn is_open(&self) -> bool {
@@ -83,7 +46,7 @@ impl Apply {
 
     /// The next version of its document.
     pub fn draft(&self) -> Draft {
-        Draft::new(Some(&self.document), self.document.path.clone(), content(&self.record))
+        Draft::update(&self.document, &self.record)
     }
 
     /// The last version of its document.
@@ -112,11 +75,11 @@ impl Apply {
     pub fn target(&self, position: usize, target: &Target) -> Draft {
         let is_new = matches!(target.wanted, Object::Service { replaces: None, .. });
         let path = format!("{}{position:08}.{}", self.prefix(), if is_new { target.name.as_str() } else { "" });
-        Draft::new(None, path, content(target))
+        Draft::new(None, path, target.content())
     }
 
     fn prefix(&self) -> String {
-        Document::path(TARGETS, self.document.namespace(), &format!("{}.", self.number))
+        Kind::Target.path(self.document.namespace(), &format!("{}.", self.number))
     }
 
     pub fn progress(&self, state: &dyn ClusterState) -> Progress {
@@ -135,7 +98,7 @@ impl Apply {
 /// The stacks that have records or targets, each with the sum of their versions.
 pub fn versions(state: &dyn ClusterState) -> BTreeMap<String, u64> {
     let mut sums: BTreeMap<String, u64> = BTreeMap::new();
-    for document in [RECORDS, TARGETS].iter().flat_map(|resource| state.documents(&format!("{resource}/"))) {
+    for document in [Kind::Apply, Kind::Target].iter().flat_map(|kind| state.documents(&kind.prefix())) {
         // With the id, since a sum of versions alone can repeat.
         let sum = sums.entry(document.namespace().to_owned()).or_default();
         *sum = sum.wrapping_add(document.meta.version.0).wrapping_add(document.id.0 as u64);
@@ -145,7 +108,12 @@ pub fn versions(state: &dyn ClusterState) -> BTreeMap<String, u64> {
 
 /// The targets of all applies of a stack.
 pub fn all_targets(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Document>> {
-    state.documents(&format!("{TARGETS}/{stack}/"))
+    state.documents(&Kind::Target.path(stack, ""))
+}
+
+/// The failure of an apply. It outlasts the document, and so the finding about that.
+pub fn cannot_be_read(Unreadable { path, cause }: &Unreadable) -> String {
+    format!("the stored document {path} cannot be read: it {cause}; apply the stack again")
 }
 
 /// The service that a target creates.
@@ -178,6 +146,10 @@ pub enum Object {
     NoNetwork(String),
     /// The id is empty for a config that the same apply creates.
     NoFile(FileKind, String),
+}
+
+impl Stored for Target {
+    const KIND: Kind = Kind::Target;
 }
 
 impl Target {
@@ -215,8 +187,4 @@ impl<'de> Deserialize<'de> for Spec {
 /// Identifies a spec. The version of a service would not do: the cluster changes it too.
 pub fn digest(spec: &ServiceSpec) -> Vec<u8> {
     Sha256::digest(encode(spec)).to_vec()
-}
-
-fn content(value: &impl Serialize) -> SecretData {
-    SecretData(serde_json::to_vec(value).expect("records have no key that is not text").into())
 }

@@ -120,6 +120,21 @@ fn an_apply_that_was_not_stored_completely_changes_nothing() {
 }
 
 #[test]
+fn the_targets_of_the_last_release_are_read_and_written_alike() {
+    use skep_proto::model::document::Stored;
+
+    let lines = include_str!("../../../proto/testdata/documents/version-1.txt").lines();
+    let mut described = Vec::new();
+    for (path, content) in lines.filter(|line| line.starts_with("targets.")).filter_map(|line| line.split_once(' ')) {
+        let document = skep_backend::stacks::Draft::new(None, path.into(), SecretData(content.into())).into_document();
+        let target: crate::record::Target = document.read().unwrap();
+        assert_eq!(String::from_utf8_lossy(&target.content().0), content);
+        described.push(target.describe());
+    }
+    assert_eq!(described[1..3], ["creating the network site_default", "creating the service site_db"]);
+}
+
+#[test]
 fn documents_that_cannot_be_read_end_their_apply() {
     for prefix in ["applies.skep/", "targets.skep/"] {
         let mut fake = Fake::default();

@@ -36,7 +36,7 @@ impl Control {
     }
 
     pub(super) async fn move_volume(&self, name: &str, request: MoveRequest) -> Result<MoveRoute, ControlError> {
-        let change = |state: &State| {
+        let change = |state: &State| -> Result<_, ControlError> {
             let from = (!request.from.is_empty()).then(|| nodes::find_present(state, &request.from)).transpose()?;
             if request.cancel {
                 return Ok(moves::request::cancel(state, name, from.as_deref()));

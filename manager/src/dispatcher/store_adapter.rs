@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use skep_proto::model::document::Kind as DocumentKind;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
+use skep_proto::model::kube::data;
 use skep_proto::model::kube::progress::Progress;
-use skep_proto::model::kube::{data, namespace};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{
     Cluster, Document, DocumentId, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, TaskStatus, VolumeId,
-    certificate, route,
+    route,
 };
 use skep_proto::text::clip;
 
@@ -102,7 +103,7 @@ impl ClusterView for State {
     }
 
     fn certificates(&self) -> Vec<DocumentId> {
-        self.documents().named_with_prefix(certificate::PREFIX).map(|document| document.id).collect()
+        self.documents().named_with_prefix(&DocumentKind::Certificate.prefix()).map(|document| document.id).collect()
     }
 
     fn document(&self, id: DocumentId) -> Option<Arc<Document>> {
@@ -114,7 +115,7 @@ impl ClusterView for State {
     }
 
     fn namespaces(&self) -> Vec<Arc<Document>> {
-        self.documents().named_with_prefix(&format!("{}/", namespace::RESOURCE)).cloned().collect()
+        self.documents().named_with_prefix(&DocumentKind::Namespace.prefix()).cloned().collect()
     }
 
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts> {
@@ -353,13 +354,17 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
         volumes: ids(Kind::ClusterVolume)
             .any(|id| state.volumes().get(VolumeId(id)).is_none_or(|v| orders::is_sent(v))),
         pod_documents: ids(Kind::Document).any(|id| {
-            let is_for_pods =
-                |found: &Arc<Document>| data::is_data(&found.path) || found.resource() == namespace::RESOURCE;
+            let is_for_pods = |found: &Arc<Document>| {
+                data::is_data(&found.path) || DocumentKind::of(found) == Some(DocumentKind::Namespace)
+            };
             state.documents().get(DocumentId(id)).is_none_or(is_for_pods)
         }),
         certificates: Vec::from_iter(ids(Kind::Document).map(DocumentId).filter(|id| {
             state.has_routes()
-                && state.documents().get(*id).is_none_or(|found| found.path.starts_with(certificate::PREFIX))
+                && state
+                    .documents()
+                    .get(*id)
+                    .is_none_or(|found| DocumentKind::of(found) == Some(DocumentKind::Certificate))
         })),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {

@@ -8,10 +8,10 @@ use futures_util::future::BoxFuture;
 use rand::Rng;
 use skep_backend::authority::{Account, Authority, AuthorityError};
 use skep_identity::pem;
-use skep_proto::model::certificate::{ACCOUNTS, CertificateRecord, PREFIX, PendingOrder};
+use skep_proto::model::certificate::{AcmeAccount, CertificateRecord, PendingOrder};
+use skep_proto::model::document::Stored;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::repository::Confidential;
-use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Clock, Document, DocumentId, Meta, Timestamp, route};
 use tokio::sync::Mutex;
 
@@ -45,7 +45,8 @@ impl Reconciler for Certificates {
     const ROUNDS: usize = 8;
 
     fn keys(&self, state: &State) -> Vec<String> {
-        let recorded = state.documents().named_with_prefix(PREFIX).map(|document| document.name());
+        let recorded =
+            state.documents().named_with_prefix(CertificateRecord::KIND.resource()).map(|document| document.name());
         let hosts = BTreeSet::from_iter(state.routed_hosts().chain(recorded));
         hosts.into_iter().map(str::to_owned).collect()
     }
@@ -81,13 +82,13 @@ impl Reconciler for Certificates {
 impl Parts {
     /// Returns when to look at the host again.
     async fn advance(&self, state: &State, host: &str, now: Timestamp) -> Option<Timestamp> {
-        let (path, settings) = (CertificateRecord::path(host), state.gateway());
+        let (path, settings) = (CertificateRecord::KIND.path("", host), state.gateway());
         let stored = state.documents().named(&path).map(|document| &**document);
         let step = renewal::next(state, host, now);
         let mut record = match step {
             Step::Rest(until) => return until,
             Step::Remove => return (!self.propose(Change::delete(stored?)).await).then(|| now.after(RETRY)),
-            _ => stored.map(CertificateRecord::of).unwrap_or_default(),
+            _ => renewal::record(state, host).ok()?.unwrap_or_default(),
         };
         let done = match step {
             Step::Sign => self.sign(state, host, &mut record),
@@ -113,7 +114,7 @@ impl Parts {
             tracing::warn!(host, %error, "no certificate was issued");
             renewal::failed(&mut record, error, &settings, self.authority.look_up(host).await, (self.clock)());
         }
-        let is_stored = self.put(stored, path, serde_json::to_string(&record).ok()?).await;
+        let is_stored = self.put(stored, path, &record).await;
         Some((self.clock)().after(if is_stored && done.is_ok() { Duration::ZERO } else { RETRY }))
     }
 
@@ -179,19 +180,20 @@ impl Parts {
     async fn account<'a>(&self, settings: &'a GatewaySettings) -> Result<Account<'a>, AuthorityError> {
         let (_alone, path) = (self.registering.lock().await, account_path(settings));
         if let Some(stored) = self.store.view().documents().named(&path) {
-            return Ok(Account {
-                settings,
-                credentials: Confidential(String::from_utf8_lossy(&stored.content.0).into()),
-            });
+            let account: AcmeAccount = stored.read().map_err(AuthorityError::Unreadable)?;
+            let credentials = Confidential(serde_json::to_string(&account).expect("an account is JSON"));
+            return Ok(Account { settings, credentials });
         }
         let credentials = self.authority.register(settings).await?;
-        let is_stored = self.put(None, path, credentials.0.clone()).await;
+        let account: AcmeAccount = serde_json::from_str(&credentials.0)
+            .map_err(|_| AuthorityError::Refused("its account has no URL or no key".into()))?;
+        let is_stored = self.put(None, path, &account).await;
         let lost = || AuthorityError::Unreachable("the new account could not be stored".into());
         is_stored.then_some(Account { settings, credentials }).ok_or_else(lost)
     }
 
-    async fn put(&self, stored: Option<&Document>, path: String, content: String) -> bool {
-        let content = SecretData(content.into());
+    async fn put(&self, stored: Option<&Document>, path: String, value: &(impl Stored + Sync)) -> bool {
+        let content = value.content();
         let change = match stored {
             Some(stored) => Change::update(&Document { content, ..stored.clone() }),
             None => Change::create(&Document { id: DocumentId(rand::random()), meta: Meta::default(), path, content }),
@@ -205,5 +207,5 @@ impl Parts {
 }
 
 fn account_path(settings: &GatewaySettings) -> String {
-    format!("{ACCOUNTS}{}", renewal::digest(&format!("{} {}", settings.acme_directory, settings.acme_email)))
+    AcmeAccount::KIND.path("", &renewal::digest(&format!("{} {}", settings.acme_directory, settings.acme_email)))
 }

@@ -88,7 +88,10 @@ pub fn source(state: &State, host: &str) -> Tls {
 
 /// `None` for a host without TLS.
 pub fn certificate_status(state: &State, host: &str) -> Option<CertificateStatus> {
-    let record = renewal::record(state, host).unwrap_or_default();
+    let (record, unreadable) = match renewal::record(state, host) {
+        Ok(record) => (record.unwrap_or_default(), None),
+        Err(error) => (Default::default(), Some(error.to_string())),
+    };
     let managed = (!record.pem.0.is_empty()).then_some(record.expires);
     let (source, expires, failure) = match source(state, host) {
         Tls::None => return None,
@@ -98,7 +101,7 @@ pub fn certificate_status(state: &State, host: &str) -> Option<CertificateStatus
             ("secret", secret(state, &chain).and_then(|text| pem::validity(&text)).map(|(_, end)| end), None)
         }
     };
-    let error = failure.map(|failure| failure.explain(host)).unwrap_or_default();
+    let error = unreadable.or_else(|| failure.map(|failure| failure.explain(host))).unwrap_or_default();
     Some(CertificateStatus { host: host.to_owned(), source: source.into(), expires, error })
 }
 

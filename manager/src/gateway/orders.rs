@@ -2,7 +2,8 @@
 
 use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::autoscale::Autoscale;
-use skep_proto::model::certificate::{CertificateRecord, PREFIX};
+use skep_proto::model::certificate::CertificateRecord;
+use skep_proto::model::document::Unreadable;
 use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::{Availability, Document, Node, Service, canary, route};
@@ -48,9 +49,9 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
     })
 }
 
-pub fn certificate(document: &Document) -> Option<HostCertificate> {
-    let host = document.path.strip_prefix(PREFIX)?.to_owned();
-    let CertificateRecord { pem, order, .. } = CertificateRecord::of(document);
+pub fn certificate(document: &Document) -> Result<HostCertificate, Unreadable> {
+    let host = document.name().to_owned();
+    let CertificateRecord { pem, order, .. } = document.read()?;
     let (thumbprint, digest) = order.map(|order| (order.thumbprint, order.digest)).unwrap_or_default();
-    Some(HostCertificate { host, pem, thumbprint, digest })
+    Ok(HostCertificate { host, pem, thumbprint, digest })
 }

@@ -7,6 +7,7 @@ use sha2::{Digest, Sha256};
 use skep_backend::authority::AuthorityError;
 use skep_proto::model::Timestamp;
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
+use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::Tls;
 
@@ -34,12 +35,14 @@ pub enum Step {
     LookUp,
 }
 
-pub fn record(state: &State, host: &str) -> Option<CertificateRecord> {
-    state.documents().named(&CertificateRecord::path(host)).map(|document| CertificateRecord::of(document))
+pub fn record(state: &State, host: &str) -> Result<Option<CertificateRecord>, Unreadable> {
+    state.documents().named(&Kind::Certificate.path("", host)).map(|document| document.read()).transpose()
 }
 
 pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
-    let (stored, settings) = (record(state, host), state.gateway());
+    // It may hold a key that is in use, or an order that counts against the authority's limits.
+    let Ok(stored) = record(state, host) else { return Step::Rest(None) };
+    let settings = state.gateway();
     let record = stored.clone().unwrap_or_default();
     let is_good = |issuer: &str| !record.pem.0.is_empty() && record.issuer == issuer && now < record.renew_at;
     match super::source(state, host) {
@@ -93,7 +96,9 @@ pub fn failed(
     let pause = Duration::from_secs(60 * PAUSES[(count as usize).min(PAUSES.len() - 1)]);
     let limit = if let AuthorityError::Limited(_, time) = error { Some(*time) } else { None };
     // An order whose answer was lost may have its certificate already.
-    record.order.take_if(|_| !matches!(error, AuthorityError::Unreachable(_) | AuthorityError::Limited(..)));
+    record.order.take_if(|_| {
+        !matches!(error, AuthorityError::Unreachable(_) | AuthorityError::Limited(..) | AuthorityError::Unreadable(_))
+    });
     record.by_alpn ^= matches!(error, AuthorityError::NotValidated(_));
     record.failure = Some(OrderFailure {
         reason: skep_proto::text::clip(&error.to_string()).to_owned(),

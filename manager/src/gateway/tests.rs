@@ -2,9 +2,10 @@ use std::time::Duration;
 
 use skep_backend::authority::AuthorityError;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
+use skep_proto::model::document::Stored;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Document, DocumentId, Meta, Service, ServiceId, ServiceMode};
+use skep_proto::model::{Service, ServiceId, ServiceMode};
 
 use super::renewal::{self, Step};
 use super::*;
@@ -34,14 +35,9 @@ impl World {
 
     /// Changes the host's record, and returns the step that follows.
     fn change_record(&mut self, change: impl FnOnce(&mut CertificateRecord)) -> Step {
-        let (mut record, path) =
-            (renewal::record(&self.view(), HOST).unwrap_or_default(), CertificateRecord::path(HOST));
+        let mut record = renewal::record(&self.view(), HOST).unwrap().unwrap_or_default();
         change(&mut record);
-        let content = SecretData(serde_json::to_vec(&record).unwrap().into());
-        self.apply(match self.view().documents().named(&path) {
-            Some(stored) => Change::update(&Document { content, ..Document::clone(stored) }),
-            None => Change::create(&Document { id: DocumentId(1), meta: Meta::default(), path, content }),
-        });
+        self.put_document(&CertificateRecord::KIND.path("", HOST), record.content());
         self.step()
     }
 
@@ -166,4 +162,14 @@ fn only_chosen_nodes_of_this_release_get_routes_and_keys() {
     let nodes = vec!["node.hostname==n2".into()];
     world.update_cluster(|cluster| cluster.gateway = Some(GatewaySettings { nodes, ..GatewaySettings::default() }));
     assert_eq!(runs(&world), ["n2"]);
+}
+
+#[test]
+fn a_record_that_cannot_be_read_is_neither_replaced_nor_removed() {
+    let mut world = world();
+    world.put_document(&CertificateRecord::KIND.path("", HOST), SecretData(r#"{"format":2}"#.into()));
+    assert_eq!(world.step(), Step::Rest(None));
+    world.add_site("web", HOST);
+    assert_eq!(world.step(), Step::Rest(None));
+    assert!(certificate_status(&world.view(), HOST).unwrap().error.contains("has version 2"));
 }

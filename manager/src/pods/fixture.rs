@@ -1,10 +1,10 @@
 //! Workloads and budgets in the planners' tests, stored as the planner of the Kubernetes API stores them.
 
 use skep_proto::labels::STACK_LABEL;
-use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::document::{DOCUMENT_LABEL, Stored};
 use skep_proto::model::kube::budget::{Amount, Budget};
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::kube::namespace::{NAME, Namespace, RESOURCE, Workload};
+use skep_proto::model::kube::namespace::{Namespace, Workload};
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::pod::PodContainer;
 use skep_proto::model::secret::SecretData;
@@ -53,11 +53,14 @@ impl World {
     }
 
     pub fn change_namespace(&mut self, name: &str, change: impl FnOnce(&mut Namespace)) {
-        let (state, path) = (self.view(), Document::path(RESOURCE, name, NAME));
-        let mut namespace = super::namespace(&state, name).unwrap_or_default();
+        let mut namespace = super::namespace(&self.view(), name).unwrap_or_default();
         name.clone_into(&mut namespace.name);
         change(&mut namespace);
-        let content = SecretData(serde_json::to_vec(&namespace).unwrap().into());
+        self.put_document(&Namespace::path(name), namespace.content());
+    }
+
+    pub fn put_document(&mut self, path: &str, content: SecretData) {
+        let (state, path) = (self.view(), path.to_owned());
         self.apply(match state.documents().named(&path) {
             Some(known) => Change::update(&Document { content, ..(**known).clone() }),
             None => {

@@ -3,25 +3,28 @@
 #[cfg(test)]
 pub(crate) mod fixture;
 
-use skep_proto::model::kube::namespace::{NAME, Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, RESOURCE, Workload};
+use skep_proto::model::document::Kind;
+use skep_proto::model::kube::namespace::{Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, Workload};
 use skep_proto::model::{Document, Labels, Service};
 
 use crate::store::{SharedSpec, State};
 
 /// Whether any namespace has workloads or Services.
 pub fn exist(state: &State) -> bool {
-    state.documents().named_with_prefix(RESOURCE).next().is_some()
+    state.documents().named_with_prefix(Kind::Namespace.resource()).next().is_some()
 }
 
 pub fn namespaces(state: &State) -> impl Iterator<Item = Namespace> {
-    state
-        .documents()
-        .named_with_prefix(RESOURCE)
-        .filter_map(|document| serde_json::from_slice(&document.content.0).ok())
+    state.documents().named_with_prefix(Kind::Namespace.resource()).map(|document| read(state, document))
 }
 
 pub fn namespace(state: &State, name: &str) -> Option<Namespace> {
-    serde_json::from_slice(&state.documents().named(&Document::path(RESOURCE, name, NAME))?.content.0).ok()
+    state.documents().named(&Namespace::path(name)).map(|document| read(state, document))
+}
+
+fn read(state: &State, document: &Document) -> Namespace {
+    let services = state.services().values().map(|service| &**service);
+    document.read().unwrap_or_else(|_| Namespace::closed(document.namespace(), services))
 }
 
 /// The labels of the pod in a slot; 0 for those that all pods of the spec have.

@@ -1,20 +1,27 @@
-//! The certificate of a host and the state of its order: a [`Document`] of the store, so that any leader continues it.
+//! The certificate of a host and the state of its order: a document of the store, so that any leader continues it.
 
 use std::net::IpAddr;
 
-use serde::{Deserialize, Serialize};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use super::Timestamp;
+use super::document::{Kind, Stored};
 use super::repository::Confidential;
-use super::{Document, Timestamp};
 
-/// The beginning of the documents' paths; the host follows.
-pub const PREFIX: &str = "certificates.skep//";
-/// The same for ACME accounts.
-pub const ACCOUNTS: &str = "acme-accounts.skep//";
+/// An account at an ACME authority, in the form of the client's library.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AcmeAccount {
+    /// Its URL.
+    id: String,
+    #[serde(deserialize_with = "encoded_key")]
+    key_pkcs8: Confidential,
+    directory: Option<String>,
+    #[serde(flatten)]
+    rest: serde_json::Map<String, serde_json::Value>,
+}
 
-/// Format 1, as JSON; fields are only ever added.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct CertificateRecord {
     /// Chain and key; empty before the first is issued.
     pub pem: Confidential,
@@ -59,15 +66,19 @@ pub struct OrderFailure {
     pub settings: String,
 }
 
-impl CertificateRecord {
-    pub fn path(host: &str) -> String {
-        format!("{PREFIX}{host}")
-    }
+/// The client takes an account whose key it cannot decode for one that has ended, which is then replaced.
+fn encoded_key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Confidential, D::Error> {
+    let key = Confidential::deserialize(deserializer)?;
+    BASE64_URL_SAFE_NO_PAD.decode(&key.0).map_err(<D::Error as serde::de::Error>::custom)?;
+    Ok(key)
+}
 
-    /// What cannot be read is ordered again.
-    pub fn of(document: &Document) -> Self {
-        serde_json::from_slice(&document.content.0).unwrap_or_default()
-    }
+impl Stored for AcmeAccount {
+    const KIND: Kind = Kind::AcmeAccount;
+}
+
+impl Stored for CertificateRecord {
+    const KIND: Kind = Kind::Certificate;
 }
 
 impl OrderFailure {

@@ -1,4 +1,15 @@
 //! Documents: objects of an API that the store keeps and does not interpret, such as Kubernetes manifests and API tokens.
+//!
+//! Those of skep's own have a [`Kind`] and a type, and are read and written only as [`Stored`] values.
+
+mod kind;
+pub mod records;
+mod stored;
+#[cfg(test)]
+mod tests;
+
+pub use kind::Kind;
+pub use stored::{Cause, Stored, Unreadable};
 
 use super::secret::SecretData;
 use super::{DocumentId, Meta};

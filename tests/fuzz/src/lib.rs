@@ -3,6 +3,7 @@
 //! The test below damages valid inputs, the same way in every run. `tests/scripts/fuzz` searches further, guided by coverage.
 
 mod archive;
+mod document;
 mod gateway;
 mod protection;
 mod seeds;
@@ -34,6 +35,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "tar", check: archive::check, seeds: archive::seeds },
     Target { name: "mirror", check: mirror, seeds: skep_mirror::fuzz::seeds },
     Target { name: "protection", check: protection::check, seeds: protection::seeds },
+    Target { name: "document", check: document::check, seeds: document::seeds },
     Target { name: "gateway", check: gateway::check, seeds: gateway::seeds },
     Target { name: "dns", check: skep_network::dns::exercise_message, seeds: seeds::dns },
     Target { name: "wireguard", check: |input| _ = skep_wireguard::exercise_message(input), seeds: seeds::wireguard },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
@@ -14,7 +14,7 @@ use skep_backend::ControlError;
 use skep_docker_json::types::extensions::{CreatedToken, LoginLink, NewToken, NewWebhook, WebhookSummary};
 use skep_observe::{metrics, notifications, top};
 use skep_operations::Backend;
-use skep_operations::access;
+use skep_operations::{access, documents};
 use skep_proto::model::Timestamp;
 use skep_proto::model::load::LoadQuery;
 
@@ -33,6 +33,7 @@ pub fn api(dashboard: Dashboard) -> Router {
         .route("/skep/dashboard", post(connect))
         .route("/skep/dashboard/links", post(make_link))
         .route("/skep/dashboard/sessions", delete(end_sessions))
+        .route("/skep/documents", delete(discard_document))
         .route("/skep/tokens", get(list_tokens).post(create_token))
         .route("/skep/tokens/{name}", delete(remove_token))
         .route("/skep/webhooks", get(list_webhooks).post(add_webhook))
@@ -161,6 +162,20 @@ async fn create_token(
 /// `DELETE /skep/tokens/{name}`: removes a token.
 async fn remove_token(State(dashboard): State<Dashboard>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
     access::remove_token(&*dashboard.observer.backend().control()?, &name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(serde::Deserialize)]
+struct DocumentQuery {
+    path: String,
+}
+
+/// `DELETE /skep/documents`: discards a stored document that cannot be read (`skep doctor --discard`).
+async fn discard_document(
+    State(dashboard): State<Dashboard>,
+    Query(query): Query<DocumentQuery>,
+) -> Result<StatusCode, ApiError> {
+    documents::discard(&*dashboard.observer.backend().control()?, &query.path).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -1,12 +1,14 @@
 //! The inputs for planning one namespace.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
 use skep_manifest::kube::NAME_ANNOTATION;
 use skep_manifest::kube::known::ClusterContext;
 use skep_manifest::kube::objects::{self, Read};
+use skep_proto::model::document::{Kind, Unreadable};
+use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::{Document, Service};
 
 use crate::kinds::{KINDS, known};
@@ -15,10 +17,10 @@ use crate::view::meta;
 use crate::view::origin::Origin;
 use crate::view::revision::{self, REVISION};
 
-/// Resource of the documents that say why a workload has no service.
-pub const PROBLEMS: &str = "problems.skep";
 /// The Secret type of Helm releases, which no pod uses.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
+/// The kinds outside of namespaces that claims refer to.
+const SHARED: [&str; 2] = ["StorageClass", "PersistentVolume"];
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 pub struct Inputs<'a> {
@@ -34,14 +36,24 @@ pub struct Inputs<'a> {
     pub services: Vec<(Arc<Service>, Origin)>,
     /// The record of the namespace itself.
     pub record: Option<Arc<Document>>,
+    /// See [`World::generations`].
+    pub generations: BTreeMap<String, u32>,
+    /// A document that the plan depends on. The other fields are then incomplete.
+    pub unreadable: Option<Unreadable>,
 }
 
 impl<'a> Inputs<'a> {
     pub fn of(world: &'a World, namespace: &'a str) -> Self {
         let (mut manifests, mut revisions, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let mut unreadable = None;
         for kind in KINDS.iter().filter(|kind| kind.namespaced) {
             for document in world.documents(kind, Some(namespace)) {
-                let object = meta::content(&document);
+                let object = document.object().unwrap_or_else(|error| {
+                    if kind.is_read() || kind.kind == "PodDisruptionBudget" {
+                        unreadable.get_or_insert(error);
+                    }
+                    meta::placeholder(&document)
+                });
                 let is_revision =
                     matches!(kind.kind, "ReplicaSet" | "ControllerRevision") && revision::owner(&object).is_some();
                 if is_revision {
@@ -53,16 +65,25 @@ impl<'a> Inputs<'a> {
                 }
             }
         }
-        for resource in [PROBLEMS, skep_proto::model::kube::namespace::RESOURCE] {
-            others.extend(world.0.documents(&format!("{resource}/{namespace}/")));
+        for kind in [Kind::Problem, Kind::Namespace] {
+            others.extend(world.0.documents(&kind.path(namespace, "")));
         }
+        let record = world.document(known("Namespace"), "", namespace);
+        let has_claims =
+            manifests.iter().any(|(_, o)| o["kind"] == "PersistentVolumeClaim" || o["kind"] == "StatefulSet");
+        let shared = SHARED.iter().filter(|_| has_claims).flat_map(|kind| world.documents(known(kind), None));
+        let mut further = shared.chain(record.clone()).chain(world.0.document(&Namespace::path(namespace)));
+        let generations = world.generations(namespace);
+        let unreadable = unreadable.or_else(|| further.find_map(|document| document.check().err()));
         let services = world.0.services().into_iter().map(|service| {
             let origin = Origin::of(&service);
             (service, origin)
         });
         Self {
             services: services.filter(|(_, origin)| origin.namespace == namespace).collect(),
-            record: world.document(known("Namespace"), "", namespace),
+            record,
+            unreadable: unreadable.or_else(|| generations.as_ref().err().cloned()),
+            generations: generations.unwrap_or_default(),
             world,
             namespace,
             manifests,
@@ -81,7 +102,7 @@ impl<'a> Inputs<'a> {
         let all = stored.filter(|(_, object)| !is_replaced(object)).chain(other.map(|other| (replaced, other)));
         let mut objects: Vec<Value> = all.map(|(document, object)| self.named(document, object)).collect();
         let position = objects.len().saturating_sub(1);
-        let shared = ["StorageClass", "PersistentVolume"].map(|kind| self.world.documents(known(kind), None));
+        let shared = SHARED.map(|kind| self.world.documents(known(kind), None));
         objects.extend(shared.iter().flatten().map(|document| prepared(&meta::content(document))));
         (objects::read_with(self.namespace, &objects.iter().collect::<Vec<_>>(), self.known_with(other)), position)
     }

@@ -32,7 +32,7 @@ impl Inputs<'_> {
             Some((key(stored), self.model(service, object)))
         });
         ClusterContext {
-            generations: self.world.generations(self.namespace),
+            generations: self.generations.clone(),
             subnet: self.world.pod_subnet(),
             models: models.collect(),
             ports: published(self.world),

@@ -24,19 +24,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::ControlError;
-use skep_backend::stacks::{Action, Draft, Failure, StackPlan, StackPlanner};
+use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner};
 use skep_backend::state::ClusterState;
 use skep_manifest::plan::version_of;
 use skep_manifest::stack::STACK_LABEL;
-use skep_proto::model::document::DOCUMENT_LABEL;
-use skep_proto::model::kube::namespace;
+use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::{Annotations, Document, DocumentId, Timestamp};
 
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
 
 pub use applied::Applied;
-pub use inputs::{Inputs, PROBLEMS, read_shared};
+pub use inputs::{Inputs, read_shared};
 pub use plan::plan;
 pub use revisions::missing as missing_revision;
 pub use skep_backend::stacks::Step;
@@ -62,7 +61,9 @@ impl StackPlanner for Manifests {
         let world = World(Arc::clone(state));
         let inputs = Inputs::of(&world, namespace);
         let (plan::Plan { mut steps, waiting }, (expired, recheck_at)) = (plan(&inputs), expiry::due(&inputs, now));
-        steps.extend(expired);
+        if inputs.unreadable.is_none() {
+            steps.extend(expired);
+        }
         let action = |step| Action { concerns: workloads_of(&step, &waiting), ..Action::from(step) };
         StackPlan { actions: steps.into_iter().map(action).collect(), recheck_at, ..StackPlan::default() }
     }
@@ -81,12 +82,8 @@ impl StackPlanner for Manifests {
         for kind in crate::kinds::KINDS.iter().filter(|kind| kind.is_workload()) {
             for document in world.documents(kind, Some(namespace)) {
                 let Some(failure) = failures.iter().filter(lasts).find(|f| f.concerns(document.id)) else { continue };
-                let path = plan::problem_path(kind.kind, &document);
-                let content = plan::problem(kind.kind, document.name(), &failure.error.to_string());
-                let known = state.document(&path);
-                if known.as_ref().is_none_or(|known| known.content != content) {
-                    actions.push(Step::Put(Draft::new(known.as_deref(), path, content)).into());
-                }
+                actions
+                    .extend(plan::problem(&world, kind.kind, &document, &failure.error.to_string()).map(Action::from));
             }
         }
         actions
@@ -123,13 +120,17 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     };
     // Documents of skep's own, such as stored applies, are no objects of Kubernetes.
     let is_read = |document: &Arc<Document>| {
-        [PROBLEMS, namespace::RESOURCE].contains(&document.resource()) || !document.resource().ends_with(".skep")
+        matches!(Kind::of(document), Some(Kind::Problem | Kind::Namespace)) || !document.is_own()
     };
     for document in world.0.documents("").into_iter().filter(is_read) {
         let is_namespace = document.resource() == "namespaces";
         let namespace = if is_namespace { document.name() } else { document.namespace() };
         add(namespace, document.id.0, document.meta.version.0);
         planned.insert(namespace.to_owned());
+    }
+    // They outlive their namespace.
+    for record in world.0.documents(&Kind::Claim.prefix()) {
+        add(record.namespace(), record.id.0, record.meta.version.0);
     }
     for service in world.0.services() {
         let origin = Origin::of(&service);

@@ -1,9 +1,9 @@
 //! Stores what nodes need for the Services and policies of a namespace, and gives an address to each Service without one.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use skep_backend::stacks::{Draft, Step};
-use skep_proto::model::Document;
-use skep_proto::model::kube::namespace::{NAME, Namespace, RESOURCE};
+use skep_proto::model::document::Stored;
+use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::secret::SecretData;
 
 use super::inputs::Inputs;
@@ -36,7 +36,7 @@ impl Plan {
                 )));
             }
         }
-        let path = Document::path(RESOURCE, inputs.namespace, NAME);
+        let path = Namespace::path(inputs.namespace);
         let stored = inputs.world.0.document(&path);
         if self.steps.len() > before {
             return false;
@@ -50,9 +50,11 @@ impl Plan {
             budgets.iter().filter_map(|one| budget::read(one.name(), &meta::content(one)["spec"])).collect();
         let record = inputs.record.as_ref().map(|record| meta::content(record)["metadata"]["labels"].take());
         inputs.namespace.clone_into(&mut namespace.name);
-        namespace.labels = record.and_then(|labels| serde_json::from_value(labels).ok()).unwrap_or_default();
+        let labels = record.iter().filter_map(Value::as_object).flatten();
+        namespace.labels =
+            labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect();
         namespace.labels.insert("kubernetes.io/metadata.name".to_owned(), namespace.name.clone());
-        let content = SecretData(serde_json::to_vec(&namespace).expect("a namespace is JSON").into());
+        let content = namespace.content();
         if stored.as_ref().is_none_or(|stored| stored.content != content) {
             self.steps.push(Step::Put(Draft::new(stored.as_deref(), path, content)));
         }

@@ -2,25 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_backend::stacks::{Draft, Step};
 use skep_manifest::stack::STACK_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
-use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::document::records::WorkloadProblem;
+use skep_proto::model::document::{DOCUMENT_LABEL, Kind, Stored};
 use skep_proto::model::kube::guest::LABEL as GUEST_LABEL;
-use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::task::NetworkAttachmentSpec;
 use skep_proto::model::{Document, DocumentId, Labels, NetworkId, Service, ServiceMode, ServiceSpec};
 
 use super::applied::Applied;
 use super::files::{self, Files};
-use super::inputs::{Inputs, PROBLEMS};
+use super::inputs::Inputs;
 use crate::kinds::{self, known};
 use crate::view::image::is_pinned_from;
 use crate::view::origin::pod_prefix;
 use crate::view::workload::is_suspended_job;
-use crate::view::{guest, revision};
+use crate::view::{World, guest, revision};
 
 /// The pod name that `skep apply` uses, which is not a DNS label.
 const TASK_NAME: &str = "{{.Task.Name}}";
@@ -37,6 +37,15 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let mut plan = Plan::default();
     if is_ending(inputs) {
         plan.end(inputs);
+        return plan;
+    }
+    if let Some(unreadable) = &inputs.unreadable {
+        // Without it, a plan could drop a policy or give a claim another volume. What runs stays as it is.
+        for (document, object) in &inputs.manifests {
+            if object["kind"].as_str().and_then(kinds::named).is_some_and(kinds::Kind::is_workload) {
+                plan.problem(inputs, document, object, Some(&unreadable.to_string()));
+            }
+        }
         return plan;
     }
     plan.claims(inputs);
@@ -215,12 +224,7 @@ impl Plan {
         match (known, message) {
             (None, None) => {}
             (Some(known), None) => self.steps.push(Step::RemoveDocument(known.id, known.meta.version)),
-            (known, Some(message)) => {
-                let content = problem(kind, document.name(), message);
-                if known.is_none_or(|known| known.content != content) {
-                    self.steps.push(Step::Put(Draft::new(known.map(|known| &**known), path, content)));
-                }
-            }
+            (_, Some(message)) => self.steps.extend(problem(inputs.world, kind, document, message)),
         }
     }
 
@@ -249,7 +253,7 @@ impl Plan {
                 self.steps.push(Step::RemoveService(service.id));
             }
         }
-        for document in inputs.others.iter().filter(|document| document.resource() == PROBLEMS) {
+        for document in inputs.others.iter().filter(|document| Kind::of(document) == Some(Kind::Problem)) {
             let is_of = |(manifest, object): &(std::sync::Arc<Document>, Value)| {
                 problem_path(object["kind"].as_str().unwrap_or_default(), manifest) == document.path
             };
@@ -353,10 +357,15 @@ fn keep_digests(spec: &mut ServiceSpec, present: &Service) {
     keep_platforms(spec, present);
 }
 
-pub fn problem_path(kind: &str, document: &Document) -> String {
-    Document::path(PROBLEMS, document.namespace(), &format!("{}.{}", known(kind).plural, document.name()))
+fn problem_path(kind: &str, document: &Document) -> String {
+    Kind::Problem.path(document.namespace(), &format!("{}.{}", known(kind).plural, document.name()))
 }
 
-pub fn problem(kind: &str, name: &str, message: &str) -> SecretData {
-    SecretData(json!({"kind": kind, "name": name, "message": message}).to_string().into())
+/// The step that records the problem of a workload, unless it is recorded or its record cannot be read.
+pub fn problem(world: &World, kind: &str, workload: &Document, message: &str) -> Option<Step> {
+    let wanted = WorkloadProblem { kind: kind.into(), name: workload.name().into(), message: message.into() };
+    let path = problem_path(kind, workload);
+    let stored = world.0.document(&path);
+    let is_due = stored.as_ref().is_none_or(|stored| stored.read().is_ok_and(|known: WorkloadProblem| known != wanted));
+    is_due.then(|| Step::Put(Draft::new(stored.as_deref(), path, wanted.content())))
 }

@@ -1,3 +1,5 @@
+mod unreadable;
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use skep_proto::model::ServiceMode;

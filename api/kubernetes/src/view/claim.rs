@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// The volume is made by the node that uses it first, so there is always one.
+    /// The volume is made by the node that uses it first, so there is always one, unless it is unknown which.
     fn bound(&self, mut claim: Value) -> Value {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (namespace, name) = (text(&claim["metadata"]["namespace"]), text(&claim["metadata"]["name"]));
@@ -70,7 +70,11 @@ impl World {
             .as_str()
             .is_none_or(|volume| claim_generation(&namespace, &namespace, &name, volume).is_some())
         {
-            claim["spec"]["volumeName"] = json!(self.volume_of_claim(&namespace, &name));
+            let Ok(volume) = self.volume_of_claim(&namespace, &name) else {
+                claim["status"] = json!({"phase": "Lost"});
+                return claim;
+            };
+            claim["spec"]["volumeName"] = json!(volume);
         }
         claim["status"] = json!({"phase": "Bound", "accessModes": claim["spec"]["accessModes"],
         "capacity": {"storage": claim["spec"]["resources"]["requests"]["storage"]}});

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use skep_proto::model::document::Kind;
+use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::transfer::MoveFailure;
 use skep_proto::model::{ClusterVolume, ServiceMode, Task, TaskState, Timestamp, Version};
@@ -12,8 +14,7 @@ use super::meta::{time, uid};
 use super::node;
 use super::origin::Origin;
 use super::pod_status::bound_node;
-use crate::kinds::known;
-use crate::planner::PROBLEMS;
+use crate::kinds::{known, named};
 
 /// Events are shown for at most this many of a service's newest tasks.
 const MAX_TASKS: usize = 1000;
@@ -128,17 +129,17 @@ impl World {
 
     /// What keeps the planner from making the service of a workload.
     fn problems(&self, namespace: Option<&str>) -> Vec<Value> {
-        let prefix = namespace.map_or_else(|| format!("{PROBLEMS}/"), |namespace| format!("{PROBLEMS}/{namespace}/"));
+        let prefix = namespace.map_or_else(|| Kind::Problem.prefix(), |namespace| Kind::Problem.path(namespace, ""));
         let show = |document: std::sync::Arc<skep_proto::model::Document>| {
-            let content: Value = serde_json::from_slice(&document.content.0).ok()?;
-            let (kind, name) = (content["kind"].as_str()?, content["name"].as_str()?);
-            let workload = self.document(known(kind), document.namespace(), name)?;
-            let object = json!({"kind": kind, "apiVersion": known(kind).api_version(), "name": name,
+            let WorkloadProblem { kind, name, message } = document.read().ok()?;
+            let kind = named(&kind)?;
+            let workload = self.document(kind, document.namespace(), &name)?;
+            let object = json!({"kind": kind.kind, "apiVersion": kind.api_version(), "name": name,
                 "namespace": document.namespace(), "uid": uid(workload.id.0)});
             Some(show(
                 &object,
                 "FailedCreate",
-                content["message"].as_str()?,
+                &message,
                 (document.meta.updated_at, document.meta.version),
                 document.id.0,
             ))

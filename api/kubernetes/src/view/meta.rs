@@ -23,8 +23,13 @@ pub fn stored(document: &Document) -> Value {
 
 /// The object of a document as it is stored.
 pub fn content(document: &Document) -> Value {
-    // This crate wrote the content. Anything else is shown as an object without a spec.
-    serde_json::from_slice(&document.content.0).unwrap_or_else(|_| json!({"metadata": {"name": document.name()}}))
+    document.object().unwrap_or_else(|_| placeholder(document))
+}
+
+/// Shows a document that cannot be read, so that it can be listed and deleted. It grants nothing; writes, evictions and
+/// the planner refuse to work with it.
+pub fn placeholder(document: &Document) -> Value {
+    json!({"metadata": {"name": document.name()}})
 }
 
 /// A text as a DNS label (RFC 1123), with dashes for other characters.

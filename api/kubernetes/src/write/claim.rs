@@ -80,7 +80,7 @@ pub fn bind(world: &World, namespace: &str, name: &str, object: &mut Value) -> R
     let asked = spec.remove("volumeName");
     let asked = asked.as_ref().and_then(Value::as_str).filter(|asked| !asked.is_empty());
     let own = asked.filter(|asked| claim_generation(namespace, namespace, name, asked).is_some());
-    let volume = world.volume_of_claim(namespace, name);
+    let volume = world.volume_of_claim(namespace, name)?;
     let kept = match world.document(kind, namespace, name) {
         Some(_) if own.is_some_and(|own| own != volume) => {
             let text = "field is immutable: delete the object and create it again".to_owned();

@@ -134,7 +134,7 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
     let (kind, mut writes) = (known("PodDisruptionBudget"), Vec::new());
     let is_exempt = pod["status"]["phase"] == "Pending" || pod["metadata"].get("deletionTimestamp").is_some();
     for document in world.documents(kind, Some(namespace)).iter().filter(|_| !is_exempt) {
-        let mut object = meta::content(document);
+        let mut object = document.object()?;
         if !matches_label_selector(&object["spec"]["selector"], &pod["metadata"]["labels"]) {
             continue;
         }

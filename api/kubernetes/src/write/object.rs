@@ -42,6 +42,8 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     let (kind, namespace) = (target.kind, target.namespace());
     let name = name_of(target, change)?;
     let (live, document) = (world.get(kind, namespace, &name), world.document(kind, namespace, &name));
+    // A patch would store the placeholder that is shown for it.
+    document.as_ref().map(|document| document.object()).transpose()?;
     let (mut object, mut warnings) = match options.role {
         Role::Admin => changed(kind, &name, live.as_ref(), change, options)?,
         Role::Operator | Role::Viewer => operate::changed(world, target, live.as_ref(), change, options)?,

@@ -73,14 +73,17 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use crate::access::document;
+    use skep_backend::stacks::Draft;
     use skep_backend::state::testing::World;
+    use skep_proto::model::secret::SecretData;
 
     #[test]
     fn a_credential_ends_with_its_time_and_its_document() {
         let with_token = || {
             let mut world = World::new(&["m1"]);
-            world.documents.push(Arc::new(document("tokens.skep", "ci", &0).unwrap()));
+            world
+                .documents
+                .push(Arc::new(Draft::new(None, "tokens.skep//ci".into(), SecretData::default()).into_document()));
             world
         };
         let world = with_token();

@@ -21,6 +21,9 @@ pub struct DoctorFlags {
     /// Output format: json
     #[arg(short, long)]
     output: Option<String>,
+    /// Check nothing, and discard a stored document that was reported as unreadable
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["node", "verbose", "output"])]
+    discard: Option<String>,
 }
 
 /// The exit code is 1 when a check fails.
@@ -28,6 +31,11 @@ pub struct DoctorFlags {
 /// # Errors
 /// When the daemon does not answer.
 pub async fn run(flags: DoctorFlags, client: &Client) -> anyhow::Result<ExitCode> {
+    if let Some(path) = &flags.discard {
+        client.call(http::Method::DELETE, &format!("/skep/documents?path={}", encode(path)), None).await?;
+        println!("{}", printable(path));
+        return Ok(ExitCode::SUCCESS);
+    }
     let json = match flags.output.as_deref() {
         None => false,
         Some("json") => true,

@@ -87,8 +87,12 @@ impl SentGateway {
                 continue;
             };
             let sent = (document.name().to_owned(), document.meta.version.0);
-            if self.certificates.insert(id, sent.clone()) != Some(sent) {
-                puts.extend(orders::certificate(&document).map(|one| GatewayChange::PutCertificate(Arc::new(one))));
+            // The node keeps its certificate if the record cannot be read.
+            if self.certificates.get(&id) != Some(&sent)
+                && let Ok(certificate) = orders::certificate(&document)
+            {
+                puts.push(GatewayChange::PutCertificate(Arc::new(certificate)));
+                self.certificates.insert(id, sent);
             }
         }
         out.extend(puts);

@@ -4,14 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::labels::NETWORK_LABEL;
+use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::AssignmentChange;
 use skep_proto::model::{NetworkId, NodeId, Version, kube};
 
 use crate::dispatcher::store_api::ClusterView;
 
-/// The version of each namespace's document.
 #[derive(Debug, Default)]
-pub struct SentNamespaces(BTreeMap<String, Version>);
+pub struct SentNamespaces(BTreeMap<String, Sent>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sent {
+    /// Of the namespace's document.
+    Version(Version),
+    /// [`Namespace::closed`].
+    Closed,
+}
 
 impl SentNamespaces {
     /// A node with pods gets all namespaces, because its pods may connect to those of any other.
@@ -28,12 +36,66 @@ impl SentNamespaces {
         let mut before = std::mem::take(&mut self.0);
         for document in if has_pods && is_able() { view.namespaces() } else { Vec::new() } {
             let (name, version) = (document.namespace(), document.meta.version);
-            if before.remove(name) != Some(version) {
-                let namespace = serde_json::from_slice(&document.content.0).ok();
-                out.extend(namespace.map(|namespace| AssignmentChange::PutNamespace(Arc::new(namespace))));
+            let mut sent = before.remove(name);
+            if sent != Some(Sent::Version(version)) {
+                let put = |namespace| AssignmentChange::PutNamespace(Arc::new(namespace));
+                match (document.read(), sent) {
+                    (Ok(namespace), _) => {
+                        out.push(put(namespace));
+                        sent = Some(Sent::Version(version));
+                    }
+                    // The node keeps the policies that it has.
+                    (Err(_), Some(Sent::Version(_) | Sent::Closed)) => {}
+                    // The first set of a session replaces them, so it has to deny.
+                    (Err(_), None) => {
+                        out.push(put(Namespace::closed(name, view.services().iter().map(|service| &**service))));
+                        sent = Some(Sent::Closed);
+                    }
+                }
             }
-            self.0.insert(name.to_owned(), version);
+            self.0.extend(sent.map(|sent| (name.to_owned(), sent)));
         }
         out.extend(before.into_keys().map(AssignmentChange::RemoveNamespace));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::document::Stored;
+    use skep_proto::model::secret::SecretData;
+
+    use super::*;
+    use crate::world::World;
+
+    #[test]
+    fn a_node_keeps_its_policies_or_denies_everything_while_their_document_cannot_be_read() {
+        let mut world = World::new();
+        let node = world.add_zoned_node("n1", "");
+        let network = world.add_network_with("pods", |spec| {
+            spec.annotations.labels.insert(NETWORK_LABEL.into(), "true".into());
+        });
+        world.add_workload("shop/db", 1, |_| {});
+        world.add_workload("other/db", 1, |_| {});
+        let diff = |sent: &mut SentNamespaces, world: &World| {
+            let mut out = Vec::new();
+            sent.diff(&*world.view(), node, &[network].into(), &mut out);
+            Vec::from_iter(out.into_iter().map(|change| match change {
+                AssignmentChange::PutNamespace(namespace) => Arc::unwrap_or_clone(namespace),
+                other => panic!("{other:?}"),
+            }))
+        };
+        let (mut old, mut new) = (SentNamespaces::default(), SentNamespaces::default());
+        let sound = diff(&mut old, &world).remove(1);
+
+        world.put_document(&Namespace::path("shop"), SecretData(r#"{"format":2}"#.into()));
+        assert_eq!(diff(&mut old, &world), []);
+        let Namespace { workloads, policies, .. } = diff(&mut new, &world).remove(1);
+        assert_eq!(Vec::from_iter(workloads.iter().map(|workload| &*workload.service)), ["shop_db"]);
+        assert!(policies[0].pods.is_empty());
+        assert_eq!((&policies[0].ingress, &policies[0].egress), (&Some(vec![]), &Some(vec![])));
+        assert_eq!(diff(&mut new, &world), []);
+
+        world.put_document(&Namespace::path("shop"), sound.content());
+        assert_eq!([diff(&mut old, &world), diff(&mut new, &world)], [[sound.clone()], [sound]]);
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use skep_proto::model::document::Unreadable;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::{data, token};
 use skep_proto::model::session::{AssignedFile, AssignedSpec, AssignmentChange, FileContent, FileId};
@@ -83,7 +84,8 @@ impl SentData {
             if bytes > SET_BYTES {
                 return;
             }
-            let content = source.content(view);
+            // The node keeps the values that it has, or its pods wait. As missing, an optional source would be empty.
+            let Ok(content) = source.content(view) else { continue };
             bytes += content.as_ref().map_or(0, |content| content.data.0.len());
             out.push(AssignmentChange::PutFile(AssignedFile { id: source.id(), content }));
             self.sent.insert(source, version);
@@ -107,15 +109,39 @@ impl Source {
         }
     }
 
-    fn content(&self, view: &dyn ClusterView) -> Option<FileContent> {
+    /// `None` for a missing one.
+    fn content(&self, view: &dyn ClusterView) -> Result<Option<FileContent>, Unreadable> {
         let values = match self {
-            Self::Document(path) => data::of_document(&*view.document_at(path)?),
-            Self::Identity(task) => {
-                let cluster = view.cluster()?;
+            Self::Document(path) => view.document_at(path).map(|document| data::of_document(&document)).transpose()?,
+            Self::Identity(task) => view.cluster().and_then(|cluster| {
                 let key = Bytes::copy_from_slice(&token::keys(&cluster, *task).next()?);
-                [(data::TOKEN_KEY.to_owned(), key), (data::ROOTS.to_owned(), cluster.trusted_roots().into())].into()
-            }
+                Some(
+                    [(data::TOKEN_KEY.to_owned(), key), (data::ROOTS.to_owned(), cluster.trusted_roots().into())]
+                        .into(),
+                )
+            }),
         };
-        Some(skep_wire::convert::encode_values(values))
+        Ok(values.map(skep_wire::convert::encode_values))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::secret::SecretData;
+
+    use super::*;
+    use crate::world::World;
+
+    #[test]
+    fn values_that_cannot_be_read_are_sent_neither_as_empty_nor_as_missing() {
+        let (mut world, mut sent, path) = (World::new(), SentData::default(), "configmaps/shop/settings");
+        sent.used_by(0, Some((TaskId(1), Arc::new(Needs { documents: [path.into()].into(), identity: false }))));
+        for (content, changes) in [("{", 0), (r#"{"data":{"a":"1"}}"#, 1), (r#"{"data":[]}"#, 0), ("{}", 1)] {
+            world.put_document(path, SecretData(content.into()));
+            let mut out = Vec::new();
+            sent.touch();
+            sent.diff(&*world.view(), &mut out);
+            assert_eq!(out.len(), changes, "{content}");
+        }
     }
 }

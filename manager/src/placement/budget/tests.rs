@@ -80,6 +80,18 @@ fn a_budget_that_spares_nothing_holds_a_drain_until_it_is_deleted_but_no_update(
 }
 
 #[test]
+fn budgets_that_cannot_be_read_let_no_pod_go() {
+    let (mut world, node, ids) = running(at_most_one_missing(), |_| {});
+    world.put_document("networks.skep/shop/pods", skep_proto::model::secret::SecretData("{".into()));
+    world.add_zoned_node("n2", "");
+    drain(&mut world, node);
+    world.settle();
+    assert_eq!(ids.map(|id| world.nodes_of(id)), ["n1 n1"; 2]);
+    let why = why_kept(&world.view(), world.running(ids[0])[0].id).unwrap();
+    assert!(why.to_string().contains("unreadable document networks.skep/shop/pods"));
+}
+
+#[test]
 fn pods_that_are_replaced_before_they_stop_need_no_budget() {
     let start_first = |spec: &mut ServiceSpec| {
         spec.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use crate::model::Document;
+use crate::model::document::{Cause, Unreadable};
 use crate::model::session::FileId;
 
 /// In an identity: the key with which the node signs the task's tokens.
@@ -30,21 +31,24 @@ pub fn is_data(path: &str) -> bool {
 }
 
 /// The values of a stored ConfigMap or Secret, without the rest of the object.
-pub fn of_document(document: &Document) -> Values {
+///
+/// # Errors
+/// [`Unreadable`], also for a single value: a pod must not start with a part of them.
+pub fn of_document(document: &Document) -> Result<Values, Unreadable> {
     type Texts = Option<BTreeMap<String, Option<String>>>;
-    #[derive(Default, Deserialize)]
+    #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Object {
         data: Texts,
         binary_data: Texts,
     }
-    let object: Object = serde_json::from_slice(&document.content.0).unwrap_or_default();
+    let object: Object = document.parse()?;
     let decode = |texts: Texts, is_base64: bool| {
-        texts.into_iter().flatten().filter_map(move |(key, text)| {
+        texts.into_iter().flatten().map(move |(key, text)| {
             let text = text.unwrap_or_default();
             let bytes =
-                if is_base64 { BASE64_STANDARD.decode(text.replace(['\r', '\n'], "")).ok()? } else { text.into() };
-            Some((key, Bytes::from(bytes)))
+                if is_base64 { BASE64_STANDARD.decode(text.replace(char::is_whitespace, "")) } else { Ok(text.into()) };
+            bytes.map(|bytes| (key, Bytes::from(bytes))).map_err(|_| document.unreadable(Cause::Damaged))
         })
     };
     decode(object.data, document.resource() == "secrets").chain(decode(object.binary_data, true)).collect()

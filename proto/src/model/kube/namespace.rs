@@ -1,21 +1,22 @@
 //! What nodes need to know of a namespace for its Services and network policies, and the leader for affinity and drains.
 //!
 //! The planner stores it as JSON in a document, and nodes are sent that. Selectors are evaluated on the nodes, so a new
-//! pod changes no document. Fields may only be added.
+//! pod changes no document.
 
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
-use super::budget::Budget;
+use super::budget::{Amount, Budget};
 use super::selector::Selector;
-use crate::model::Labels;
+use crate::labels::{DOCUMENT_LABEL, STACK_LABEL};
+use crate::model::document::{Kind, Stored};
 use crate::model::service::Protocol;
+use crate::model::{Labels, Service};
 
-/// The resource of the documents. Each has the name [`NAME`] in its namespace.
-pub const RESOURCE: &str = "networks.skep";
-pub const NAME: &str = "pods";
+/// The name of the document in its namespace.
+const NAME: &str = "pods";
 /// The network that the pods of all namespaces share. The lower half of its subnet is for pods, the upper half for
 /// Services.
 pub const POD_NETWORK: &str = "kubernetes-pods";
@@ -29,7 +30,6 @@ pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 pub const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Namespace {
     pub name: String,
     pub labels: Labels,
@@ -133,6 +133,41 @@ pub struct PolicyPort {
     pub port: Option<TargetPort>,
     /// The end of a range that begins at `port`.
     pub last: Option<u16>,
+}
+
+impl Stored for Namespace {
+    const KIND: Kind = Kind::Namespace;
+}
+
+impl Namespace {
+    pub fn path(name: &str) -> String {
+        Self::KIND.path(name, NAME)
+    }
+
+    /// Stands in for a document that cannot be read: the pods have no connections, and none may be evicted. `services`
+    /// are all of the cluster.
+    pub fn closed<'a>(name: &str, services: impl IntoIterator<Item = &'a Service>) -> Self {
+        let is_member = |service: &&Service| {
+            let labels = &service.spec.annotations.labels;
+            labels.contains_key(DOCUMENT_LABEL) && labels.get(STACK_LABEL).is_some_and(|stack| stack == name)
+        };
+        let workload = |service: &Service| Workload {
+            service: service.spec.annotations.name.clone(),
+            labels: service.spec.task.containers.first().map(|first| first.labels.clone()).unwrap_or_default(),
+            ..Workload::default()
+        };
+        Self {
+            name: name.to_owned(),
+            workloads: services.into_iter().filter(is_member).map(workload).collect(),
+            policies: vec![Policy { pods: Selector::default(), ingress: Some(Vec::new()), egress: Some(Vec::new()) }],
+            budgets: vec![Budget {
+                name: format!("of the unreadable document {}", Self::path(name)),
+                max_unavailable: Some(Amount::Pods(0)),
+                ..Budget::default()
+            }],
+            ..Self::default()
+        }
+    }
 }
 
 impl Workload {

@@ -1,6 +1,6 @@
 //! No table grows with history: once all services are removed, nothing of them is left on managers or nodes.
 
-use skep_proto::model::certificate::ACCOUNTS;
+use skep_proto::model::document::Kind;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -20,7 +20,9 @@ const SPARE_SPECS: usize = 40;
 pub fn check(world: &World) -> anyhow::Result<()> {
     let state = world.state.as_deref().context("there is no cluster")?;
     // An authority's certificate is kept until it ends, and its account for ever.
-    let is_kept = |path: &str| path.contains(STACK) || path.starts_with(ACCOUNTS) || path.ends_with(".example.com");
+    let is_kept = |path: &str| {
+        path.contains(STACK) || path.starts_with(Kind::AcmeAccount.resource()) || path.ends_with(".example.com")
+    };
     let tables = [
         ("services", state.services().len()),
         ("tasks", state.task_count()),

@@ -82,7 +82,7 @@ pub struct Acme;
 impl Authority for Acme {
     async fn register(&self, _: &GatewaySettings) -> Result<Confidential, AuthorityError> {
         work(2000).await;
-        Ok(Confidential("account".into()))
+        Ok(Confidential(r#"{"id":"account","key_pkcs8":"MIGH"}"#.into()))
     }
 
     async fn order(&self, _: &Account<'_>, _: &str, _: &CertificateRecord) -> Result<PendingOrder, AuthorityError> {

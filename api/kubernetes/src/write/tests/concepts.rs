@@ -112,7 +112,7 @@ async fn the_leader_gets_the_budgets_that_select_something() {
             ..Budget::default()
         },
     ];
-    assert_eq!(serde_json::from_slice::<Namespace>(&stored.content.0).unwrap().budgets, expected);
+    assert_eq!(stored.read::<Namespace>().unwrap().budgets, expected);
 }
 
 #[tokio::test]

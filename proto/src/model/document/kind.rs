@@ -1,0 +1,117 @@
+//! The kinds of skep's own documents. `docs/formats.md` lists them, and `proto/testdata/documents` has samples.
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::records::{ApiSetting, ApplyRecord, ClaimRecord, SessionKey, TokenRecord, Webhook, WorkloadProblem};
+use super::{Document, Stored, Unreadable};
+use crate::model::certificate::{AcmeAccount, CertificateRecord};
+use crate::model::kube::data;
+use crate::model::kube::namespace::Namespace;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    AcmeAccount,
+    Apply,
+    Certificate,
+    Claim,
+    SessionKey,
+    Namespace,
+    Problem,
+    Setting,
+    Target,
+    Token,
+    Webhook,
+}
+
+/// What is checked of a target here. Its type is in `skep-stack`, because it holds a spec in the wire's encoding.
+#[derive(Serialize, Deserialize)]
+pub(super) struct TargetOutline {
+    phase: usize,
+    name: String,
+    wanted: Map<String, Value>,
+}
+
+impl Stored for TargetOutline {
+    const KIND: Kind = Kind::Target;
+}
+
+impl Kind {
+    pub const ALL: [Self; 11] = [
+        Self::AcmeAccount,
+        Self::Apply,
+        Self::Certificate,
+        Self::Claim,
+        Self::SessionKey,
+        Self::Namespace,
+        Self::Problem,
+        Self::Setting,
+        Self::Target,
+        Self::Token,
+        Self::Webhook,
+    ];
+
+    /// `None` for an object of Kubernetes, and for a kind of a later release.
+    pub fn of(document: &Document) -> Option<Self> {
+        let resource = document.resource();
+        Self::ALL.into_iter().find(|kind| kind.resource() == resource)
+    }
+
+    pub const fn resource(self) -> &'static str {
+        match self {
+            Self::AcmeAccount => "acme-accounts.skep",
+            Self::Apply => "applies.skep",
+            Self::Certificate => "certificates.skep",
+            Self::Claim => "claims.skep",
+            Self::SessionKey => "keys.skep",
+            Self::Namespace => "networks.skep",
+            Self::Problem => "problems.skep",
+            Self::Setting => "settings.skep",
+            Self::Target => "targets.skep",
+            Self::Token => "tokens.skep",
+            Self::Webhook => "webhooks.skep",
+        }
+    }
+
+    /// The namespace is empty for what belongs to none. With an empty name it is the prefix of the namespace's paths.
+    pub fn path(self, namespace: &str, name: &str) -> String {
+        Document::path(self.resource(), namespace, name)
+    }
+
+    /// The beginning of all paths of this kind.
+    pub fn prefix(self) -> String {
+        format!("{}/", self.resource())
+    }
+}
+
+impl Document {
+    /// Whether it is none of Kubernetes' objects, even if this release does not know its kind.
+    pub fn is_own(&self) -> bool {
+        self.resource().ends_with(".skep")
+    }
+
+    /// Reads a document of any kind as its users do.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn check(&self) -> Result<(), Unreadable> {
+        match Kind::of(self) {
+            Some(Kind::AcmeAccount) => self.read::<AcmeAccount>().map(drop),
+            Some(Kind::Apply) => self.read::<ApplyRecord>().map(drop),
+            Some(Kind::Certificate) => self.read::<CertificateRecord>().map(drop),
+            Some(Kind::Claim) => self.read::<ClaimRecord>().map(drop),
+            Some(Kind::SessionKey) => self.read::<SessionKey>().map(drop),
+            Some(Kind::Namespace) => self.read::<Namespace>().map(drop),
+            Some(Kind::Problem) => self.read::<WorkloadProblem>().map(drop),
+            Some(Kind::Setting) => self.read::<ApiSetting>().map(drop),
+            Some(Kind::Target) => self.read::<TargetOutline>().map(drop),
+            Some(Kind::Token) => self.read::<TokenRecord>().map(drop),
+            Some(Kind::Webhook) => self.read::<Webhook>().map(drop),
+            // Nothing in this release depends on it.
+            None if self.is_own() => self.parse::<IgnoredAny>().map(drop),
+            None if data::is_data(&self.path) => self.object().and_then(|_| data::of_document(self)).map(drop),
+            None => self.object().map(drop),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The contents of the small kinds of documents. Certificates and namespaces have modules of their own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, Stored};
+use crate::model::Timestamp;
+use crate::model::repository::Confidential;
+use crate::model::role::Role;
+
+/// Failures that the record of an apply keeps.
+const MAX_FAILURES: usize = 20;
+
+/// Its presence turns an API on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiSetting {}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ApplyRecord {
+    pub stage: ApplyStage,
+    pub author: Option<String>,
+    pub targets: usize,
+    /// The services of the files. If one of them is removed during the apply, the stack is being taken down.
+    pub services: BTreeSet<String>,
+    pub failures: Vec<String>,
+    /// The phase in which a target failed. No later one begins.
+    pub failed_phase: Option<usize>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ApplyStage {
+    /// Its targets are being written.
+    Storing,
+    Running,
+    #[default]
+    Ended,
+}
+
+/// The claims that have had one name in a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ClaimRecord {
+    /// The id of the last claim's document.
+    pub claim: String,
+    /// The highest generation that a claim of this name has had.
+    pub highest: u32,
+}
+
+/// Signs the sessions of the dashboard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionKey {
+    /// Hexadecimal digits.
+    pub key: Confidential,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenRecord {
+    /// SHA-256 of the whole token in hexadecimal digits.
+    pub hash: String,
+    pub role: Role,
+    /// `None` for a token that does not expire.
+    #[serde(default)]
+    pub expires: Option<Timestamp>,
+    /// Not empty for a token that is limited to these. Its `hash` then begins with `limited:`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stacks: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Webhook {
+    pub url: String,
+    /// Problems that were reported and are not over, by their key.
+    #[serde(default)]
+    pub open: BTreeMap<String, String>,
+    /// Seconds between two messages that say that the cluster is alive; 0 for none.
+    #[serde(default)]
+    pub every: u64,
+}
+
+/// Why a workload of Kubernetes has no service, or an outdated one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadProblem {
+    pub kind: String,
+    pub name: String,
+    pub message: String,
+}
+
+impl ApplyRecord {
+    pub fn fail(&mut self, text: &str) {
+        match self.failures.len() {
+            ..MAX_FAILURES => self.failures.push(crate::text::clip(text).to_owned()),
+            MAX_FAILURES => self.failures.push("further failures are not listed".to_owned()),
+            _ => {}
+        }
+    }
+}
+
+impl Stored for ApiSetting {
+    const KIND: Kind = Kind::Setting;
+}
+
+impl Stored for ApplyRecord {
+    const KIND: Kind = Kind::Apply;
+}
+
+impl Stored for ClaimRecord {
+    const KIND: Kind = Kind::Claim;
+}
+
+impl Stored for SessionKey {
+    const KIND: Kind = Kind::SessionKey;
+}
+
+impl Stored for TokenRecord {
+    const KIND: Kind = Kind::Token;
+}
+
+impl Stored for Webhook {
+    const KIND: Kind = Kind::Webhook;
+}
+
+impl Stored for WorkloadProblem {
+    const KIND: Kind = Kind::Problem;
+}
