@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
-use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::service::PortConfig;
 use skep_proto::model::session::{AssignedSpec, AssignedTask};
+use skep_proto::model::status::{PodStatus, Reason};
 use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{ContainerId, HealthStatus, Labels, NodeId, TaskId};
 
@@ -85,20 +85,20 @@ pub struct Running {
     /// Some containers start later. This process must have prepared the task by then.
     pub unfinished: bool,
     /// Only for a pod with details.
-    pub progress: Option<Progress>,
+    pub pod: Option<PodStatus>,
 }
 
 impl Running {
     /// The part whose changes [`Executor::wait`] returns.
     pub fn seen(&self) -> Seen {
-        Seen { health: self.health, unready: self.unready, progress: self.progress.clone() }
+        Seen { health: self.health, unready: self.unready, pod: self.pod.clone() }
     }
 }
 
 /// The part of [`Running`] that changes while the containers run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Seen {
-    pub progress: Option<Progress>,
+    pub pod: Option<PodStatus>,
     /// See [`Running::health`].
     pub health: Option<HealthStatus>,
     /// See [`Running::unready`].
@@ -114,6 +114,9 @@ pub struct Exit {
     pub error: String,
     /// It was unhealthy before it ended.
     pub unhealthy: bool,
+    pub is_out_of_memory: bool,
+    /// Only for a pod with details.
+    pub pod: Option<PodStatus>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -177,18 +180,34 @@ pub trait Executor: Send + Sync + 'static {
     async fn collect(&self, keep: &[TaskUnit]) -> Result<(), ExecutorError>;
 }
 
-/// Why an operation failed. `docker service ps` shows the text.
+/// Why an operation failed. The task reports the reason.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecutorError {
     /// A repetition may succeed.
     #[error("{0}")]
-    Temporary(String),
+    Temporary(Reason),
     /// A repetition cannot succeed.
     #[error("{0}")]
-    Permanent(String),
+    Permanent(Reason),
 }
 
 impl ExecutorError {
+    /// For a cause without a code of its own.
+    pub fn temporary(detail: String) -> Self {
+        Self::Temporary(Reason::Other { detail })
+    }
+
+    /// For a cause without a code of its own.
+    pub fn permanent(detail: String) -> Self {
+        Self::Permanent(Reason::Other { detail })
+    }
+
+    pub fn into_reason(self) -> Reason {
+        match self {
+            Self::Temporary(reason) | Self::Permanent(reason) => reason,
+        }
+    }
+
     pub fn is_temporary(&self) -> bool {
         match self {
             Self::Temporary(_) => true,

@@ -21,8 +21,8 @@ pub const GATHER: Duration = Duration::from_millis(10);
 const LINGER: Duration = Duration::from_secs(1);
 /// A status that the managers do not confirm is sent again after this time.
 const RESEND: Duration = Duration::from_secs(5);
-/// Limit of statuses in one message.
-const BATCH: usize = 256;
+/// Limit of statuses in one message, which may have 4 MiB. A status has up to 26 KiB.
+const BATCH: usize = 128;
 
 pub struct Reports {
     state: LocalState,
@@ -199,12 +199,10 @@ impl Reports {
     }
 }
 
-/// Errors quote what users wrote. A batch of statuses must fit into one message, or the session would end again and
-/// again.
+/// A batch of statuses must fit into one message, or the session would end again and again. The encoding of a status
+/// limits its other parts.
 fn clipped(mut report: StatusReport) -> StatusReport {
-    for text in [&mut report.status.message, &mut report.status.error, &mut report.vitals.health] {
-        text.truncate(clip(text).len());
-    }
+    report.vitals.health.truncate(clip(&report.vitals.health).len());
     report
 }
 
@@ -235,16 +233,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn statuses_with_long_texts_fit_into_a_message() {
+        use skep_proto::model::session::AgentMessage;
+        use skep_proto::model::status::{PodContainerStatus, PodPhase, PodStatus, Reason};
         use skep_wire::convert::{decode, encode};
         let reports = Reports::new(scratch_state(), []);
         for task in 0..1000 {
             let mut long = report(task, TaskState::Rejected);
             let text = "x".repeat(300_000);
-            (long.status.message, long.status.error, long.vitals.health) = (text.clone(), text.clone(), text);
+            (long.status.message, long.vitals.health) = (text.clone(), text.clone());
+            // The longest that is sent with its code.
+            long.status.reason = Some(Reason::other(&text[..5000]));
+            let container = PodContainerStatus { restarts: u32::MAX, ..Default::default() };
+            long.status.pod = Some(PodStatus { phase: PodPhase::Ready, containers: vec![container; 1000] });
             reports.publish(long);
         }
-        let message = skep_proto::model::session::AgentMessage::Statuses(reports.next().await);
-        assert_eq!(decode(&encode(&message)), Ok(message));
+        let received = decode(&encode(&AgentMessage::Statuses(reports.next().await)));
+        assert!(matches!(received, Ok(AgentMessage::Statuses(all)) if all.len() == BATCH));
     }
 
     #[tokio::test(start_paused = true)]

@@ -35,14 +35,7 @@ pub fn scratch_state() -> LocalState {
 }
 
 pub fn status(state: TaskState) -> TaskStatus {
-    TaskStatus {
-        state,
-        at: Timestamp(1),
-        message: String::new(),
-        error: String::new(),
-        exit_code: None,
-        host_ports: Vec::new(),
-    }
+    TaskStatus::new(state, Timestamp(1))
 }
 
 pub fn report(task: u128, state: TaskState) -> StatusReport {

@@ -7,11 +7,13 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::container::Driver;
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::service::{Endpoint, EndpointSpec};
+use skep_proto::model::status::PodPhase;
 use skep_proto::model::{
     Annotations, Availability, Cluster, ClusterId, ClusterSpec, ContainerSpec, Meta, Network, NetworkId, NetworkSpec,
     Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, Service, ServiceId, ServiceMode, ServiceSpec, Task,
-    TaskSpec, TaskState, Timestamp,
+    TaskSpec, TaskState, TaskStatus, Timestamp,
 };
 
 use crate::raft::machine::Machine;
@@ -292,12 +294,10 @@ impl World {
                 TaskState::Shutdown | TaskState::Remove => TaskState::Shutdown,
                 _ => continue,
             };
-            groups.push(Group::of(Change::Status {
-                task: row.reference(handle),
-                state: to,
-                at_ms: self.now.0,
-                exit: None,
-            }));
+            let has_details = state.spec_of(row).is_some_and(|spec| PodDetails::of_task(&spec.task).is_some());
+            let pod = (has_details && to == TaskState::Running).then(|| PodPhase::Ready.into());
+            let status = TaskStatus { pod, ..TaskStatus::new(to, self.now) };
+            groups.extend(state.report_status(row.reference(handle), &status).map(Group::of));
         }
         groups
     }

@@ -21,6 +21,7 @@ impl From<RunError> for EngineError {
     fn from(error: RunError) -> Self {
         match error {
             RunError::Invalid(text) => Self::Invalid(text),
+            RunError::BindSourceMissing(_) => Self::Invalid(error.to_string()),
             RunError::Image(error) => image(error),
             RunError::Volume(error) => volume(error),
             RunError::Sandbox(error) => sandbox(error),

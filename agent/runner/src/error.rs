@@ -1,10 +1,11 @@
 //! What keeps a container from running. Tasks ask whether to try again, the Docker API which status to return.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use skep_engine::containers::ContainerError;
 use skep_engine::images::ImageError;
 use skep_engine::volumes::VolumeError;
+use skep_proto::model::status::Reason;
 
 use super::network::SandboxError;
 
@@ -13,6 +14,8 @@ pub enum RunError {
     /// The request contradicts itself, or a path does not exist. Docker's words.
     #[error("{0}")]
     Invalid(String),
+    #[error("{}", missing_bind_source(.0))]
+    BindSourceMissing(PathBuf),
     #[error(transparent)]
     Image(#[from] ImageError),
     #[error(transparent)]
@@ -32,7 +35,7 @@ impl RunError {
     /// Whether the same request may succeed later.
     pub fn is_temporary(&self) -> bool {
         match self {
-            Self::Invalid(_) => false,
+            Self::Invalid(_) | Self::BindSourceMissing(_) => false,
             Self::Image(error) => error.is_temporary(),
             Self::Volume(error) => match error {
                 VolumeError::Mount { .. }
@@ -63,4 +66,8 @@ impl RunError {
             Self::Read { .. } | Self::Stopping => true,
         }
     }
+}
+
+fn missing_bind_source(path: &Path) -> Reason {
+    Reason::BindSourceMissing { path: path.display().to_string() }
 }

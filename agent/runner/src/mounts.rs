@@ -20,7 +20,8 @@ mod subpath;
 /// mounted when this returns. `driver` creates those whose mount names none.
 ///
 /// # Errors
-/// [`RunError::Invalid`], [`RunError::Volume`]. Anonymous volumes of this container are removed again.
+/// [`RunError::Invalid`], [`RunError::BindSourceMissing`], [`RunError::Volume`]. Anonymous volumes of this container are
+/// removed again.
 pub async fn resolve(
     volumes: &Volumes,
     container: ContainerId,
@@ -121,7 +122,7 @@ async fn bind(mount: &Mount) -> Result<ResolvedMount, RunError> {
             })?;
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(invalid(mount, &format!("bind source path does not exist: {}", source.display())));
+            return Err(RunError::BindSourceMissing(source));
         }
         Err(error) => return Err(invalid(mount, &format!("stat {}: {error}", source.display()))),
     }
@@ -221,7 +222,7 @@ pub fn inherited(spec: &ContainerSpec) -> impl Iterator<Item = String> {
 /// Returns the sources that have changed, by target.
 ///
 /// # Errors
-/// [`RunError::Invalid`] when the path of a bind mount or a subpath does not exist, [`RunError::Volume`].
+/// [`RunError::BindSourceMissing`], [`RunError::Invalid`] when a subpath does not exist, [`RunError::Volume`].
 pub async fn remount(
     volumes: &Volumes,
     spec: &ContainerSpec,
@@ -232,8 +233,7 @@ pub async fn remount(
     let mut changed = BTreeMap::new();
     for mount in mounts {
         if mount.kind == "bind" && tokio::fs::metadata(&mount.source).await.is_err() {
-            let text = format!("bind source path does not exist: {}", mount.source.display());
-            return Err(RunError::Invalid(format!("invalid mount config for type \"bind\": {text}")));
+            return Err(RunError::BindSourceMissing(mount.source.clone()));
         }
         if mount.kind == "volume" {
             let subpath = subpaths.get(mount.target.as_str()).copied().unwrap_or_default();

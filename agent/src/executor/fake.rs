@@ -153,7 +153,7 @@ impl Drop for Busy<'_> {
 }
 
 fn gone() -> ExecutorError {
-    ExecutorError::Temporary("no such container".into())
+    ExecutorError::temporary("no such container".into())
 }
 
 #[async_trait]
@@ -201,7 +201,7 @@ impl Executor for FakeNode {
                     *inner.started.entry(id).or_default() += 1;
                 }
                 Containers::Running(_) => {}
-                Containers::Ended(_) => return Err(ExecutorError::Permanent("it has ended".into())),
+                Containers::Ended(_) => return Err(ExecutorError::permanent("it has ended".into())),
             }
             Ok(self.running(id))
         })

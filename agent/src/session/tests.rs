@@ -234,7 +234,7 @@ async fn an_end_that_no_manager_received_is_reported_after_a_restart() {
     world.managers.change(|inner| inner.down.clear());
     world.eventually("failed", |w| w.managers.observed(1) == Some(TaskState::Failed)).await;
     let last = world.managers.inner().last[&TaskId(1)].clone();
-    assert_eq!((last.exit_code, last.error.as_str()), (Some(3), "task: non-zero exit (3)"));
+    assert_eq!((last.exit_code, last.error().as_str()), (Some(3), "task: non-zero exit (3)"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,6 +19,7 @@
 //! | ready | created | below starting | ready, then idle |
 //! | running | created | below starting | ready, starting, start |
 
+use skep_proto::model::status::Reason;
 use skep_proto::model::{HealthStatus, TaskState};
 
 use crate::executor::{Containers, Exit};
@@ -95,13 +96,13 @@ pub struct Outcome {
     pub state: TaskState,
     /// `None` unless containers have ended.
     pub exit_code: Option<i32>,
-    /// The reason of a failure, for people; empty otherwise.
-    pub error: String,
+    /// `None` unless the task has failed.
+    pub reason: Option<Reason>,
 }
 
 impl Outcome {
     fn of(state: TaskState) -> Step {
-        Step::Report(Self { state, exit_code: None, error: String::new() })
+        Step::Report(Self { state, exit_code: None, reason: None })
     }
 }
 
@@ -128,7 +129,7 @@ fn shut_down(situation: &Situation) -> Step {
         Containers::Running(_) => Step::Stop,
         Containers::Absent | Containers::Created => Outcome::of(TaskState::Shutdown),
         Containers::Ended(exit) => {
-            Step::Report(Outcome { state: TaskState::Shutdown, exit_code: Some(exit.code), error: String::new() })
+            Step::Report(Outcome { state: TaskState::Shutdown, exit_code: Some(exit.code), reason: None })
         }
     }
 }
@@ -137,9 +138,9 @@ fn bring_up(situation: &Situation) -> Step {
     let Situation { goal, reached, ref containers, prepared, .. } = *situation;
     match containers {
         Containers::Ended(exit) => {
-            let error = failure(exit);
-            let state = if error.is_empty() { TaskState::Complete } else { TaskState::Failed };
-            Step::Report(Outcome { state, exit_code: Some(exit.code), error })
+            let reason = failure(exit);
+            let state = if reason.is_none() { TaskState::Complete } else { TaskState::Failed };
+            Step::Report(Outcome { state, exit_code: Some(exit.code), reason })
         }
         // The exit is reported as a failure, see `failure`.
         Containers::Running(running) if running.health == Some(HealthStatus::Unhealthy) => Step::Stop,
@@ -152,8 +153,8 @@ fn bring_up(situation: &Situation) -> Step {
         },
         Containers::Running(_) => Step::Wait,
         Containers::Absent | Containers::Created if was_started(containers, reached) => {
-            let error = "the task's containers are gone from its node".into();
-            Step::Report(Outcome { state: TaskState::Failed, exit_code: None, error })
+            let reason = Some(Reason::other("the task's containers are gone from its node"));
+            Step::Report(Outcome { state: TaskState::Failed, exit_code: None, reason })
         }
         _ if reached < TaskState::Accepted => Outcome::of(TaskState::Accepted),
         _ if reached < TaskState::Preparing => Outcome::of(TaskState::Preparing),
@@ -175,15 +176,13 @@ fn was_started(containers: &Containers, reached: TaskState) -> bool {
     }
 }
 
-/// The error of an exit in Docker's words; empty for a success.
-fn failure(exit: &Exit) -> String {
-    match (exit.code, exit.error.as_str()) {
-        (_, "") if exit.unhealthy => "task: unhealthy container".to_owned(),
-        (_, error) if exit.unhealthy => format!("task: unhealthy container: {error}"),
-        (0, error) => error.to_owned(),
-        (code, "") => format!("task: non-zero exit ({code})"),
-        (code, error) => format!("task: non-zero exit ({code}): {error}"),
+/// `None` for a success.
+fn failure(exit: &Exit) -> Option<Reason> {
+    let (exit_code, is_out_of_memory, detail) = (exit.code, exit.is_out_of_memory, exit.error.clone());
+    if exit.unhealthy {
+        return Some(Reason::Unhealthy { is_out_of_memory, detail });
     }
+    (exit_code != 0 || !detail.is_empty()).then_some(Reason::Exited { exit_code, is_out_of_memory, detail })
 }
 
 /// The final state after a permanent failure: `rejected` for a task that was never started.
@@ -223,8 +222,12 @@ mod tests {
         Outcome::of(state)
     }
 
-    fn report_exit(state: TaskState, code: i32, error: &str) -> Step {
-        Step::Report(Outcome { state, exit_code: Some(code), error: error.into() })
+    fn report_exit(state: TaskState, code: i32, reason: Option<Reason>) -> Step {
+        Step::Report(Outcome { state, exit_code: Some(code), reason })
+    }
+
+    fn exited(exit_code: i32) -> Option<Reason> {
+        Some(Reason::Exited { exit_code, is_out_of_memory: false, detail: String::new() })
     }
 
     #[test]
@@ -240,10 +243,10 @@ mod tests {
             (at(Goal::Shutdown, running(), Starting), Step::Stop),
             (at(Goal::Shutdown, Absent, Preparing), report(Shutdown)),
             (at(Goal::Shutdown, Created, Ready), report(Shutdown)),
-            (at(Goal::Shutdown, ended(137), Running), report_exit(Shutdown, 137, "")),
-            (at(Goal::Running, ended(0), Running), report_exit(Complete, 0, "")),
-            (at(Goal::Running, ended(3), Running), report_exit(Failed, 3, "task: non-zero exit (3)")),
-            (at(Goal::Ready, ended(3), Starting), report_exit(Failed, 3, "task: non-zero exit (3)")),
+            (at(Goal::Shutdown, ended(137), Running), report_exit(Shutdown, 137, None)),
+            (at(Goal::Running, ended(0), Running), report_exit(Complete, 0, None)),
+            (at(Goal::Running, ended(3), Running), report_exit(Failed, 3, exited(3))),
+            (at(Goal::Ready, ended(3), Starting), report_exit(Failed, 3, exited(3))),
             (at(Goal::Running, running(), Starting), report(Running)),
             (at(Goal::Running, running(), Accepted), report(Running)),
             (at(Goal::Running, running(), Running), Step::Wait),
@@ -285,11 +288,12 @@ mod tests {
             for code in [0, 137] {
                 let exit = Exit { code, unhealthy: true, ..Exit::default() };
                 let step = step(&at(Goal::Running, Containers::Ended(exit), reached));
-                assert_eq!(step, report_exit(Failed, code, "task: unhealthy container"));
+                let reason = Reason::Unhealthy { is_out_of_memory: false, detail: String::new() };
+                assert_eq!(step, report_exit(Failed, code, Some(reason)));
             }
         }
         let exit = Exit { unhealthy: true, ..Exit::default() };
-        assert_eq!(step(&at(Goal::Shutdown, Containers::Ended(exit), Running)), report_exit(Shutdown, 0, ""));
+        assert_eq!(step(&at(Goal::Shutdown, Containers::Ended(exit), Running)), report_exit(Shutdown, 0, None));
     }
 
     #[test]

@@ -20,11 +20,11 @@ use crate::test_support::{NODE, address, database, noon, task, unit};
 const SLOW: Duration = Duration::from_secs(30);
 
 fn temporary(times: usize) -> Vec<ExecutorError> {
-    (0..times).map(|_| ExecutorError::Temporary("registry.example: connection refused".into())).collect()
+    (0..times).map(|_| ExecutorError::temporary("registry.example: connection refused".into())).collect()
 }
 
 fn permanent() -> [ExecutorError; 1] {
-    [ExecutorError::Permanent("No such image: nosuch:latest".into())]
+    [ExecutorError::permanent("No such image: nosuch:latest".into())]
 }
 
 async fn reaches(world: &World, state: TaskState) {
@@ -77,7 +77,7 @@ async fn an_unhealthy_task_is_stopped_and_has_failed() {
     world.node.set_health(TaskId(1), HealthStatus::Healthy);
     world.node.set_health(TaskId(1), HealthStatus::Unhealthy);
     reaches(&world, TaskState::Failed).await;
-    assert_eq!(world.managers.inner().last[&TaskId(1)].error, "task: unhealthy container");
+    assert_eq!(world.managers.inner().last[&TaskId(1)].error(), "task: unhealthy container");
     assert!(world.node.log(1).contains(&Op::Stop));
 }
 
@@ -90,7 +90,7 @@ async fn a_failed_preparation_is_rejected_and_a_failed_start_has_failed() {
         world.node.fail(id, op, permanent());
         world.managers.assign(task(id, TaskState::Running));
         world.eventually("ended", |w| w.managers.observed(id) == Some(state)).await;
-        assert_eq!(world.managers.inner().last[&TaskId(id)].error, "No such image: nosuch:latest");
+        assert_eq!(world.managers.inner().last[&TaskId(id)].error(), "No such image: nosuch:latest");
         world.eventually("released", |w| w.node.log(id).ends_with(&[op, Op::Release])).await;
     }
 }
@@ -101,11 +101,11 @@ async fn a_temporary_failure_is_retried_and_reported_meanwhile() {
     world.node.fail(1, Op::Prepare, temporary(6));
     world.managers.assign(task(1, TaskState::Running));
     world
-        .eventually("reported", |w| w.managers.inner().last.values().any(|s| s.error.contains("connection refused")))
+        .eventually("reported", |w| w.managers.inner().last.values().any(|s| s.error().contains("connection refused")))
         .await;
     reaches(&world, TaskState::Running).await;
     assert_eq!(world.node.log(1).iter().filter(|op| **op == Op::Prepare).count(), 7);
-    assert_eq!(world.managers.inner().last[&TaskId(1)].error, "");
+    assert_eq!(world.managers.inner().last[&TaskId(1)].error(), "");
 }
 
 #[tokio::test(start_paused = true)]

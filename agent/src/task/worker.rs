@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 
 use super::step::{self, Goal, Outcome, Situation, Step};
 use crate::executor::Running;
-use crate::executor::{Containers, Executor, ExecutorError, Seen, TaskUnit};
+use crate::executor::{Containers, Executor, ExecutorError, Exit, Seen, TaskUnit};
 use crate::reports::Reports;
 use crate::state::StateError;
 use crate::state::desired::Desired;
@@ -71,14 +71,8 @@ impl Worker {
         recorded: Option<TaskStatus>,
     ) -> Self {
         let known = unit.task.observed;
-        let status = recorded.filter(|status| status.state >= known).unwrap_or_else(|| TaskStatus {
-            state: known,
-            at: (deps.clock)(),
-            message: String::new(),
-            error: String::new(),
-            exit_code: None,
-            host_ports: Vec::new(),
-        });
+        let status =
+            recorded.filter(|status| status.state >= known).unwrap_or_else(|| TaskStatus::new(known, (deps.clock)()));
         let situation = Situation {
             goal: Goal::Ready,
             reached: status.state,
@@ -175,7 +169,7 @@ impl Worker {
         match self.deps.executor.start(&self.unit).await {
             Ok(running) => {
                 self.retry = Retry::default();
-                let is_starting = running.progress.is_some() && running.health == Some(HealthStatus::Starting);
+                let is_starting = running.pod.is_some() && running.health == Some(HealthStatus::Starting);
                 self.observed(Containers::Running(running));
                 if is_starting {
                     self.publish();
@@ -197,7 +191,7 @@ impl Worker {
         match result {
             Ok(containers) => {
                 self.retry = Retry::default();
-                let is_changed = matches!(&containers, Containers::Running(running) if running.progress != seen.progress
+                let is_changed = matches!(&containers, Containers::Running(running) if running.pod != seen.pod
                     || (running.unready != seen.unready && self.situation.reached == TaskState::Running));
                 self.observed(containers);
                 if is_changed {
@@ -264,7 +258,7 @@ impl Worker {
         self.situation.prepared = false;
         if error.is_temporary() && failing < GIVE_UP_AFTER {
             warn!(task.id = %self.unit.task.id, %error, retry_in_seconds = pause.as_secs_f32(), "cannot start the task yet");
-            self.status.error = error.to_string();
+            self.status.reason = Some(error.into_reason());
             self.publish();
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
@@ -275,7 +269,7 @@ impl Worker {
         }
         self.observe().await;
         let state = step::refusal(self.situation.reached);
-        self.report(Outcome { state, exit_code: None, error: error.to_string() }).await;
+        self.report(Outcome { state, exit_code: None, reason: Some(error.into_reason()) }).await;
     }
 
     /// An operation failed that is repeated until it succeeds: wait.
@@ -286,13 +280,14 @@ impl Worker {
     }
 
     async fn report(&mut self, outcome: Outcome) {
-        let Outcome { state, exit_code, error } = outcome;
+        let Outcome { state, exit_code, reason } = outcome;
         debug!(task.id = %self.unit.task.id, state.from = self.status.state.as_str(), state.to = state.as_str(), "the state of the task changes");
         let status = TaskStatus {
             state,
             at: (self.deps.clock)(),
             message: message(state).unwrap_or(&self.status.message).to_owned(),
-            error,
+            reason,
+            pod: None,
             exit_code,
             host_ports: self.status.host_ports.clone(),
         };
@@ -328,10 +323,11 @@ impl Worker {
         };
         let exists = self.situation.containers != Containers::Absent;
         let mut status = self.status.clone();
-        if let Containers::Running(Running { progress: Some(progress), .. }) = &self.situation.containers
-            && !status.state.is_terminal()
-        {
-            status.message = progress.to_string();
+        match (&self.situation.containers, status.state.is_terminal()) {
+            (Containers::Running(Running { pod, .. }), false) | (Containers::Ended(Exit { pod, .. }), true) => {
+                status.pod.clone_from(pod);
+            }
+            _ => {}
         }
         StatusReport {
             task: self.unit.task.id,

@@ -11,6 +11,7 @@ use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::network::{IpamConfig, NetworkSpec};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{Endpoint, VirtualIp};
+use skep_proto::model::status::PodPhase;
 use skep_proto::model::task::PodRestart;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Meta, Network, NetworkId, Node, NodeId, Secret,
@@ -171,6 +172,7 @@ impl Fake {
             let ended = TaskStatus {
                 state: TaskState::Failed,
                 exit_code: Some(3),
+                pod: None,
                 at: meta.created_at,
                 ..before.status.clone()
             };
@@ -198,12 +200,8 @@ impl Fake {
         for slot in 1..=u32::try_from(replicas).expect("a test has few") {
             let meta = self.meta();
             let status = TaskStatus {
-                state: TaskState::Running,
-                at: meta.created_at,
-                message: String::new(),
-                error: String::new(),
-                exit_code: None,
-                host_ports: Vec::new(),
+                pod: Some(PodPhase::Ready.into()),
+                ..TaskStatus::new(TaskState::Running, meta.created_at)
             };
             let task = Task {
                 id: TaskId(u128::from(self.index) << 100),

@@ -137,7 +137,7 @@ fn of_tasks(overview: &Overview) -> Vec<Entry> {
             let node = task.node.and_then(|id| overview.node_of(id)).map(|node| node.name().to_owned());
             let (text, details, is_problem) = match Condition::of(task.status.state) {
                 Condition::Failing if task.status.state == TaskState::Rejected => {
-                    ("task rejected", task.status.error.clone(), true)
+                    ("task rejected", task.status.error(), true)
                 }
                 Condition::Failing => ("task failed", end_of(task), true),
                 Condition::Running if service.condition != Condition::Failing => ("task running", String::new(), false),

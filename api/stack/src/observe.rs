@@ -16,6 +16,7 @@ use skep_manifest::stack::{Content, STACK_LABEL};
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::container::Driver;
 use skep_proto::model::service::{PublishMode, UpdateState};
+use skep_proto::model::status::Reason;
 use skep_proto::model::{Annotations, FileKind, SecretId, Service};
 
 use crate::messages::FileContent;
@@ -100,7 +101,8 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
         }
     }
     let spec = json(&shown);
-    let lacks_folder = |task: &skep_proto::model::Task| task.status.error.contains("bind source path does not exist");
+    let lacks_folder =
+        |task: &skep_proto::model::Task| matches!(task.status.reason, Some(Reason::BindSourceMissing { .. }));
     if wanted.services.get(name).is_some_and(|new| creates_another_folder(&spec, new))
         && state.tasks_of(found.id).iter().any(lacks_folder)
     {

@@ -16,6 +16,7 @@ use ipnet::IpNet;
 use skep_proto::model::addressing::{self, Family, SUBNET6, first_host, overlap, unique_local};
 use skep_proto::model::network::Subnet;
 use skep_proto::model::service::{Endpoint, EndpointMode, VirtualIp};
+use skep_proto::model::status::Reason;
 use skep_proto::model::{Cluster, Network, NetworkId, Service};
 
 use crate::reconcile::{Env, Plan, Planner};
@@ -85,10 +86,9 @@ pub fn plan(state: &State) -> Plan {
                 round -= 1;
             }
             Err(Unavailable::Later) => {}
-            Err(Unavailable::Impossible(text)) => {
-                if state.extra(handle).is_none_or(|e| e.error != text) {
-                    let task = row.reference(handle);
-                    plan.groups.push(Group::of(Change::ExplainTask { task, if_version: row.version, text }));
+            Err(Unavailable::Impossible(detail)) => {
+                if let Some(change) = state.explain_task(handle, row, Some(&Reason::NotAllocated { detail })) {
+                    plan.groups.push(Group::of(change));
                     round -= 1;
                 }
             }

@@ -89,7 +89,7 @@ fn a_task_on_a_full_network_has_an_error() {
     let id = world.add_service("web", ServiceMode::Replicated { replicas: 9 }, |s| s.task.networks = on(network));
     world.settle();
     assert_eq!(world.running(id).len(), 4, "six hosts less the gateway and the virtual address");
-    let error = world.tasks(id).iter().map(|t| t.status.error.clone()).find(|e| !e.is_empty()).unwrap();
+    let error = world.tasks(id).iter().map(|t| t.status.error()).find(|e| !e.is_empty()).unwrap();
     assert!(error.starts_with("no free address in network small"), "{error}");
 }
 
@@ -107,7 +107,7 @@ fn a_network_whose_subnet_is_in_use_delays_only_its_own_tasks() {
     let fine = world.add_service("fine", ServiceMode::Replicated { replicas: 3 }, |s| s.task.networks = on(first));
     world.settle();
     assert_eq!((world.running(stuck).len(), world.running(fine).len()), (0, 3));
-    let error = &world.tasks(stuck)[0].status.error;
+    let error = &world.tasks(stuck)[0].status.error();
     assert!(error.starts_with("service stuck: network second has no subnet"), "{error}");
 }
 
@@ -153,7 +153,7 @@ fn a_plain_container_gets_the_requested_address_or_an_error() {
     let shown = first.attachments.iter().map(|a| (a.addresses[0].to_string(), a.aliases.clone())).collect::<Vec<_>>();
     assert_eq!((first.status.state, shown), (TaskState::Running, vec![("10.0.0.9/24".into(), vec!["db".into()])]));
     let second = state.task(TaskId(2)).unwrap();
-    assert_eq!((second.status.state, second.status.error.as_str()), (TaskState::New, "Address already in use"));
+    assert_eq!((second.status.state, second.status.error().as_str()), (TaskState::New, "Address already in use"));
     // A container has one attachment to a network.
     let Change::Attach { node, attached, .. } = attach(&world, network, 1, None) else { panic!("not an attachment") };
     let again = Change::Attach { id: TaskId(3), node, attached };

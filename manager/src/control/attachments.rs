@@ -128,8 +128,8 @@ impl Control {
                 let attachments = state.attachments(task.handle(), row);
                 return Ok(attachments.into_iter().flat_map(|a| a.addresses).collect());
             }
-            if let Some(extra) = state.extra(task.handle()).filter(|extra| !extra.error.is_empty()) {
-                return Err(ControlError::FailedPrecondition(extra.error.clone()));
+            if let Some(reason) = state.reason(task.handle()) {
+                return Err(ControlError::FailedPrecondition(reason.to_string()));
             }
             state = watch.next().await.ok_or(ControlError::NoLeader)?.0;
         }

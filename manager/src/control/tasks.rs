@@ -101,7 +101,7 @@ fn view_of(mut task: Task, vitals: TaskVitals, state: &State) -> TaskView {
         task.attachments.iter_mut().for_each(|own| own.addresses.retain(|address| node.description.has(address)));
     }
     if let Some(why) = why_kept(state, task.id) {
-        task.status.error = why;
+        task.status.reason = Some(why);
     }
     let started = task.status.state >= TaskState::Starting && task.node.is_some();
     let container = started.then(|| ContainerId::of_task(task.id, 0));

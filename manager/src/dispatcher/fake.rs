@@ -14,6 +14,7 @@ use skep_proto::model::service::{Endpoint, EndpointMode, EndpointSpec, PortConfi
 use skep_proto::model::session::{
     AgentMessage, AssignedSpec, Assignments, FileContent, FileId, ManagerMessage, SpecKey,
 };
+use skep_proto::model::status::Reason;
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::*;
 use skep_wire::convert::Assembler;
@@ -70,8 +71,8 @@ impl ClusterView for FakeView {
     fn task(&self, id: TaskId) -> Option<TaskFacts> {
         self.tasks.values().find(|task| task.id == id).cloned()
     }
-    fn task_error(&self, _: TaskId) -> String {
-        String::new()
+    fn task_reason(&self, _: TaskId) -> Option<Reason> {
+        None
     }
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts> {
         self.tasks.values().filter(|task| task.node == Some(node)).cloned().collect()

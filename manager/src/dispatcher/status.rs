@@ -7,10 +7,8 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::session::StatusReport;
 use skep_proto::model::{NodeId, TaskId, TaskState};
-use skep_proto::text::clip;
 use tokio::time::Instant;
 
 use super::store_api::{ClusterView, StatusUpdate};
@@ -44,12 +42,10 @@ pub fn accept(view: &dyn ClusterView, node: NodeId, report: &StatusReport) -> Re
         return Err(Ignored::NotItsState);
     }
     let mesh = report.mesh.or(task.mesh);
-    let error = &report.status.error;
-    // The progress of a pod is compared when it is proposed, since another one may be queued.
+    let reason = &report.status.reason;
+    // The status of a pod is compared when it is proposed, since another one may be queued.
     let is_new = || {
-        mesh != task.mesh
-            || (!error.is_empty() && clip(error) != view.task_error(task.id))
-            || Progress::parse(&report.status.message).is_some()
+        mesh != task.mesh || report.status.pod.is_some() || (reason.is_some() && *reason != view.task_reason(task.id))
     };
     if state < task.state || task.state.is_terminal() || (state == task.state && !is_new()) {
         return Err(Ignored::Outdated);

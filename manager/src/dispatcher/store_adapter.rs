@@ -6,23 +6,21 @@ use async_trait::async_trait;
 use skep_proto::model::document::Kind as DocumentKind;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::kube::data;
-use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
+use skep_proto::model::status::Reason;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{
-    Cluster, Document, DocumentId, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, TaskStatus, VolumeId,
-    route,
+    Cluster, Document, DocumentId, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, VolumeId, route,
 };
-use skep_proto::text::clip;
 
 use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, TaskFacts, Touched, TouchedTask,
 };
 use crate::placement::mounts;
 use crate::store::{
-    self, Change, GATEWAY_VERSION, Group, HostPort, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose,
-    ProposeError, Reference, Refusal, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION, usual_message,
+    self, Change, GATEWAY_VERSION, Group, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose,
+    ProposeError, Reference, Refusal, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION,
 };
 use crate::volumes::orders;
 
@@ -81,9 +79,8 @@ impl ClusterView for State {
         self.row_at(handle).map_or(0, |row| row.version)
     }
 
-    fn task_error(&self, id: TaskId) -> String {
-        let extra = self.reference(id).and_then(|task| self.extra(task.handle()));
-        extra.map(|extra| extra.error.clone()).unwrap_or_default()
+    fn task_reason(&self, id: TaskId) -> Option<Reason> {
+        self.reason(self.reference(id)?.handle())
     }
 
     fn recorded_volumes(&self, handle: u32) -> Vec<String> {
@@ -275,9 +272,8 @@ fn into_changes(state: &State, batch: &[StatusUpdate]) -> Vec<Vec<Change>> {
         if node != Some(update.node) {
             continue;
         }
-        let text = clip(&update.status.message).len()
-            + clip(&update.status.error).len()
-            + 64 * (1 + update.status.host_ports.len());
+        let change = state.report_status(task, &update.status);
+        let text = 64 + change.as_ref().map_or(0, Change::encoded_len);
         let len = groups.last().map_or(usize::MAX, Vec::len);
         if bytes.saturating_add(text) > BATCH_BYTES || len >= store::MAX_ENTRY_CHANGES - 1 {
             groups.push(Vec::new());
@@ -285,42 +281,13 @@ fn into_changes(state: &State, batch: &[StatusUpdate]) -> Vec<Vec<Change>> {
         }
         bytes += text;
         let group = groups.last_mut().expect("one was pushed for the first update");
-        let message = &update.status.message;
-        let has_progress =
-            || Progress::parse(message).is_some() && state.extra(task.handle()).is_none_or(|e| e.message != *message);
-        let has_news = update.status.state == row.state && (!update.status.error.is_empty() || has_progress());
-        if update.status.state > row.state || has_news {
-            group.push(status_change(task, &update.status));
-        }
+        group.extend(change);
         if update.mesh != row.mesh.map(Into::into) {
             group.push(Change::Mesh { task, address: update.mesh });
         }
     }
     groups.retain(|group| !group.is_empty());
     groups
-}
-
-fn status_change(task: store::TaskRef, status: &TaskStatus) -> Change {
-    let TaskStatus { state, at, message, error, exit_code, host_ports } = status;
-    let (state, at_ms, exit) = (*state, at.0, *exit_code);
-    let message = if message == usual_message(state) { "" } else { clip(message) };
-    let error = clip(error);
-    if message.is_empty() && error.is_empty() && host_ports.is_empty() {
-        return Change::Status { task, state, at_ms, exit };
-    }
-    let ports = host_ports.iter().filter_map(|port| {
-        let published = port.published?;
-        Some(HostPort { name: port.name.clone(), protocol: port.protocol, target: port.target, published })
-    });
-    Change::Report {
-        task,
-        state,
-        at_ms,
-        exit,
-        message: message.to_owned(),
-        error: error.to_owned(),
-        host_ports: ports.collect(),
-    }
 }
 
 struct Watch(store::Watch);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
+use skep_proto::model::status::Reason;
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{
@@ -61,8 +62,7 @@ pub trait ClusterView: Send + Sync {
     fn task_index(&self, _handle: u32) -> u64 {
         self.index()
     }
-    /// Error text of a task; empty when there is none.
-    fn task_error(&self, id: TaskId) -> String;
+    fn task_reason(&self, id: TaskId) -> Option<Reason>;
     /// The volumes that the node of the task at this position must not create empty.
     fn recorded_volumes(&self, _handle: u32) -> Vec<String> {
         Vec::new()

@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 
+use skep_proto::model::status::Reason;
 use skep_proto::model::{TaskId, TaskState, Timestamp};
 
 use super::slot::Slot;
@@ -84,14 +85,14 @@ impl<'a> Holds<'a> {
 }
 
 /// Why a task still runs on a node that it should leave: its budget, or the reason that its standby gives.
-pub fn why_kept(state: &State, task: TaskId) -> Option<String> {
+pub fn why_kept(state: &State, task: TaskId) -> Option<Reason> {
     let row = state.row(state.reference(task)?).filter(|row| row.is_running() && must_move(state, row).is_some())?;
     if let Some(why) = budget::kept(state, row.service?).remove(&task) {
         return Some(why);
     }
     let mut slot = state.rows_in_slot(row.service?, row.slot);
     let (standby, _) = slot.find(|(_, other)| other.desired == TaskState::Ready && other.node.is_none())?;
-    Some(state.task_at(standby)?.status.error)
+    state.task_at(standby)?.status.reason
 }
 
 /// Whether a task waits for the other tasks of its slot to stop.

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::kube::order::Members;
-use skep_proto::model::kube::progress::Progress;
 
 use super::slot::{Slot, Verdict};
 use super::{Input, MustMove, must_move};
@@ -36,9 +35,7 @@ pub(super) fn missing(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
         return empty.collect();
     }
     let is_ready = |(verdict, _): &(Verdict, Slot<'_>)| match verdict {
-        Verdict::Occupied(occupant) if occupant.is_running => {
-            input.state.extra(occupant.newest).is_none_or(|extra| Progress::is_ready(&extra.message))
-        }
+        Verdict::Occupied(occupant) if occupant.is_running => input.state.is_ready(occupant.newest),
         _ => false,
     };
     empty.take(1).filter(|first| judged.range(..first).all(|(_, below)| is_ready(below))).collect()

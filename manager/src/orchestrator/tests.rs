@@ -66,7 +66,7 @@ fn a_failed_task_is_replaced_after_the_delay_and_stays_in_the_history() {
     assert_eq!(world.running(id).len(), 1);
     let old: Vec<_> = world.tasks(id).into_iter().filter(|t| t.status.state == TaskState::Failed).collect();
     assert_eq!(
-        (old.len(), old[0].desired, old[0].status.error.as_str()),
+        (old.len(), old[0].desired, old[0].status.error().as_str()),
         (1, TaskState::Shutdown, "task: non-zero exit (1)")
     );
 }

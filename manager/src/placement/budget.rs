@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::{LEAVE_VOLUMES_LABEL, STACK_LABEL};
 use skep_proto::model::document::DOCUMENT_LABEL;
-use skep_proto::model::kube::budget::{self, Budget};
+use skep_proto::model::kube::budget::Budget;
 use skep_proto::model::kube::namespace::Namespace;
-use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::service::UpdateOrder;
+use skep_proto::model::status::Reason;
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, Labels, Node, NodeState, Service, ServiceMode, TaskId};
 
@@ -22,7 +22,7 @@ use crate::pods;
 use crate::store::{Reference, ServiceRef, State, TaskRow};
 
 /// The tasks that stay, with the reason.
-pub type Kept = BTreeMap<TaskId, String>;
+pub type Kept = BTreeMap<TaskId, Reason>;
 
 /// Whether a budget may concern the service now. It is cheap, and false for all services that kubectl did not create.
 pub fn is_draining(state: &State, reference: ServiceRef) -> bool {
@@ -49,7 +49,8 @@ pub fn kept(state: &State, reference: ServiceRef) -> Kept {
         let mut own: Vec<_> = accounts.iter_mut().filter(|account| account.budget.pods.matches(&pod.labels)).collect();
         match own.iter().find(|account| !account.allows(pod)) {
             Some(short) => {
-                drop(kept.insert(pod.row.id, budget::explain(&short.budget.name, short.desired, short.left)))
+                let (budget, desired, healthy) = (short.budget.name.clone(), short.desired, short.left);
+                kept.insert(pod.row.id, Reason::DisruptionBudget { budget, desired, healthy });
             }
             None => own.iter_mut().for_each(|account| account.left -= u64::from(pod.is_healthy)),
         }
@@ -95,7 +96,7 @@ fn pods_of<'a>(state: &'a State, namespace: &Namespace) -> Vec<Pod<'a>> {
         for (handle, row) in state.rows_of_service(reference) {
             let is_healthy = row.is_running()
                 && ready_node(state, row).is_some_and(|node| !eviction::must_stop(state, row, node))
-                && state.extra(handle).is_none_or(|extra| Progress::is_ready(&extra.message));
+                && state.is_ready(handle);
             let rank = (is_healthy, row.is_running(), row.created_index);
             let best = slots.entry(row.slot_key()).or_insert((rank, row));
             if rank > best.0 {

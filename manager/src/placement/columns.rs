@@ -11,6 +11,7 @@ use skep_proto::model::kube::placement::Toleration;
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::Protocol;
+use skep_proto::model::status::{FilterCount, MissingDriver, Reason, Rejections};
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
 
@@ -276,16 +277,23 @@ impl Refused {
         self.0[filter as usize] += nodes;
     }
 
-    /// Explains the counts, the largest first (swarmkit's form).
-    pub(crate) fn explain(&self, spec: &TaskSpec) -> String {
-        let mut counts: Vec<(usize, Filter)> = Filter::ALL.map(|f| (self.0[f as usize], f)).to_vec();
-        counts.retain(|(count, _)| *count > 0);
-        counts.sort_by_key(|(count, filter)| (std::cmp::Reverse(*count), *filter));
-        if counts.is_empty() {
-            return "no suitable node".into();
-        }
-        let parts: Vec<String> = counts.into_iter().map(|(count, filter)| filter.explain(count, spec)).collect();
-        format!("no suitable node ({})", parts.join("; "))
+    pub(crate) fn rejections(&self, spec: &TaskSpec) -> Rejections {
+        let driver = |(kind, name): (String, String)| MissingDriver { kind: kind.to_lowercase(), name };
+        let count = |filter: Filter| {
+            let drivers = if filter == Filter::Plugins { plugins(spec) } else { Vec::new() };
+            FilterCount {
+                filter,
+                nodes: self.0[filter as usize] as u64,
+                drivers: drivers.into_iter().map(driver).collect(),
+            }
+        };
+        let mut counts: Vec<FilterCount> = Filter::ALL.into_iter().map(count).filter(|count| count.nodes > 0).collect();
+        counts.sort_by_key(|count| (std::cmp::Reverse(count.nodes), count.filter));
+        Rejections { counts }
+    }
+
+    pub(crate) fn explain(&self, spec: &TaskSpec) -> Reason {
+        Reason::NoSuitableNode { rejections: self.rejections(spec) }
     }
 }
 

@@ -1,6 +1,6 @@
-//! Filters: which nodes can take a task, and the explanation for those that cannot.
+//! Filters: which nodes can take a task.
 //!
-//! [`Filter`] lists the filters and their texts; `columns` applies them to all nodes at once. A node is
+//! [`Filter`] lists the filters; `columns` applies them to all nodes at once. A node is
 //! counted at the first filter that refuses it, so the counts in an explanation add up to the number of nodes.
 
 use skep_proto::model::container::MountKind;
@@ -12,80 +12,7 @@ use skep_proto::platform::is_same_architecture;
 
 use super::constraint;
 
-/// The filters, in the order in which they are applied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Filter {
-    /// The node is ready and active.
-    Ready,
-    /// The node's disk has room for a container.
-    Disk,
-    /// CPU, memory and generic resources are available.
-    Resources,
-    /// The drivers that the task needs are installed.
-    Plugins,
-    Constraints,
-    Platform,
-    /// The node's operator allows privileged tasks.
-    Privileged,
-    /// The node's operator allows devices in tasks.
-    Device,
-    /// The host-mode ports are free.
-    HostPorts,
-    /// The node has fewer tasks of the service than one node may have.
-    MaxReplicas,
-    /// The pods that a pod needs are beside the node.
-    PodAffinity,
-    /// No pod is beside the node that the pod avoids, or that avoids the pod.
-    PodAntiAffinity,
-}
-
-impl Filter {
-    pub const ALL: [Self; 12] = [
-        Self::Ready,
-        Self::Disk,
-        Self::Resources,
-        Self::Plugins,
-        Self::Constraints,
-        Self::Platform,
-        Self::Privileged,
-        Self::Device,
-        Self::HostPorts,
-        Self::MaxReplicas,
-        Self::PodAffinity,
-        Self::PodAntiAffinity,
-    ];
-
-    /// Explains that the filter refused `nodes` nodes for a task of `spec` (swarmkit's texts).
-    pub fn explain(self, nodes: usize, spec: &TaskSpec) -> String {
-        let on = |what: &str| if nodes == 1 { format!("{what} on 1 node") } else { format!("{what} on {nodes} nodes") };
-        let refuse = |what: &str| {
-            if nodes == 1 {
-                format!("1 node does not allow {what}")
-            } else {
-                format!("{nodes} nodes do not allow {what}")
-            }
-        };
-        match self {
-            Self::Ready if nodes == 1 => "1 node not available for new tasks".into(),
-            Self::Ready => format!("{nodes} nodes not available for new tasks"),
-            Self::Disk => on("disk full"),
-            Self::Resources => on("insufficient resources"),
-            Self::Plugins => {
-                let drivers =
-                    plugins(spec).into_iter().map(|(kind, name)| format!("{} driver {name}", kind.to_lowercase()));
-                on(&format!("missing {}", drivers.collect::<Vec<_>>().join(" or ")))
-            }
-            Self::Constraints => on("scheduling constraints not satisfied"),
-            Self::Platform => on("unsupported platform"),
-            Self::Privileged => refuse("privileged containers"),
-            Self::Device => refuse("devices in tasks"),
-            Self::HostPorts => on("host-mode port already in use"),
-            Self::MaxReplicas => "max replicas per node limit exceed".into(),
-            Self::PodAffinity => on("pod affinity not satisfied"),
-            Self::PodAntiAffinity => on("pod anti-affinity not satisfied"),
-        }
-    }
-}
+pub use skep_proto::model::status::Filter;
 
 /// Whether the state and availability of a node allow new tasks.
 pub(crate) fn takes_tasks(node: &Node) -> bool {

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::labels::{RESTORE_FROM_LABEL, VOLUME_POLICY_LABEL};
-use skep_proto::model::transfer::{explain_moving, explain_recovering};
-use skep_proto::model::volume::EMPTY;
+use skep_proto::labels::RESTORE_FROM_LABEL;
+use skep_proto::model::status::{NodeNames, Reason, Rejections, VolumeProblem};
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 
 use super::eviction;
@@ -34,7 +33,7 @@ pub enum Location {
         nodes: Vec<NodeRef>,
     },
     /// The task waits for an operator, with this explanation.
-    Nowhere(String),
+    Nowhere(Reason),
 }
 
 /// The task of a slot, whether or not it exists yet.
@@ -58,60 +57,48 @@ pub struct Locator {
     placed: Option<BTreeMap<String, NodeRef>>,
 }
 
-/// Explains why a task waits for the nodes with its volume. `refused` says why they cannot take it, and
+/// Explains why a task waits for the nodes with its volume. `rejections` say why they cannot take it, and
 /// `is_due` whether a move of the volume is about to begin.
 pub fn explain(
     state: &State,
     volume: &TaskVolume,
     nodes: &[NodeRef],
-    refused: &str,
+    rejections: Rejections,
     is_due: fn(&State, &ClusterVolume) -> bool,
-) -> String {
+) -> Reason {
     let record = match nodes {
         [only] => state.nodes().lookup(*only).and_then(|node| state.volume_on(&volume.name, node.id)),
         _ => None,
     };
-    match record.map(|record| (record, record.failure.as_ref().filter(|failure| !failure.requested))) {
-        Some((record, _)) if record.is_busy() || is_due(state, record) => moving(state, record),
-        Some((record, Some(failure))) => waiting(
-            volume,
-            &format!("is on node {}: {refused}, and it was not moved: {}", record.owner_name, failure.reason),
-        ),
-        Some((_, None)) | None => waiting(volume, &format!("is on {}: {refused}", names(state, nodes))),
-    }
+    let failure = record.map(|record| (record, record.failure.as_ref().filter(|failure| !failure.requested)));
+    let (nodes, move_failure) = match failure {
+        Some((record, _)) if record.is_busy() || is_due(state, record) => return moving(state, record),
+        Some((record, Some(failure))) => (NodeNames::one(&record.owner_name), Some(failure.reason.clone())),
+        Some((_, None)) | None => (names(state, nodes), None),
+    };
+    waiting(volume, VolumeProblem::NodesUnsuitable { nodes, rejections, move_failure })
 }
 
-fn moving(state: &State, record: &ClusterVolume) -> String {
+fn moving(state: &State, record: &ClusterVolume) -> Reason {
+    let (volume, owner) = (record.name().to_owned(), record.owner_name.clone());
     if let Some(recovery) = &record.recovery {
-        return explain_recovering(record.name(), recovery.origin.is_none());
+        return Reason::VolumeRecovering { volume, is_failover: recovery.origin.is_none() };
     }
     if state.nodes().get(record.owner).is_some_and(|node| node.state == NodeState::Down) {
-        return format!(
-            "the volume {} is on node {}, which went down during its move",
-            record.name(),
-            record.owner_name
-        );
+        return Reason::VolumeMoveInterrupted { volume, node: owner };
     }
     let target = record.moving.as_ref().and_then(|moving| state.nodes().get(moving.to));
-    explain_moving(record.name(), &record.owner_name, target.map(|node| &*node.description.hostname))
+    Reason::VolumeMoving { volume, from: owner, to: target.map(|node| node.description.hostname.clone()) }
 }
 
-/// `skep_observe::findings` reads the beginning of this text.
-fn waiting(volume: &TaskVolume, why: &str) -> String {
-    let name = &volume.name;
-    let label = if volume.is_pinned {
-        String::new()
-    } else {
-        format!("; the label {VOLUME_POLICY_LABEL}={EMPTY} lets the service start elsewhere without its data")
-    };
-    format!("the volume {name} {why}; `skep volume use {name} NODE` chooses another copy{label}")
+fn waiting(volume: &TaskVolume, problem: VolumeProblem) -> Reason {
+    Reason::VolumeUnavailable { volume: volume.name.clone(), problem: Box::new(problem), is_pinned: volume.is_pinned }
 }
 
-fn names(state: &State, nodes: &[NodeRef]) -> String {
+fn names(state: &State, nodes: &[NodeRef]) -> NodeNames {
     let known = nodes.iter().filter_map(|node| state.nodes().lookup(*node));
-    let names: Vec<&str> = known.map(|node| node.description.hostname.as_str()).take(NAMED).collect();
-    let more = if nodes.len() > NAMED { " and others" } else { "" };
-    format!("{} {}{more}", if nodes.len() == 1 { "node" } else { "nodes" }, names.join(", "))
+    let names = known.map(|node| node.description.hostname.clone()).take(NAMED).collect();
+    NodeNames { names, has_more: nodes.len() > NAMED }
 }
 
 impl Locator {
@@ -144,7 +131,7 @@ impl Locator {
         match (own, records.is_empty()) {
             (Some(own), _) => match owner(state, own) {
                 Ok(node) => Location::Required { volume, nodes: vec![node] },
-                Err(why) => Location::Nowhere(waiting(&volume, &why)),
+                Err(why) => Location::Nowhere(waiting(&volume, why)),
             },
             (None, false) => among_records(query, volume, &records),
             (None, true) => self.among_reports(query, volume),
@@ -165,7 +152,7 @@ impl Locator {
             return among(query, volume, reported.clone());
         }
         if volume.labels.contains_key(RESTORE_FROM_LABEL) {
-            return Location::Nowhere(explain_recovering(&volume.name, false));
+            return Location::Nowhere(Reason::VolumeRecovering { volume: volume.name, is_failover: false });
         }
         if volume.is_pinned
             && let Some(node) = self.placed(state).get(&volume.name).copied()
@@ -196,14 +183,14 @@ impl Locator {
 }
 
 /// The node of a record, or why it does not have the data.
-pub(crate) fn owner(state: &State, record: &ClusterVolume) -> Result<NodeRef, String> {
-    let name = &record.owner_name;
+pub(crate) fn owner(state: &State, record: &ClusterVolume) -> Result<NodeRef, VolumeProblem> {
+    let name = || record.owner_name.clone();
     let found = state.nodes().reference(record.owner).zip(state.nodes().get(record.owner));
-    let (reference, node) = found.ok_or_else(|| format!("is on node {name}, which was removed from the cluster"))?;
+    let (reference, node) = found.ok_or_else(|| VolumeProblem::NodeRemoved { node: name() })?;
     if node.state == NodeState::Ready && !record.may_be_empty && node.description.lacks_volume(record.name()) {
         return Err(match &record.recovery_failure {
-            Some(failure) => format!("is not on node {name}: {}", failure.reason),
-            None => format!("was on node {name}, which no longer has it"),
+            Some(failure) => VolumeProblem::RecoveryFailed { node: name(), detail: failure.reason.clone() },
+            None => VolumeProblem::Lost { node: name() },
         });
     }
     Ok(reference)
@@ -211,11 +198,11 @@ pub(crate) fn owner(state: &State, record: &ClusterVolume) -> Result<NodeRef, St
 
 /// For a slot without a record of its own: other slots or services have used the volume.
 fn among_records(query: Query<'_>, volume: TaskVolume, records: &[Arc<ClusterVolume>]) -> Location {
-    let owners: Vec<Result<NodeRef, String>> = records.iter().map(|record| owner(query.state, record)).collect();
+    let owners: Vec<Result<NodeRef, VolumeProblem>> = records.iter().map(|record| owner(query.state, record)).collect();
     let nodes: Vec<NodeRef> = owners.iter().flatten().copied().collect();
     match owners.into_iter().find_map(Result::err) {
         // The copy that is gone may be the one that this task needs.
-        Some(why) if volume.is_pinned || in_use(query, &nodes).is_empty() => Location::Nowhere(waiting(&volume, &why)),
+        Some(why) if volume.is_pinned || in_use(query, &nodes).is_empty() => Location::Nowhere(waiting(&volume, why)),
         Some(_) | None => among(query, volume, nodes),
     }
 }
@@ -244,8 +231,8 @@ fn among(query: Query<'_>, volume: TaskVolume, mut nodes: Vec<NodeRef>) -> Locat
         _ => 1,
     };
     if with_data.len() > copies && volume.is_written {
-        let why = format!("has copies on {}, and which one is current is unknown", names(state, &with_data));
-        return Location::Nowhere(waiting(&volume, &why));
+        let why = VolumeProblem::Ambiguous { nodes: names(state, &with_data) };
+        return Location::Nowhere(waiting(&volume, why));
     }
     if copies == 1 && !with_data.is_empty() {
         nodes = with_data;
@@ -282,8 +269,8 @@ fn both(state: &State, first: Location, second: Location) -> Location {
             if !common.is_empty() {
                 return Required { volume, nodes: common };
             }
-            let (here, there) = (names(state, &nodes), names(state, &others));
-            Nowhere(waiting(&volume, &format!("is on {here}, but the volume {} is on {there}", other.name)))
+            let (nodes, other_nodes) = (names(state, &nodes), names(state, &others));
+            Nowhere(waiting(&volume, VolumeProblem::Split { nodes, other_volume: other.name, other_nodes }))
         }
         (required @ Required { .. }, _) | (_, required @ Required { .. }) => required,
         (preferred @ Preferred(_), _) | (Anywhere, preferred) => preferred,

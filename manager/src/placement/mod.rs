@@ -55,8 +55,8 @@ pub fn preferred_node(state: &State, service: ServiceRef, version: u64, now: Tim
 pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), starts_after: bool) -> bool {
     let is_refused = task.state == TaskState::Pending
         && task.service.is_some_and(|service| {
-            let of_task = state.reference(task.id).and_then(|task| state.extra(task.handle()));
-            state.explanation(service, task.spec_version).is_some() || of_task.is_some_and(|e| !e.error.is_empty())
+            let of_task = state.reference(task.id).and_then(|task| state.reason(task.handle()));
+            state.explanation(service, task.spec_version).is_some() || of_task.is_some()
         });
     let (Some(spec), Some(node), true) = (state.spec_of(task), earlier.1.node, is_refused) else { return false };
     let mut cache = Cache::default();

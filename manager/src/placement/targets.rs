@@ -71,7 +71,7 @@ impl<'a> Targets<'a> {
             best =
                 Domain::of(keys, &self.cache.preferences(state, &spec.task.placement.preferences)).place(&mut |_| None);
             if best.is_none() {
-                return Err(refused.explain(&spec.task));
+                return Err(refused.explain(&spec.task).to_string());
             }
             for node in fitting.iter() {
                 columns.take(node, spec);

@@ -11,6 +11,7 @@ mod window;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeState, TaskState, Timestamp};
 use window::Window;
 
@@ -105,7 +106,7 @@ fn delete_explanations(state: &State, plan: &mut Plan) {
     for (handle, spec_version, _) in state.explanations() {
         let service = state.services().at(handle).and_then(|s| state.services().reference(s.id));
         if let Some(service) = service.filter(|s| state.unplaced_of(*s, spec_version).next().is_none()) {
-            plan.groups.push(Group::of(Change::Explain { service, spec_version, text: String::new() }));
+            plan.groups.extend(state.explain_spec(service, spec_version, None).map(Group::of));
         }
     }
 }
@@ -138,10 +139,8 @@ impl Round<'_> {
             let before = self.plan.groups.len();
             // One spec that cannot be placed because of a defect must not stop the others.
             if let Err(defect) = isolate(|| self.place(service, version)) {
-                let text = format!("the scheduler failed, which is a defect of skep: {defect}");
-                if self.state.explanation(service, version).is_none_or(|known| **known != text) {
-                    self.plan.groups.push(Group::of(Change::Explain { service, spec_version: version, text }));
-                }
+                let reason = Reason::other(format!("the scheduler failed, which is a defect of skep: {defect}"));
+                self.plan.groups.extend(self.state.explain_spec(service, version, Some(&reason)).map(Group::of));
             }
             placed += window::assigned(&self.plan.groups[before..]).count();
         }
@@ -176,7 +175,7 @@ impl Round<'_> {
                 if has_volume {
                     self.place_with_volume(handle, row, spec, Query { slot: row.slot, ..query });
                 } else if self.place_within(None, handle, row, spec, &mut refused).is_none() {
-                    self.explain_task(handle, row, refused.explain(&spec.task));
+                    self.explain_task(handle, row, Some(refused.explain(&spec.task)));
                 }
             }
             return;
@@ -192,11 +191,9 @@ impl Round<'_> {
             placed = self.place_on(&fitting, &unbound, spec, &mut refused);
         }
         // The service may have been bound to its volumes until now.
-        unbound[placed..].iter().for_each(|(handle, row)| self.explain_task(*handle, row, String::new()));
-        let text = if placed < unbound.len() { refused.explain(&spec.task) } else { String::new() };
-        if text != state.explanation(service, version).map_or("", |known| known) {
-            self.plan.groups.push(Group::of(Change::Explain { service, spec_version: version, text }));
-        }
+        unbound[placed..].iter().for_each(|(handle, row)| self.explain_task(*handle, row, None));
+        let reason = (placed < unbound.len()).then(|| refused.explain(&spec.task));
+        self.plan.groups.extend(state.explain_spec(service, version, reason.as_ref()).map(Group::of));
     }
 
     /// Assigns the tasks to the fitting nodes, the best node first. Returns the number of placed tasks.
@@ -237,14 +234,14 @@ impl Round<'_> {
     fn place_with_volume(&mut self, handle: u32, row: &TaskRow, spec: &SharedSpec, query: Query<'_>) {
         let state = self.state;
         let (nodes, required) = match self.volumes.locate(query) {
-            Location::Nowhere(text) => return self.explain_task(handle, row, text),
+            Location::Nowhere(reason) => return self.explain_task(handle, row, Some(reason)),
             Location::Anywhere => (Vec::new(), None),
             Location::Preferred(nodes) => (nodes, None),
             Location::Required { volume, nodes } => (nodes, Some(volume)),
         };
         // The end of that task triggers another plan.
         if nodes.iter().any(|node| has_stopping_writer(query, *node)) {
-            return self.explain_task(handle, row, String::new());
+            return self.explain_task(handle, row, None);
         }
         let mut within = Bits::default();
         nodes.iter().for_each(|node| within.set(node.handle(), true));
@@ -258,20 +255,17 @@ impl Round<'_> {
         }
         match (placed, required) {
             (Some(node), _) => self.volumes.record_placement(query, node),
-            (None, None) => self.explain_task(handle, row, refused.explain(&spec.task)),
+            (None, None) => self.explain_task(handle, row, Some(refused.explain(&spec.task))),
             (None, Some(volume)) => {
-                let why = location::explain(state, &volume, &nodes, &refused.explain(&spec.task), moves::is_due);
-                self.explain_task(handle, row, why);
+                let reason = location::explain(state, &volume, &nodes, refused.rejections(&spec.task), moves::is_due);
+                self.explain_task(handle, row, Some(reason));
             }
         }
     }
 
-    /// Says why one task waits; an empty text deletes that.
-    fn explain_task(&mut self, handle: u32, row: &TaskRow, text: String) {
-        if self.state.extra(handle).map_or("", |extra| &extra.error) != text {
-            let task = row.reference(handle);
-            self.plan.groups.push(Group::of(Change::ExplainTask { task, if_version: row.version, text }));
-        }
+    /// Says why one task waits; `None` deletes that.
+    fn explain_task(&mut self, handle: u32, row: &TaskRow, reason: Option<Reason>) {
+        self.plan.groups.extend(self.state.explain_task(handle, row, reason.as_ref()).map(Group::of));
     }
 
     /// Assigns one task to the best of these nodes, or of all.
@@ -313,7 +307,7 @@ impl Round<'_> {
             self.plan.groups.push(assign(handle, row, node, self.neighbours.as_mut()));
             return;
         }
-        self.explain_task(handle, row, refused.explain(&spec.task));
+        self.explain_task(handle, row, Some(refused.explain(&spec.task)));
     }
 }
 

@@ -15,7 +15,7 @@ use crate::store::Change;
 use crate::world::World;
 
 fn error_of(world: &World, id: skep_proto::model::ServiceId) -> String {
-    world.tasks(id).iter().map(|t| t.status.error.clone()).find(|e| !e.is_empty()).unwrap_or_default()
+    world.tasks(id).iter().map(|t| t.status.error()).find(|e| !e.is_empty()).unwrap_or_default()
 }
 
 fn place(world: &mut World, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> skep_proto::model::ServiceId {

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_proto::model::kube::{self, progress::Progress};
+use skep_proto::model::kube;
+use skep_proto::model::status::legacy;
 use skep_proto::model::{Availability, NodeState, TaskId, TaskState, Timestamp};
 use skep_wire::convert;
 
@@ -15,6 +16,7 @@ use super::entry::{Change, Entry, Group, Kind, NodeReason, Outcome, Refusal};
 use super::refs::{NetworkRef, NodeRef, Reference, ServiceRef, TaskRef};
 use super::row::{Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow};
 use super::state::{AnsweredRequest, State, generation_after};
+use super::status::{Codes, Explanation};
 use super::touched::{Touched, TouchedTask};
 
 /// How long a client's request is remembered.
@@ -46,6 +48,7 @@ struct Observed<'a> {
     message: &'a str,
     error: &'a str,
     host_ports: &'a [HostPort],
+    codes: Codes,
 }
 
 /// What happens to the rare part when a row is written.
@@ -122,7 +125,13 @@ impl State {
                 Ok(())
             }
             Change::Report { task, state, at_ms, exit, message, error, host_ports } => {
-                self.observe(context, *task, (*state, *at_ms, *exit), &Observed { message, error, host_ports });
+                let observed = Observed { message, error, host_ports, codes: Codes::default() };
+                self.observe(context, *task, (*state, *at_ms, *exit), &observed);
+                Ok(())
+            }
+            Change::CodedReport { task, state, at_ms, exit, message, error, host_ports, codes } => {
+                let observed = Observed { message, error, host_ports, codes: (**codes).clone() };
+                self.observe(context, *task, (*state, *at_ms, *exit), &observed);
                 Ok(())
             }
             Change::Desire { task, if_version, to } => self.desire(context, *task, *if_version, *to),
@@ -134,16 +143,17 @@ impl State {
                 self.write(context, task.handle(), None, Extra::Keep);
                 Ok(())
             }
-            Change::Explain { service, spec_version, text } => self.explain(context, *service, *spec_version, text),
+            Change::Explain { service, spec_version, text } => {
+                self.explain(context, *service, *spec_version, Explanation::without_code(text))
+            }
+            Change::CodedExplain { service, spec_version, explanation } => {
+                self.explain(context, *service, *spec_version, explanation.clone())
+            }
             Change::ExplainTask { task, if_version, text } => {
-                let mut row = self.row_as_read(*task, *if_version)?;
-                if row.state >= TaskState::Assigned {
-                    return Err(Refusal::TaskChanged { current: row.version });
-                }
-                let extra = TaskExtra { error: text.clone(), ..self.extra_of(task.handle()) };
-                (row.version, row.updated_ms) = (context.index, context.at.0);
-                self.write(context, task.handle(), Some(row), Extra::Set(extra));
-                Ok(())
+                self.set_task_explanation(context, *task, *if_version, Explanation::without_code(text))
+            }
+            Change::CodedExplainTask { task, if_version, explanation } => {
+                self.set_task_explanation(context, *task, *if_version, explanation.clone())
             }
             Change::Put { kind, id, if_version, bytes } => {
                 self.put(context, *kind, *id, *if_version, bytes)?;
@@ -256,7 +266,7 @@ impl State {
             }
         }
         let mut extra = self.extra_of(task.handle());
-        extra.error = String::new();
+        (extra.error, extra.codes.reason) = Default::default();
         let mut address6 = None;
         for (network, nets) in addresses {
             let mut further = Vec::new();
@@ -349,8 +359,8 @@ impl State {
         let Some(mut row) = self.row(task).copied() else { return };
         let from_nowhere = row.state < TaskState::Assigned && state != TaskState::Orphaned;
         if state == row.state && !from_nowhere && !state.is_terminal() {
-            self.update_error(context, task, row, observed.error);
-            self.update_progress(context, task, row, observed.message);
+            self.update_error(context, task, row, observed);
+            self.update_pod_status(context, task, row, observed);
         }
         if state <= row.state || from_nowhere {
             return;
@@ -364,12 +374,13 @@ impl State {
         row.state = state;
         row.exit = exit.unwrap_or(row.exit);
         (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, at_ms);
-        let Observed { message, error, host_ports } = *observed;
-        let extra = if message.is_empty() && error.is_empty() && host_ports.is_empty() && started_ms == 0 {
+        let Observed { message, error, host_ports, ref codes } = *observed;
+        let is_plain = message.is_empty() && error.is_empty() && host_ports.is_empty() && codes.is_empty();
+        let extra = if is_plain && started_ms == 0 {
             self.without_text(task.handle())
         } else {
             let mut extra = self.extra_of(task.handle());
-            (extra.message, extra.error) = (message.to_owned(), error.to_owned());
+            (extra.message, extra.error, extra.codes) = (message.to_owned(), error.to_owned(), codes.clone());
             extra.started_ms = started_ms;
             if !host_ports.is_empty() {
                 extra.host_ports = host_ports.to_vec();
@@ -379,24 +390,34 @@ impl State {
         self.write(context, task.handle(), Some(row), extra);
     }
 
-    /// Records a new error text of a task that stays in its state.
-    fn update_error(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, error: &str) {
+    /// Records a new reason of a task that stays in its state.
+    fn update_error(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, observed: &Observed<'_>) {
         let mut extra = self.extra_of(task.handle());
-        if error.is_empty() || error == extra.error || self.cluster_version() < 1 {
+        let is_known = observed.error == extra.error && observed.codes.reason == extra.codes.reason;
+        if observed.error.is_empty() || is_known || self.cluster_version() < 1 {
             return;
         }
-        extra.error = error.to_owned();
+        (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
         row.version = context.index;
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
     }
 
-    /// Records the progress of a pod whose task stays in its state.
-    fn update_progress(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, message: &str) {
+    /// Records the containers of a pod whose task stays in its state.
+    fn update_pod_status(
+        &mut self,
+        context: &mut Context<'_>,
+        task: TaskRef,
+        mut row: TaskRow,
+        observed: &Observed<'_>,
+    ) {
         let mut extra = self.extra_of(task.handle());
-        if self.cluster_version() < kube::VERSION || message == extra.message || Progress::parse(message).is_none() {
+        let is_known = observed.message == extra.message && observed.codes.pod == extra.codes.pod;
+        // An entry without codes must have the effect that it has on a manager of 0.3.0.
+        let is_of_pod = || !observed.codes.pod.is_empty() || legacy::pod_status(observed.message).is_some();
+        if self.cluster_version() < kube::VERSION || is_known || !is_of_pod() {
             return;
         }
-        extra.message = message.to_owned();
+        (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());
         row.version = context.index;
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
     }
@@ -430,7 +451,7 @@ impl State {
         context: &mut Context<'_>,
         service: ServiceRef,
         spec_version: u64,
-        text: &str,
+        explanation: Explanation,
     ) -> Result<(), Refusal> {
         let key = (service.handle(), spec_version);
         let object = self.services.lookup(service).ok_or(Refusal::SpecGone)?;
@@ -438,18 +459,36 @@ impl State {
             return Err(Refusal::SpecGone);
         }
         let id = object.id.0;
-        self.set_blocked(key, (!text.is_empty()).then(|| text.into()));
+        self.set_blocked(key, (!explanation.text.is_empty()).then_some(explanation));
         context.touch(Kind::Service, id, service.handle());
         Ok(())
     }
 
-    pub(super) fn set_blocked(&mut self, key: (u32, u64), text: Option<Arc<str>>) {
+    fn set_task_explanation(
+        &mut self,
+        context: &mut Context<'_>,
+        task: TaskRef,
+        if_version: u64,
+        explanation: Explanation,
+    ) -> Result<(), Refusal> {
+        let mut row = self.row_as_read(task, if_version)?;
+        if row.state >= TaskState::Assigned {
+            return Err(Refusal::TaskChanged { current: row.version });
+        }
+        let mut extra = self.extra_of(task.handle());
+        (extra.error, extra.codes.reason) = (explanation.text, explanation.code);
+        (row.version, row.updated_ms) = (context.index, context.at.0);
+        self.write(context, task.handle(), Some(row), Extra::Set(extra));
+        Ok(())
+    }
+
+    pub(super) fn set_blocked(&mut self, key: (u32, u64), explanation: Option<Explanation>) {
         if let Some(old) = self.blocked.remove(&key) {
             self.digest ^= digest::of(Domain::Blocked, key, &*old);
         }
-        if let Some(text) = text {
-            self.digest ^= digest::of(Domain::Blocked, key, &*text);
-            self.blocked.insert(key, text);
+        if let Some(explanation) = explanation {
+            self.digest ^= digest::of(Domain::Blocked, key, &explanation);
+            self.blocked.insert(key, Arc::new(explanation));
         }
     }
 
@@ -464,8 +503,9 @@ impl State {
 
     fn without_text(&self, handle: u32) -> Extra {
         match self.extras.get(&handle) {
-            Some(extra) if !extra.message.is_empty() || !extra.error.is_empty() => {
-                Extra::Set(TaskExtra { message: String::new(), error: String::new(), ..(**extra).clone() })
+            Some(extra) if !extra.message.is_empty() || !extra.error.is_empty() || !extra.codes.is_empty() => {
+                let (message, error, codes) = Default::default();
+                Extra::Set(TaskExtra { message, error, codes, ..(**extra).clone() })
             }
             _ => Extra::Keep,
         }

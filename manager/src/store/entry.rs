@@ -14,6 +14,7 @@ use skep_proto::model::{NodeId, TaskId, TaskState};
 
 use super::refs::{NetworkRef, NodeRef, ServiceRef, TaskRef};
 use super::row::{Attached, HostPort};
+use super::status::{Codes, Explanation};
 use super::table::{Object, RawId};
 
 /// The latest entry format that this build can read.
@@ -33,7 +34,11 @@ pub const FORMAT: u8 = 1;
 /// | 7 | backups, standbys, failover and restore of volumes; a change of their labels replaces no task |
 /// | 8 | routes: each has one owner, keeps its secrets and the gateway's ports, and the first may replace tasks; autoscaling; canaries |
 /// | 9 | sessions on followers; indexes of nodes are reused; details of pods; a status may change the message of a pod's state ([`skep_proto::model::kube::VERSION`]) |
-pub const CLUSTER_VERSION: u32 = 9;
+/// | 10 | statuses and explanations have codes |
+pub const CLUSTER_VERSION: u32 = 10;
+
+/// Since this version managers can read changes with [`Codes`]. Nothing may propose one before.
+pub(super) const CODES_VERSION: u32 = 10;
 
 /// Since this version all managers of a large cluster serve sessions.
 pub const SHARED_SESSIONS_VERSION: u32 = 9;
@@ -240,9 +245,30 @@ pub enum Change {
         attached: Attached,
         address6: Ipv6Addr,
     },
+    /// [`Change::Report`] with codes. See [`super::State::report_status`].
+    CodedReport {
+        task: TaskRef,
+        state: TaskState,
+        at_ms: u64,
+        exit: Option<i32>,
+        message: String,
+        error: String,
+        host_ports: Vec<HostPort>,
+        codes: Box<Codes>,
+    },
+    /// [`Change::Explain`] with a code. See [`super::State::explain_spec`].
+    CodedExplain { service: ServiceRef, spec_version: u64, explanation: Explanation },
+    /// [`Change::ExplainTask`] with a code. See [`super::State::explain_task`].
+    CodedExplainTask { task: TaskRef, if_version: u64, explanation: Explanation },
 }
 
 impl Change {
+    /// Bytes that it takes in an entry.
+    pub fn encoded_len(&self) -> usize {
+        postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())
+            .expect("counting cannot fail and every type has a known length")
+    }
+
     /// Creates an object.
     pub fn create<T: Object>(object: &T) -> Self {
         let RawId(id) = object.id().into();

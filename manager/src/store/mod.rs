@@ -27,6 +27,7 @@ mod rows;
 mod snapshot;
 mod spec;
 mod state;
+mod status;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,7 @@ pub use replica::Replica;
 pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow, usual_message};
 pub use spec::{SharedSpec, host_ports, same_tasks};
 pub use state::State;
+pub use status::{Code, Codes, Explanation};
 pub use table::{Object, RawId, Table};
 pub use touched::{Changes, Touched, TouchedObject, TouchedTask};
 pub use view::{Store, Watch};

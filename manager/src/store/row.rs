@@ -9,6 +9,7 @@ use skep_proto::model::service::Protocol;
 use skep_proto::model::{ContainerId, TaskId, TaskState};
 
 use super::refs::{NetworkRef, NodeRef, Reference, ServiceRef, TaskRef};
+use super::status::Codes;
 
 /// The part of a task that planners filter by. It has no `String`, `Vec` or `Arc`, so that a page of rows is copied by
 /// memcpy.
@@ -115,7 +116,11 @@ pub struct TaskExtra {
     pub restarts: Vec<u64>,
     /// The message of its state, if it is not the usual text.
     pub message: String,
+    /// The sentence of its reason. Decisions read [`super::State::reason`].
     pub error: String,
+    /// Not in the serialised form, which is that of 0.3.0: a snapshot has them beside it.
+    #[serde(skip)]
+    pub codes: Codes,
     /// Addresses on further networks, of both families.
     pub attachments: Vec<ExtraAttachment>,
     /// Ports that the task publishes on its node.

@@ -22,6 +22,7 @@ use super::refs::Reference;
 use super::row::{Attached, TaskExtra, TaskRow};
 use super::spec::SharedSpec;
 use super::state::{AnsweredRequest, State};
+use super::status::{Codes, Explanation};
 use super::table::{Object, Table};
 
 const MAGIC: &[u8; 8] = b"skepsnap";
@@ -111,6 +112,18 @@ enum Record {
         task: u32,
         pod: PodRestart,
     },
+    /// `Extra` with codes.
+    CodedExtra {
+        task: u32,
+        extra: TaskExtra,
+        codes: Codes,
+    },
+    /// `Blocked` with a code.
+    CodedBlocked {
+        service: u32,
+        version: u64,
+        explanation: Explanation,
+    },
 }
 
 pub(super) fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
@@ -147,13 +160,20 @@ pub(super) fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
         put(Record::Row { row: *row, used: !has_free || state.rows.is_used(handle) })?;
     }
     for (task, extra) in &state.extras {
-        put(Record::Extra { task: *task, extra: (**extra).clone() })?;
+        let (task, extra) = (*task, (**extra).clone());
+        put(match extra.codes.is_empty() {
+            true => Record::Extra { task, extra },
+            false => Record::CodedExtra { task, codes: extra.codes.clone(), extra },
+        })?;
     }
     for (task, attached) in &state.attached {
         put(Record::Attached { task: *task, attached: (**attached).clone() })?;
     }
-    for ((service, version), text) in &state.blocked {
-        put(Record::Blocked { service: *service, version: *version, text: text.to_string() })?;
+    for (&(service, version), explanation) in &state.blocked {
+        put(match explanation.code.is_empty() {
+            true => Record::Blocked { service, version, text: explanation.text.clone() },
+            false => Record::CodedBlocked { service, version, explanation: (**explanation).clone() },
+        })?;
     }
     for (task, address) in &state.addresses6 {
         put(Record::Address6 { task: *task, address: *address })?;
@@ -271,13 +291,18 @@ impl Restore {
                 state.digest ^= digest::of(Domain::Extra, task, &extra);
                 state.extras.insert(task, Arc::new(extra));
             }
+            Record::CodedExtra { task, extra, codes } => {
+                return self.take(Record::Extra { task, extra: TaskExtra { codes, ..extra } });
+            }
             Record::Attached { task, attached } => {
                 state.digest ^= digest::of(Domain::Attached, task, &attached);
                 state.attached.insert(task, Arc::new(attached));
             }
             Record::Blocked { service, version, text } => {
-                state.digest ^= digest::of(Domain::Blocked, (service, version), text.as_str());
-                state.blocked.insert((service, version), text.into());
+                state.set_blocked((service, version), Some(Explanation::without_code(&text)));
+            }
+            Record::CodedBlocked { service, version, explanation } => {
+                state.set_blocked((service, version), Some(explanation));
             }
             Record::Cursor { network, address } => {
                 state.restore_cursor(network, IpAddr::V4(address.into()));

@@ -8,20 +8,21 @@ use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::network::INGRESS_VNI;
-use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::service::Protocol;
 use skep_proto::model::task::{NetworkAttachment, PodRestart};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, Node, NodeId, Secret, Service, ServiceId, Task, TaskId,
-    TaskState, TaskStatus, Timestamp, Version,
+    Timestamp, Version,
 };
 
 use super::addresses::Cursors;
 use super::derived::{Derived, NodeLoad, ServiceCount, top_bits};
 use super::entry::Outcome;
 use super::refs::{NodeRef, Reference, ServiceRef, TaskRef};
-use super::row::{Attached, TaskExtra, TaskRow, usual_message};
+use super::row::{Attached, TaskExtra, TaskRow};
 use super::rows::Rows;
 use super::spec::SharedSpec;
+use super::status::Explanation;
 use super::table::Table;
 
 /// One version of the cluster's state.
@@ -52,7 +53,7 @@ pub struct State {
     pub(super) documents: Table<Document>,
     pub(super) volumes: Table<ClusterVolume>,
     /// Explanations of waiting tasks, by service handle and spec version.
-    pub(super) blocked: OrdMap<(u32, u64), Arc<str>>,
+    pub(super) blocked: OrdMap<(u32, u64), Arc<Explanation>>,
     /// Where the search for free addresses continues.
     pub(super) cursors: Cursors,
     /// Where the search for a free node index continues.
@@ -367,19 +368,18 @@ impl State {
     }
 
     /// Why tasks of a spec wait.
-    pub fn explanation(&self, service: ServiceRef, version: u64) -> Option<&Arc<str>> {
+    pub fn explanation(&self, service: ServiceRef, version: u64) -> Option<&Arc<Explanation>> {
         self.blocked.get(&(service.handle(), version))
     }
 
     /// All explanations, by service handle and spec version.
-    pub fn explanations(&self) -> impl Iterator<Item = (u32, u64, &Arc<str>)> + '_ {
-        self.blocked.iter().map(|((service, version), text)| (*service, *version, text))
+    pub fn explanations(&self) -> impl Iterator<Item = (u32, u64, &Arc<Explanation>)> + '_ {
+        self.blocked.iter().map(|((service, version), why)| (*service, *version, why))
     }
 
     fn to_task(&self, handle: u32, row: &TaskRow) -> Task {
         let spec = self.spec_of(row);
         let service = row.service.and_then(|s| self.services.at(s.handle()));
-        let extra = self.extras.get(&handle);
         Task {
             id: row.id,
             meta: Meta {
@@ -395,36 +395,10 @@ impl State {
             spec: spec.map(|s| s.task.clone()).unwrap_or_default(),
             spec_version: row.spec_version,
             desired: row.desired,
-            status: self.status(row, extra.map(|e| &**e)),
+            status: self.status(handle, row),
             attachments: self.attachments(handle, row),
             ports: service.map(|s| s.endpoint.ports.clone()).unwrap_or_default(),
             restart: self.pod_restart(handle, row),
-        }
-    }
-
-    fn status(&self, row: &TaskRow, extra: Option<&TaskExtra>) -> TaskStatus {
-        let message = extra.map(|e| e.message.clone()).filter(|m| !m.is_empty());
-        let error = extra.map(|e| e.error.clone()).filter(|e| !e.is_empty()).or_else(|| {
-            let waits = row.state < TaskState::Assigned && row.is_live();
-            let blocked = row.service.filter(|_| waits).and_then(|s| self.explanation(s, row.spec_version));
-            blocked.map(|text| text.to_string())
-        });
-        let ports = extra.map(|e| e.host_ports.as_slice()).unwrap_or_default().iter();
-        TaskStatus {
-            state: row.state,
-            at: Timestamp(row.status_ms),
-            message: message.unwrap_or_else(|| usual_message(row.state).to_owned()),
-            error: error.unwrap_or_default(),
-            exit_code: row.exit_code(),
-            host_ports: ports
-                .map(|p| PortConfig {
-                    name: p.name.clone(),
-                    protocol: p.protocol,
-                    target: p.target,
-                    published: Some(p.published),
-                    mode: PublishMode::Host,
-                })
-                .collect(),
         }
     }
 

@@ -76,7 +76,7 @@ fn a_status_may_add_an_error_to_a_known_state_once_all_managers_support_it() {
             error: error.into(),
             host_ports: Vec::new(),
         });
-        world.tasks(id)[0].status.error.clone()
+        world.tasks(id)[0].status.error()
     };
     assert_eq!(report(&mut world, ""), "");
     assert_eq!(report(&mut world, "the registry does not answer"), "", "a manager of the first release ignores it");

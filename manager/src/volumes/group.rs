@@ -159,7 +159,8 @@ impl<'a> VolumeGroup<'a> {
     pub fn check_source(&self) -> Result<(), MoveError> {
         for record in &self.records {
             let volume = record.name().to_owned();
-            location::owner(self.state, record).map_err(|why| MoveError::Lost { volume: volume.clone(), why })?;
+            location::owner(self.state, record)
+                .map_err(|why| MoveError::Lost { volume: volume.clone(), why: why.to_string() })?;
         }
         self.state.nodes().get(self.owner()).map_or(Ok(()), |node| check_node(node))?;
         match self.live_tasks().find(|row| row.slot == 0).and_then(|row| self.state.spec_of(row)) {

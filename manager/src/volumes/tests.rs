@@ -80,7 +80,7 @@ impl World {
     }
 
     pub(super) fn waits(&self, id: ServiceId) -> String {
-        self.tasks(id).into_iter().find(|t| t.node.is_none() && t.desired <= TaskState::Running).unwrap().status.error
+        self.tasks(id).into_iter().find(|t| t.node.is_none() && t.desired <= TaskState::Running).unwrap().status.error()
     }
 
     pub(super) fn scale(&mut self, id: ServiceId, replicas: u64) {

@@ -37,6 +37,7 @@ pub mod service;
 pub mod session;
 pub mod standby;
 pub mod stats;
+pub mod status;
 pub mod storage;
 pub mod task;
 pub mod time;

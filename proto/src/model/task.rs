@@ -1,5 +1,6 @@
 //! Tasks: each is one attempt to run a service's containers on a node.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::container::Driver;
 use super::service::PortConfig;
+use super::status::{PodStatus, Reason};
 use super::{ContainerSpec, Labels, Meta, NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
 /// The specification of a task.
@@ -208,14 +210,35 @@ pub struct TaskStatus {
     pub state: TaskState,
     /// When the task reached the state, by the clock of the node that set it.
     pub at: Timestamp,
-    /// Description of the state, for display.
+    /// Swarm's word for the state, for display. See [`Self::description`].
     pub message: String,
-    /// Error text, for display; empty for none.
-    pub error: String,
+    /// Why the task failed or waits.
+    pub reason: Option<Reason>,
+    /// The containers of a pod with details, once its node has started one.
+    pub pod: Option<PodStatus>,
     /// Exit code of the first container, if it has ended.
     pub exit_code: Option<i32>,
     /// Ports published in host mode, with the chosen numbers.
     pub host_ports: Vec<PortConfig>,
+}
+
+impl TaskStatus {
+    pub fn new(state: TaskState, at: Timestamp) -> Self {
+        Self { state, at, message: String::new(), reason: None, pod: None, exit_code: None, host_ports: Vec::new() }
+    }
+
+    /// Docker's `Status.Message`, for display.
+    pub fn description(&self) -> Cow<'_, str> {
+        match &self.pod {
+            Some(pod) if !self.state.is_terminal() => pod.to_string().into(),
+            Some(_) | None => self.message.as_str().into(),
+        }
+    }
+
+    /// Docker's `Status.Err`, for display; empty without a reason.
+    pub fn error(&self) -> String {
+        self.reason.as_ref().map(ToString::to_string).unwrap_or_default()
+    }
 }
 
 /// The pod that a task continues. Kubernetes restarts the containers of a pod, which keeps its name; here a new task
@@ -263,6 +286,11 @@ impl Task {
     /// The id that names the task's pod: that of the pod's first task.
     pub fn pod_id(&self) -> TaskId {
         self.restart.map_or(self.id, |restart| restart.first)
+    }
+
+    /// Whether it runs, and is known to be ready.
+    pub fn is_ready(&self) -> bool {
+        self.status.state == TaskState::Running && PodStatus::is_ready(self.status.pod.as_ref(), &self.spec)
     }
 }
 

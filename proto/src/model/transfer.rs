@@ -218,20 +218,3 @@ impl MovePhase {
         }
     }
 }
-
-/// Why a task waits while its volume moves. Without `to`, the target is not chosen yet.
-pub fn explain_moving(volume: &str, from: &str, to: Option<&str>) -> String {
-    let to = to.map(|node| format!(" to node {node}")).unwrap_or_default();
-    format!("the volume {volume} is moving from node {from}{to}")
-}
-
-/// Why a task waits during a failover or a restore of its volume.
-pub fn explain_recovering(volume: &str, is_failover: bool) -> String {
-    format!("the volume {volume} is {}", if is_failover { "moving to a standby" } else { "being restored" })
-}
-
-/// Whether a task's error is a text of [`explain_moving`] or [`explain_recovering`].
-pub fn is_moving(error: &str) -> bool {
-    let rest = error.strip_prefix("the volume ").and_then(|rest| rest.split_once(' '));
-    rest.is_some_and(|(_, why)| why.starts_with("is moving ") || why == "is being restored")
-}

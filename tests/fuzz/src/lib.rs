@@ -7,6 +7,7 @@ mod document;
 mod gateway;
 mod protection;
 mod seeds;
+mod status;
 
 use skep_kubernetes::fuzz as kubernetes;
 use skep_manager::raft::log::fuzz as raft_log;
@@ -36,6 +37,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "mirror", check: mirror, seeds: skep_mirror::fuzz::seeds },
     Target { name: "protection", check: protection::check, seeds: protection::seeds },
     Target { name: "document", check: document::check, seeds: document::seeds },
+    Target { name: "task-status", check: status::check, seeds: status::seeds },
     Target { name: "gateway", check: gateway::check, seeds: gateway::seeds },
     Target { name: "dns", check: skep_network::dns::exercise_message, seeds: seeds::dns },
     Target { name: "wireguard", check: |input| _ = skep_wireguard::exercise_message(input), seeds: seeds::wireguard },

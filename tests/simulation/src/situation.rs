@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use skep_manager::placement::eviction;
 use skep_manager::store::State;
 use skep_proto::model::service::UpdateState;
+use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeState, Service};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -92,10 +93,12 @@ impl Situation {
                 .then_some(Self::NewClusterVersion),
         );
         let waits = |state: &State| {
-            state
-                .unplaced()
-                .filter_map(|(handle, _)| state.task_at(handle))
-                .any(|task| task.status.error.starts_with("the volume"))
+            state.unplaced().filter_map(|(handle, _)| state.task_at(handle)).filter_map(|task| task.status.reason).any(
+                |reason| {
+                    reason.is_volume_in_transit()
+                        || matches!(reason, Reason::VolumeUnavailable { .. } | Reason::VolumeMoveInterrupted { .. })
+                },
+            )
         };
         found.extend((!waits(before) && waits(after)).then_some(Self::TaskWaitsForVolume));
         found

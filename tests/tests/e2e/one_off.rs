@@ -33,7 +33,8 @@ fn commands_run_in_a_task_or_in_a_new_one_like_it() {
     assert_eq!(run("service run -e MODE=migrate web", script), (Some(7), "opens migrate\n1\n".into(), "bad\n".into()));
     assert_eq!(run("service run web", "true"), (Some(0), String::new(), String::new()));
     assert_eq!(run("service exec web --", "echo $SLOT").1, "1\n");
-    assert!(run("service run --entrypoint /none web", "true").2.contains("/none"));
+    let (code, _, error) = run("service run --entrypoint /none web", "true");
+    assert!(code == Some(127) && error.contains("/none"), "{code:?}: {error}");
 
     // More than the service's log holds, not UTF-8, and with a restart of the node's daemon halfway.
     let script = "seq 20000 | gzip; seq 20000; sleep 3; seq 30000 | gzip";

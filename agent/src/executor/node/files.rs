@@ -28,13 +28,13 @@ pub enum FileError {
 
 impl From<FileError> for ExecutorError {
     fn from(error: FileError) -> Self {
-        Self::Permanent(error.to_string())
+        Self::permanent(error.to_string())
     }
 }
 
 impl From<ExpandError> for ExecutorError {
     fn from(error: ExpandError) -> Self {
-        Self::Permanent(error.to_string())
+        Self::permanent(error.to_string())
     }
 }
 

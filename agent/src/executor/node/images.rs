@@ -83,22 +83,23 @@ impl NodeExecutor {
             Some(Pull::Always) | None => self.tag_checks.policy(&reference),
         };
         let (images, auth) = (&self.runner.images, auth.as_ref());
+        let failed = |error| super::errors::of_pull(&reference, &error);
         if policy == PullPolicy::Never {
-            return Ok(images.resolve(&reference, policy, auth).await.map_err(RunError::from)?);
+            return images.resolve(&reference, policy, auth).await.map_err(failed);
         }
         // A digest stands for the same content everywhere, and other nodes are nearer than a registry.
         if reference.contains('@') {
             if images.get(&reference).is_err() {
                 self.fetches.join(&reference, || self.fetch(&reference, auth.cloned())).await;
             }
-            return Ok(images.resolve(&reference, policy, auth).await.map_err(RunError::from)?);
+            return images.resolve(&reference, policy, auth).await.map_err(failed);
         }
         match images.resolve(&reference, policy, auth).await {
             Ok(image) => Ok(image),
             Err(_) if fetch_from_peers(images, &*self.peers, &reference).await => {
-                Ok(images.resolve(&reference, PullPolicy::IfNotPresent, auth).await.map_err(RunError::from)?)
+                images.resolve(&reference, PullPolicy::IfNotPresent, auth).await.map_err(failed)
             }
-            Err(error) => Err(RunError::from(error).into()),
+            Err(error) => Err(failed(error)),
         }
     }
 
@@ -121,7 +122,7 @@ impl NodeExecutor {
         let used = tokio::task::spawn_blocking(move || used_share(&root))
             .await
             .map_err(|_| RunError::Stopping)?
-            .map_err(|error| ExecutorError::Temporary(format!("cannot see how full the disk is: {error}")))?;
+            .map_err(|error| ExecutorError::temporary(format!("cannot see how full the disk is: {error}")))?;
         if used < FULL {
             return Ok(());
         }

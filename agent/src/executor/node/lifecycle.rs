@@ -17,6 +17,7 @@ use skep_proto::chain;
 use skep_proto::model::engine::{Container, ContainerConfig};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::pod::{PodContainer, Role};
+use skep_proto::model::status::{PodStatus, Reason};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerId, ContainerSpec, Health, TaskId, TaskState};
 use tokio::time::Instant;
@@ -26,7 +27,7 @@ use super::pod::probe_action::{Target, run_action};
 use super::pod::watchers::Watched;
 use super::pod::{self, Member, Probed};
 use super::restart::NextRestart;
-use super::{NodeExecutor, Prepared, plan, resources};
+use super::{NodeExecutor, Prepared, errors, plan, resources};
 use crate::executor::{Containers, ExecutorError, Exit, Running, Seen, TaskUnit};
 use skep_runner::network::Sandbox;
 use skep_runner::{Connection, Owner, RunError, Start, is_live};
@@ -71,10 +72,18 @@ impl NodeExecutor {
         let members = self.members(unit);
         let running =
             if members.iter().any(is_running) { self.sandbox_state(unit.task.id).await } else { Running::default() };
-        let has_details = PodDetails::of_task(&unit.spec.task).is_some();
+        let pod = self.pod_status(unit, &members);
+        match pod::task_state(&members, restart_condition(unit), running) {
+            Containers::Running(running) => Containers::Running(Running { pod, ..running }),
+            Containers::Ended(exit) => Containers::Ended(Exit { pod, ..exit }),
+            unstarted @ (Containers::Absent | Containers::Created) => unstarted,
+        }
+    }
+
+    /// `None` unless the task is a pod with details.
+    fn pod_status(&self, unit: &TaskUnit, members: &[Member]) -> Option<PodStatus> {
         let earlier = |index| self.restart_pauses.last_end(unit.container_id(index));
-        let progress = has_details.then(|| pod::progress(&members, restart_condition(unit), earlier));
-        pod::task_state(&members, restart_condition(unit), Running { progress, ..running })
+        PodDetails::of_task(&unit.spec.task).map(|_| pod::status::of(members, restart_condition(unit), earlier))
     }
 
     /// Observes the task. Running containers are probed from now on. If the task has ended, its remaining containers
@@ -83,8 +92,8 @@ impl NodeExecutor {
         self.watch_running(unit).await;
         match self.task_state(unit).await {
             Containers::Ended(exit) if unit.spec.task.containers.len() > 1 => {
-                self.stop_all(unit).await?;
-                Ok(Containers::Ended(exit))
+                let pod = self.stop_all(unit).await?.pod;
+                Ok(Containers::Ended(Exit { pod, ..exit }))
             }
             found => Ok(found),
         }
@@ -123,7 +132,7 @@ impl NodeExecutor {
         let others = self.runner.containers.select(|config| Owner::of(config) != Owner::Task(unit.task.id));
         let used = resources::used(&others);
         let environment = resources::environment(&reserved.generic, &self.named_resources, &used);
-        config.spec.env.extend(environment.map_err(|error| ExecutorError::Temporary(error.to_string()))?);
+        config.spec.env.extend(environment.map_err(|error| ExecutorError::temporary(error.to_string()))?);
         Ok(Some(choosing))
     }
 
@@ -169,23 +178,26 @@ impl NodeExecutor {
             ipc_of: self.ipc_of(unit, index),
             ..Start::new(unit.container_id(index), prepared.connection.clone())
         };
-        self.runner.start((lock, permit), start).await.map_err(start_error)?;
+        self.runner.start((lock, permit), start).await.map_err(|error| {
+            let container = self.runner.containers.inspect(unit.container_id(index)).ok();
+            errors::of_start(error, container.map(|container| container.state.exit_code))
+        })?;
         self.watch(unit, index, prepared.connection.sandbox(), true);
         Ok(())
     }
 
-    /// Enforces `runAsNonRoot`. The user is known once the container is created from its image. The texts are the kubelet's.
+    /// Enforces `runAsNonRoot`. The user is known once the container is created from its image.
     pub(super) fn refuse_root(&self, unit: &TaskUnit, index: usize) -> Result<(), ExecutorError> {
         if !PodDetails::of(&unit.spec.task.containers[index]).is_some_and(|pod| pod.non_root) {
             return Ok(());
         }
         let user = self.runner.containers.inspect(unit.container_id(index)).map_err(RunError::from)?.process.user;
-        let why = match user.split(':').next().unwrap_or_default() {
+        let user_name = match user.split(':').next().unwrap_or_default() {
             name if name.parse::<u32>().is_ok_and(|id| id != 0) => return Ok(()),
-            name if name.is_empty() || name.parse() == Ok(0u32) => "will run as root".to_owned(),
-            name => format!("has non-numeric user ({name}), cannot verify user is non-root"),
+            name if name.is_empty() || name.parse() == Ok(0u32) => None,
+            name => Some(name.to_owned()),
         };
-        Err(ExecutorError::Permanent(format!("container has runAsNonRoot and image {why}")))
+        Err(ExecutorError::Permanent(Reason::RunsAsRoot { user_name }))
     }
 
     /// The container whose System V and POSIX objects this one shares: the first running one that is no init container.
@@ -267,11 +279,11 @@ impl NodeExecutor {
                 }
                 ended @ Containers::Ended(_) => return Ok(ended),
                 Containers::Absent | Containers::Created => {
-                    return Err(ExecutorError::Temporary("the container ended and left no trace".into()));
+                    return Err(ExecutorError::temporary("the container ended and left no trace".into()));
                 }
             }
             if changes.is_empty() {
-                return Err(ExecutorError::Temporary("no container of the task is left".into()));
+                return Err(ExecutorError::temporary("no container of the task is left".into()));
             }
             select_all(changes).await;
         }
@@ -279,7 +291,7 @@ impl NodeExecutor {
 
     /// Futures that resolve when the state, the health or the probes of a running container change.
     fn changes(&self, unit: &TaskUnit) -> Result<Vec<BoxFuture<'static, ()>>, ExecutorError> {
-        let gone = |error: ContainerError| ExecutorError::Temporary(error.to_string());
+        let gone = |error: ContainerError| ExecutorError::temporary(error.to_string());
         let mut changes: Vec<BoxFuture<'static, ()>> = Vec::new();
         for (index, member) in self.members(unit).into_iter().enumerate() {
             let id = unit.container_id(index);
@@ -329,7 +341,7 @@ impl NodeExecutor {
             for stopped in join_all(stops).await {
                 match stopped {
                     Ok(_) | Err(ContainerError::NotFound(_)) => {}
-                    Err(error) => return Err(ExecutorError::Temporary(chain(&error))),
+                    Err(error) => return Err(ExecutorError::temporary(chain(&error))),
                 }
             }
         }
@@ -340,11 +352,12 @@ impl NodeExecutor {
             // They were removed by a client, or never started: they do not run, as requested.
             Containers::Absent | Containers::Created => Exit::default(),
             Containers::Running(_) if self.members(unit).iter().any(is_running) => {
-                return Err(ExecutorError::Temporary("the container still runs".into()));
+                return Err(ExecutorError::temporary("the container still runs".into()));
             }
             // Between two init containers.
             Containers::Running(_) => Exit::default(),
         };
+        let exit = Exit { pod: self.pod_status(unit, &self.members(unit)), ..exit };
         Ok(match failed {
             Some(error) => Exit { error, unhealthy: true, ..exit },
             None => exit,
@@ -389,16 +402,6 @@ fn target(container: ContainerId, sandbox: Option<&Sandbox>) -> Target {
         container,
         netns: sandbox.map(|sandbox| sandbox.netns.clone()),
         address: sandbox.and_then(|sandbox| sandbox.own_addresses().next()).unwrap_or(Ipv4Addr::LOCALHOST.into()),
-    }
-}
-
-/// A container is started once: if the engine cannot start it, the task has failed.
-fn start_error(error: RunError) -> ExecutorError {
-    match error {
-        // Another client removed it. The next observation decides.
-        RunError::Container(ContainerError::NotFound(_)) => error.into(),
-        RunError::Container(error) => ExecutorError::Permanent(format!("starting container failed: {}", chain(&error))),
-        error => error.into(),
     }
 }
 

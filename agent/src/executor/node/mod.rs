@@ -2,6 +2,7 @@
 //!
 //! What is made is named after the task, so that each operation finds what an earlier one, or an earlier process, left.
 
+mod errors;
 mod files;
 mod images;
 mod lifecycle;
@@ -22,6 +23,7 @@ use skep_engine::containers::ContainerFile;
 use skep_engine::images::{ImagePeers, ImageRef};
 use skep_proto::model::engine::Container;
 use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::status::Reason;
 use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId};
 use tokio::sync::Semaphore;
@@ -115,7 +117,7 @@ impl NodeExecutor {
 
     fn prepared_of(&self, unit: &TaskUnit) -> Result<Prepared, ExecutorError> {
         let prepared = self.prepared().get(&unit.task.id).cloned();
-        prepared.ok_or_else(|| ExecutorError::Temporary("the task is not prepared".into()))
+        prepared.ok_or_else(|| ExecutorError::temporary("the task is not prepared".into()))
     }
 
     /// The containers of a task that exist, with those that its spec no longer names.
@@ -159,7 +161,7 @@ impl Executor for NodeExecutor {
     async fn prepare(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         let specs = &unit.spec.task.containers;
         if specs.is_empty() {
-            return Err(ExecutorError::Permanent("the task has no container".into()));
+            return Err(ExecutorError::permanent("the task has no container".into()));
         }
         let contents = self.files.get(&files::ids(unit)).await.map_err(|id| files::missing(unit, id))?;
         let context = plan::context(unit, self.node, &self.description);
@@ -192,8 +194,7 @@ impl Executor for NodeExecutor {
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         let prepared = self.prepared_of(unit)?;
         if let Some(lost) = unit.task.recorded_volumes.iter().find(|name| self.runner.volumes.get(name).is_err()) {
-            let text = format!("the volume {lost} is missing on this node, and is not created again without its data");
-            return Err(ExecutorError::Permanent(text));
+            return Err(ExecutorError::Permanent(Reason::VolumeMissing { volume: lost.clone() }));
         }
         let _permit = self.starts.acquire().await.map_err(|_| RunError::Stopping)?;
         for index in 0..unit.spec.task.containers.len() {
@@ -244,7 +245,7 @@ impl Executor for NodeExecutor {
         self.restart_pauses.forget(containers.iter().map(|container| container.config.id));
         for container in &containers {
             let removed = self.runner.remove(container).await;
-            removed.map_err(|error| ExecutorError::Temporary(chain(&error)))?;
+            removed.map_err(|error| ExecutorError::temporary(chain(&error)))?;
         }
         self.runner.release(owner, &[]).await.map_err(RunError::from)?;
         Ok(scratch::remove(&self.runner.volumes, task).await?)
@@ -253,12 +254,5 @@ impl Executor for NodeExecutor {
     async fn collect(&self, _keep: &[TaskUnit]) -> Result<(), ExecutorError> {
         // Images of containers and prepared tasks are held by leases.
         self.collect_images().await
-    }
-}
-
-impl From<RunError> for ExecutorError {
-    fn from(error: RunError) -> Self {
-        let text = chain(&error);
-        if error.is_temporary() { Self::Temporary(text) } else { Self::Permanent(text) }
     }
 }

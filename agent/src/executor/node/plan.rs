@@ -38,7 +38,7 @@ pub enum ConnectionError {
 
 impl From<ConnectionError> for ExecutorError {
     fn from(error: ConnectionError) -> Self {
-        Self::Permanent(error.to_string())
+        Self::permanent(error.to_string())
     }
 }
 

@@ -91,7 +91,7 @@ impl NodeExecutor {
             false => folders::write_plain(&dir, &tree, gid),
         };
         let written = tokio::task::spawn_blocking(write).await.map_err(|_| RunError::Stopping)?;
-        written.map_err(|error| ExecutorError::Temporary(format!("writing the files of {}: {error}", folder.target)))
+        written.map_err(|error| ExecutorError::temporary(format!("writing the files of {}: {error}", folder.target)))
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use skep_proto::model::ContainerId;
-use skep_proto::model::kube::progress::End;
+use skep_proto::model::status::ContainerRun;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -25,7 +25,7 @@ struct Pause {
     /// When the container is restarted; `None` while it runs.
     until: Option<Instant>,
     /// The engine forgets it at the next start.
-    last_end: Option<End>,
+    last_end: Option<ContainerRun>,
 }
 
 impl Pauses {
@@ -33,7 +33,7 @@ impl Pauses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn last_end(&self, id: ContainerId) -> Option<End> {
+    pub fn last_end(&self, id: ContainerId) -> Option<ContainerRun> {
         self.all().get(&id)?.last_end
     }
 
@@ -63,7 +63,7 @@ impl NodeExecutor {
             let why = members[index].probed.failed.as_deref().unwrap_or_default();
             info!(task.id = %unit.task.id, container = members[index].name, why, "a container is stopped to be restarted");
             let stopped = self.stop_container(unit, index, Instant::now()).await;
-            stopped.map_err(|error| ExecutorError::Temporary(skep_proto::chain(&error)))?;
+            stopped.map_err(|error| ExecutorError::temporary(skep_proto::chain(&error)))?;
             return Ok(NextRestart::Changed);
         }
         let mut next = None;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::model::node::{ManagerMembership, NodeState};
 use skep_proto::model::service::{Endpoint, PreviousSpec};
+use skep_proto::model::status::{Reason, legacy};
 use skep_proto::model::{
     Annotations, Availability, Cluster, Config, ContainerSpec, Document, Meta, Network, NetworkId, Node,
     NodeDescription, NodeId, NodeRole, NodeSpec, Secret, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId,
@@ -130,34 +131,29 @@ impl ServiceBuilder<'_> {
         self.add(slot, node, state, 0, |_| {})
     }
 
+    /// `error` is a sentence as 0.3.0 stores it.
     pub fn waiting(self, slot: u32, error: &str) -> Self {
-        self.add(slot, "", TaskState::Pending, 60, |status| error.clone_into(&mut status.error))
+        self.add(slot, "", TaskState::Pending, 60, |status| status.reason = legacy::reason(error))
     }
 
     /// A task that failed some seconds ago.
     pub fn failed(self, slot: u32, node: &str, code: i32, seconds: u64) -> Self {
         self.add(slot, node, TaskState::Failed, seconds, |status| {
             status.exit_code = Some(code);
-            status.error = format!("task: non-zero exit ({code})");
+            status.reason = Some(Reason::Exited { exit_code: code, is_out_of_memory: false, detail: String::new() });
         })
     }
 
+    /// `error` is a sentence as a node of 0.3.0 sends it.
     pub fn rejected(self, slot: u32, node: &str, error: &str, seconds: u64) -> Self {
-        self.add(slot, node, TaskState::Rejected, seconds, |status| error.clone_into(&mut status.error))
+        self.add(slot, node, TaskState::Rejected, seconds, |status| status.reason = legacy::reason(error))
     }
 
     fn add(self, slot: u32, node: &str, state: TaskState, ago: u64, more: impl FnOnce(&mut TaskStatus)) -> Self {
         let world = self.world;
         let service = world.services.last().expect("there is a service");
         let at = Timestamp(world.now.0 - ago * 1000);
-        let mut status = TaskStatus {
-            state,
-            at,
-            message: String::new(),
-            error: String::new(),
-            exit_code: None,
-            host_ports: Vec::new(),
-        };
+        let mut status = TaskStatus::new(state, at);
         more(&mut status);
         world.tasks.push(Task {
             id: TaskId(world.tasks.len() as u128 + 1),

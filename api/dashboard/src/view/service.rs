@@ -122,7 +122,7 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
                 td.history {
                     span.past { (hexagons(overview, &before)) } i.cell.(class(slot.condition)) {} " "
                     (now.status.state.as_str()) " " (lasts(now.status.at))
-                    @if !now.status.error.is_empty() { div.error { (now.status.error) } }
+                    @if let Some(reason) = &now.status.reason { div.error { (reason) } }
                     @if !earlier.is_empty() { (earlier_tasks(cx, &earlier)) }
                 }
                 td { @if let Some(node) = node { a href={ "/nodes#" (node) } { (node) } } @else { span.quiet { "no node" } } }
@@ -139,7 +139,7 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
 fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Markup {
     let end = |task: &Task| match Condition::of(task.status.state) {
         Condition::Failing if task.status.exit_code.is_some() => end_of(task),
-        Condition::Failing => task.status.error.clone(),
+        Condition::Failing => task.status.error(),
         _ => task.status.state.as_str().to_owned(),
     };
     html! {

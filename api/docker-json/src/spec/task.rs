@@ -25,8 +25,9 @@ pub fn show(view: &TaskView) -> json::Task {
         status: json::TaskStatus {
             timestamp: rfc3339(task.status.at),
             state: task.status.state.as_str().to_owned(),
-            message: task.status.message.clone(),
-            err: task.status.error.clone(),
+            message: task.status.description().into_owned(),
+            err: task.status.error(),
+            reason: task.status.reason.clone(),
             container_status: named.then(|| json::ContainerStatus {
                 container_id: container.map(|id| id.to_string()).unwrap_or_default(),
                 pid: view.vitals.pid,

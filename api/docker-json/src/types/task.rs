@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use skep_proto::model::status::{Reason, legacy};
 
 use super::network::ClusterNetwork;
 use super::service::{PortConfig, TaskSpec};
@@ -42,6 +43,9 @@ pub struct TaskStatus {
     pub message: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub err: String,
+    /// skep's extension: `Err` as data. Clients read it with [`TaskStatus::reason`].
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "known_reason")]
+    pub reason: Option<Reason>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_status: Option<ContainerStatus>,
     pub port_status: PortStatus,
@@ -76,5 +80,37 @@ impl Task {
     /// Whether its state is final.
     pub fn has_ended(&self) -> bool {
         matches!(self.status.state.as_str(), "complete" | "shutdown" | "failed" | "rejected" | "remove" | "orphaned")
+    }
+}
+
+impl TaskStatus {
+    /// Why the task failed or waits. A daemon of 0.3.0 sends only the sentence.
+    pub fn reason(&self) -> Option<Reason> {
+        self.reason.clone().or_else(|| legacy::reason(&self.err))
+    }
+}
+
+/// A code of a later release must not make the whole task unreadable.
+fn known_reason<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Reason>, D::Error> {
+    Ok(serde_json::from_value(serde_json::Value::deserialize(deserializer)?).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_reason_is_read_from_its_code_or_else_from_the_sentence() {
+        let read = |status| from_value::<TaskStatus>(status).unwrap().reason();
+        let missing = Some(Reason::BindSourceMissing { path: "/srv/images".into() });
+        let shown = json!(TaskStatus { reason: missing.clone(), ..TaskStatus::default() });
+        assert_eq!(shown["Reason"], json!({"Code": "BindSourceMissing", "Path": "/srv/images"}));
+        assert_eq!(read(shown), missing);
+        let text = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
+        assert_eq!(read(json!({"Err": text})), missing);
+        assert_eq!(read(json!({"Err": "too hot", "Reason": {"Code": "Overheated"}})), Some(Reason::other("too hot")));
+        assert_eq!(read(json!({"State": "running"})), None);
     }
 }

@@ -65,7 +65,8 @@ fn read_filter(filters: &Filters) -> Result<TaskFilter, ApiError> {
     })
 }
 
-/// `GET /tasks/{id}` (Engine API, Task, "Inspect a task").
+/// `GET /tasks/{id}` (Engine API, Task, "Inspect a task"). `Status.Reason` is skep's extension: `Status.Err` as a code
+/// with its subjects.
 async fn inspect(State(app): State<App>, Path(id): Path<String>) -> Result<axum::Json<json::Task>, ApiError> {
     Ok(axum::Json(task::show(&app.control()?.task(&id).await?)))
 }

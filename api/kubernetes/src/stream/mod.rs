@@ -77,7 +77,7 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<C
         // Between two restarts users want to know why the containers failed.
         let text = match is_previous {
             true => format!("previous terminated container {wanted:?} in pod {name:?} not found"),
-            false => format!("container in pod {name:?} is waiting to start: {}", task.status.message),
+            false => format!("container in pod {name:?} is waiting to start: {}", task.status.description()),
         };
         task = world.last_run(&task).ok_or_else(|| Refusal::bad(text))?;
     }

@@ -108,6 +108,9 @@ pub fn pod(object: &Value, now: Timestamp, age: Value) -> Vec<Value> {
         let state = &container["state"];
         state["waiting"]["reason"].as_str().or_else(|| state["terminated"]["reason"].as_str())
     });
+    // One container may have completed while others run.
+    let is_running = containers.iter().any(|container| container["state"].get("running").is_some());
+    let reason = reason.filter(|reason| *reason != "Completed" || !is_running);
     let phase = status["phase"].as_str().unwrap_or("Pending");
     let shown =
         if object["metadata"].get("deletionTimestamp").is_some() { "Terminating" } else { reason.unwrap_or(phase) };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::WorkloadProblem;
-use skep_proto::model::kube::progress::Progress;
+use skep_proto::model::status::{PodStatus, Reason};
 use skep_proto::model::transfer::MoveFailure;
 use skep_proto::model::{ClusterVolume, ServiceMode, Task, TaskState, Timestamp, Version};
 
@@ -13,7 +13,7 @@ use super::World;
 use super::meta::{time, uid};
 use super::node;
 use super::origin::Origin;
-use super::pod_status::bound_node;
+use super::pod_status::{bound_node, explain};
 use crate::kinds::{known, named};
 
 /// Events are shown for at most this many of a service's newest tasks.
@@ -56,10 +56,13 @@ impl World {
             events.push(event("Scheduled", text, task.meta.created_at));
         }
         let status = &task.status;
-        let error = if status.error.is_empty() { status.message.clone() } else { status.error.clone() };
+        let error = status.reason.as_ref().map_or_else(|| status.message.clone(), explain);
         let is_restart = task.restart.is_some_and(|restart| restart.count > 0);
         events.extend(match status.state {
-            state if state < TaskState::Starting && is_restart && status.error.is_empty() => {
+            _ if matches!(status.reason, Some(Reason::BindSourceMissing { .. })) => {
+                Some(event("FailedMount", error, status.at))
+            }
+            state if state < TaskState::Starting && is_restart && status.reason.is_none() => {
                 Some(event("BackOff", "Back-off restarting failed containers".to_owned(), task.meta.created_at))
             }
             TaskState::New | TaskState::Pending if !status.message.is_empty() && node.is_none() => {
@@ -73,9 +76,9 @@ impl World {
             TaskState::Orphaned => Some(event("NodeLost", "The node is lost".to_owned(), status.at)),
             _ => None,
         });
-        let ends = Progress::parse(&status.message).map(|progress| progress.ends).unwrap_or_default();
-        let last = ends.iter().max_by_key(|(_, end)| end.finished_at);
-        if let Some((container, end)) = last.and_then(|(index, end)| Some((task.spec.containers.get(*index)?, end))) {
+        let runs = status.pod.iter().filter(|_| !status.state.is_terminal()).flat_map(PodStatus::last_runs);
+        let last = runs.max_by_key(|(_, end)| end.finished_at);
+        if let Some((container, end)) = last.and_then(|(index, end)| Some((task.spec.containers.get(index)?, end))) {
             let text =
                 format!("Back-off restarting failed container {} in pod {}", container.name, origin.pod_name(task));
             // The uid depends on the length of the reason, which is that of "Started".

@@ -1,8 +1,8 @@
 //! The status of a pod, from the state of its task.
 
 use serde_json::{Value, json};
-use skep_proto::model::kube::progress::{End, Phase, Progress};
 use skep_proto::model::pod::Role;
+use skep_proto::model::status::{ContainerRun, PodContainerState, PodContainerStatus, PodPhase, Reason};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerId, ContainerSpec, NodeId, Task, TaskState, Timestamp};
 
@@ -17,7 +17,7 @@ pub fn created_at(task: &Task) -> Timestamp {
 
 /// The node that a pod is bound to. The task of a DaemonSet names its node before the scheduler has accepted it.
 pub fn bound_node(task: &Task) -> Option<NodeId> {
-    task.node.filter(|_| task.status.state > TaskState::Pending || task.status.error.is_empty())
+    task.node.filter(|_| task.status.state > TaskState::Pending || task.status.reason.is_none())
 }
 
 /// What the status of a pod shows besides its task.
@@ -35,11 +35,9 @@ pub fn of(task: &Task, context: &Context) -> Value {
     let restarts = task.restart.map_or(0, |restart| restart.count);
     let created = time(created_at(task));
     let is_ended = state.is_terminal();
-    let progress = Progress::parse(&task.status.message).filter(|_| !is_ended);
-    let step = progress.as_ref().map(|progress| progress.phase);
-    let is_ready = state == TaskState::Running && step.is_none_or(|step| step == Phase::Ready);
-    let is_initialized = state == TaskState::Running || step.is_some_and(|step| step != Phase::Initializing);
-    let error = &task.status.error;
+    let step = task.status.pod.as_ref().filter(|_| !is_ended).map(|pod| pod.phase);
+    let is_ready = task.is_ready();
+    let is_initialized = state == TaskState::Running || step.is_some_and(|step| step != PodPhase::Initializing);
     let phase = match state {
         _ if is_initialized => "Running",
         // As in Kubernetes, also between two runs of its containers.
@@ -50,44 +48,11 @@ pub fn of(task: &Task, context: &Context) -> Value {
         _ if is_ended => "Failed",
         _ => "Pending",
     };
-    let started = json!({"running": {"startedAt": at}});
-    let waiting = |reason: &str| json!({"waiting": {"reason": reason, "message": error}});
-    let container_state = |is_main: bool| match state {
-        _ if is_main && step == Some(Phase::BackingOff) => waiting("CrashLoopBackOff"),
-        _ if is_main && step == Some(Phase::Initializing) => waiting("PodInitializing"),
-        _ if is_main && is_initialized => started.clone(),
-        _ if !error.is_empty()
-            && (state == TaskState::Rejected || (state == TaskState::Preparing && restarts == 0)) =>
-        {
-            waiting(why_not_created(error))
-        }
-        _ if is_initialized || state == TaskState::Complete => {
-            json!({"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": time(task.meta.created_at),
-                "finishedAt": at}})
-        }
-        _ if is_ended => failed(task),
-        _ if restarts > 0 && state < TaskState::Starting => {
-            let name = Origin::of_task(task).pod_name(task);
-            json!({"waiting": {"reason": "CrashLoopBackOff", "message": format!("back-off restarting failed containers of pod {name}")}})
-        }
-        _ if state == TaskState::Starting => json!({"running": {"startedAt": at}}),
-        _ => json!({"waiting": {"reason": "ContainerCreating"}}),
-    };
-    let last_state = context.last_run.as_ref().map_or_else(|| json!({}), failed);
     let is_main = |spec: &ContainerSpec| spec.pod.as_ref().is_none_or(|pod| pod.role == Role::Main);
     let statuses = |wanted: bool| -> Vec<Value> {
         let all = task.spec.containers.iter().enumerate().filter(|(_, spec)| is_main(spec) == wanted);
-        all.map(|(index, spec)| {
-            let name = if spec.name.is_empty() { meta::dns_label(&own_name(task)) } else { spec.name.clone() };
-            let id = ContainerId::of_task(task.id, index);
-            let in_place = progress.as_ref().and_then(|progress| progress.restarts.get(index)).unwrap_or(&0);
-            let end = progress.as_ref().and_then(|progress| progress.ends.get(&index));
-            let (image, image_id) = name_and_id(&spec.image);
-            json!({"name": name, "image": image, "imageID": image_id, "containerID": format!("skep://{id}"),
-                "ready": is_ready, "started": is_initialized, "restartCount": restarts.saturating_add(*in_place), "state": container_state(wanted),
-                "lastState": end.map_or_else(|| last_state.clone(), ended_in_place)})
-        })
-        .collect()
+        let shown = Containers { task, last_run: context.last_run.as_ref(), step, is_initialized, restarts };
+        all.map(|(index, spec)| shown.status(index, spec, wanted)).collect()
     };
     let condition = |kind: &str, holds: bool| {
         json!({"type": kind, "status": if holds { "True" } else { "False" }, "lastTransitionTime": at,
@@ -102,7 +67,7 @@ pub fn of(task: &Task, context: &Context) -> Value {
     if bound_node(task).is_none() && !task.status.message.is_empty() {
         conditions[3]["reason"] = json!("Unschedulable");
         conditions[3]["message"] =
-            json!(if task.status.error.is_empty() { &task.status.message } else { &task.status.error });
+            json!(task.status.reason.as_ref().map_or_else(|| task.status.message.clone(), explain));
     }
     let mut addresses =
         Vec::from_iter(task.attachments.iter().take(1).flat_map(|a| &a.addresses).map(|a| a.addr().to_string()));
@@ -125,8 +90,8 @@ pub fn of(task: &Task, context: &Context) -> Value {
         status["podIP"] = json!(address);
         status["podIPs"] = addresses.iter().map(|ip| json!({"ip": ip})).collect();
     }
-    if !task.status.error.is_empty() {
-        status["message"] = json!(task.status.error);
+    if let Some(reason) = &task.status.reason {
+        status["message"] = json!(explain(reason));
     }
     status
 }
@@ -143,40 +108,218 @@ fn is_restarted(task: &Task) -> bool {
     is_wanted && !is_limited
 }
 
-/// By the node's text, which is the kubelet's.
-fn why_not_created(error: &str) -> &'static str {
-    let is_missing = error.contains("couldn't find key ")
-        || (error.contains("\" not found") && ["configmap \"", "secret \""].iter().any(|kind| error.contains(kind)));
-    if is_missing || error.contains("runAsNonRoot") {
-        "CreateContainerConfigError"
-    } else if error.contains("image") {
-        "ErrImagePull"
-    } else {
-        "CreateContainerError"
+/// A reason's sentence, with advice where the manifest can help.
+pub fn explain(reason: &Reason) -> String {
+    match reason {
+        Reason::BindSourceMissing { .. } => {
+            format!("{reason}; create it on the node, or give the hostPath the type DirectoryOrCreate")
+        }
+        _ => reason.to_string(),
     }
 }
 
-fn ended_in_place(end: &End) -> Value {
-    json!({"terminated": {"exitCode": end.code, "reason": why_ended(end.code, end.is_out_of_memory),
-        "startedAt": time(end.started_at), "finishedAt": time(end.finished_at)}})
+/// What the statuses of a pod's containers have in common.
+struct Containers<'a> {
+    task: &'a Task,
+    last_run: Option<&'a Task>,
+    /// `None` before the first container is started, and after the task's end.
+    step: Option<PodPhase>,
+    is_initialized: bool,
+    /// By earlier tasks of the pod.
+    restarts: u32,
 }
 
-fn why_ended(code: i32, is_out_of_memory: bool) -> &'static str {
-    match code {
-        _ if is_out_of_memory => "OOMKilled",
+impl Containers<'_> {
+    fn status(&self, index: usize, spec: &ContainerSpec, is_main: bool) -> Value {
+        let task = self.task;
+        let name = if spec.name.is_empty() { meta::dns_label(&own_name(task)) } else { spec.name.clone() };
+        let (id, (image, image_id)) = (ContainerId::of_task(task.id, index), name_and_id(&spec.image));
+        let reported = reported(task, index);
+        let live = reported.filter(|_| self.step.is_some());
+        let (state, is_started, is_ready) = match live.and_then(|own| Some((own, own.state?))) {
+            Some((own, state)) => {
+                let is_init = spec.pod.as_ref().is_some_and(|pod| pod.role == Role::Init);
+                let has_succeeded = matches!(state, PodContainerState::Ended { run } if run.exit_code == 0);
+                // The task may still wait for a health check of an image, which the probes do not include.
+                let is_ready = own.is_ready && (task.is_ready() || self.step != Some(PodPhase::Ready));
+                (self.own_state(state), own.is_started, if is_init { has_succeeded } else { is_ready })
+            }
+            None => (self.shared_state(index, is_main), self.is_initialized, task.is_ready()),
+        };
+        let last_state = match (reported.and_then(|own| own.last_run), self.last_run) {
+            (Some(run), _) => terminated(run),
+            (None, Some(before)) => ended(before, index),
+            (None, None) => json!({}),
+        };
+        json!({"name": name, "image": image, "imageID": image_id, "containerID": format!("skep://{id}"),
+            "ready": is_ready, "started": is_started, "state": state, "lastState": last_state,
+            "restartCount": self.restarts.saturating_add(reported.map_or(0, |own| own.restarts))})
+    }
+
+    fn own_state(&self, state: PodContainerState) -> Value {
+        match state {
+            PodContainerState::Waiting => self.waiting("PodInitializing"),
+            PodContainerState::Running { started_at } => json!({"running": {"startedAt": time(started_at)}}),
+            PodContainerState::BackingOff => self.waiting("CrashLoopBackOff"),
+            PodContainerState::Ended { run } => terminated(run),
+        }
+    }
+
+    /// From the state of the whole task, while the node reports none of this container.
+    fn shared_state(&self, index: usize, is_main: bool) -> Value {
+        let Self { task, step, is_initialized, restarts, .. } = *self;
+        let (state, at) = (task.status.state, time(task.status.at));
+        let is_uncreated = state == TaskState::Rejected || (state == TaskState::Preparing && restarts == 0);
+        match &task.status.reason {
+            _ if is_main && step == Some(PodPhase::BackingOff) => self.waiting("CrashLoopBackOff"),
+            _ if is_main && step == Some(PodPhase::Initializing) => self.waiting("PodInitializing"),
+            _ if is_main && is_initialized => json!({"running": {"startedAt": at}}),
+            Some(reason) if is_uncreated => self.waiting(why_not_created(reason)),
+            _ if is_initialized || state == TaskState::Complete => {
+                json!({"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": time(task.meta.created_at),
+                    "finishedAt": at}})
+            }
+            _ if state.is_terminal() => ended(task, index),
+            _ if restarts > 0 && state < TaskState::Starting => {
+                let name = Origin::of_task(task).pod_name(task);
+                let message = format!("back-off restarting failed containers of pod {name}");
+                json!({"waiting": {"reason": "CrashLoopBackOff", "message": message}})
+            }
+            _ if state == TaskState::Starting => json!({"running": {"startedAt": at}}),
+            _ => json!({"waiting": {"reason": "ContainerCreating"}}),
+        }
+    }
+
+    fn waiting(&self, reason: &str) -> Value {
+        let message = self.task.status.reason.as_ref().map(explain).unwrap_or_default();
+        json!({"waiting": {"reason": reason, "message": message}})
+    }
+}
+
+fn reported(task: &Task, index: usize) -> Option<&PodContainerStatus> {
+    task.status.pod.as_ref()?.containers.get(index)
+}
+
+/// The kubelet's word.
+fn why_not_created(reason: &Reason) -> &'static str {
+    match reason {
+        Reason::DataMissing { .. } | Reason::RunsAsRoot { .. } => "CreateContainerConfigError",
+        Reason::ImageUnavailable { .. } => "ErrImagePull",
+        _ => "CreateContainerError",
+    }
+}
+
+fn terminated(run: ContainerRun) -> Value {
+    let reason = match run.exit_code {
+        _ if run.is_out_of_memory => "OOMKilled",
         0 => "Completed",
         _ => "Error",
-    }
+    };
+    json!({"terminated": {"exitCode": run.exit_code, "reason": reason, "startedAt": time(run.started_at),
+        "finishedAt": time(run.finished_at)}})
 }
 
-/// How the containers ended.
-fn failed(task: &Task) -> Value {
-    let code = task.status.exit_code.unwrap_or(i32::from(task.status.state != TaskState::Complete));
-    let reason = why_ended(code, task.status.error.contains("OOMKilled"));
-    json!({"terminated": {"exitCode": code, "reason": reason,
-        "message": task.status.error, "startedAt": time(task.meta.created_at), "finishedAt": time(task.status.at)}})
+/// How a container of an ended task ended. Without a report of its own, that is how the task ended.
+fn ended(task: &Task, index: usize) -> Value {
+    let status = &task.status;
+    let run = match reported(task, index).and_then(|own| own.state) {
+        Some(PodContainerState::Ended { run }) => run,
+        _ => ContainerRun {
+            exit_code: status.exit_code.unwrap_or(i32::from(status.state != TaskState::Complete)),
+            is_out_of_memory: status.reason.as_ref().is_some_and(Reason::is_out_of_memory),
+            started_at: task.meta.created_at,
+            finished_at: status.at,
+        },
+    };
+    let mut state = terminated(run);
+    state["terminated"]["message"] = json!(status.error());
+    state
 }
 
 fn own_name(task: &Task) -> String {
     Origin::of_task(task).name
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_proto::model::pod::PodContainer;
+    use skep_proto::model::status::{PodStatus, legacy};
+    use skep_proto::model::{Meta, TaskId, TaskSpec, TaskStatus};
+
+    use super::*;
+
+    /// A pod with the main containers `a` and `b`.
+    fn shown(state: TaskState, reason: Option<Reason>, pod: Option<PodStatus>) -> Value {
+        let details = PodContainer { details: Some(Box::default()), ..PodContainer::default() };
+        let container =
+            |name: &str| ContainerSpec { name: name.into(), pod: Some(details.clone()), ..Default::default() };
+        let task = Task {
+            id: TaskId(1),
+            meta: Meta::default(),
+            service: None,
+            service_name: "web".into(),
+            service_labels: Default::default(),
+            slot: 1,
+            node: Some(NodeId(1)),
+            spec: Arc::new(TaskSpec { containers: vec![container("a"), container("b")], ..TaskSpec::default() }),
+            spec_version: 1,
+            desired: TaskState::Running,
+            status: TaskStatus { reason, pod, ..TaskStatus::new(state, Timestamp(0)) },
+            attachments: Vec::new(),
+            ports: Vec::new(),
+            restart: None,
+        };
+        of(&task, &Context::default())
+    }
+
+    fn each(status: &Value, pointer: &str) -> Value {
+        let all = status["containerStatuses"].as_array().unwrap().iter();
+        all.map(|container| container.pointer(pointer).cloned().unwrap_or_default()).collect()
+    }
+
+    #[test]
+    fn a_missing_host_path_is_no_failed_pull_whatever_its_name() {
+        let waiting = |text: &str| {
+            shown(TaskState::Rejected, legacy::reason(text), None)["containerStatuses"][0]["state"]["waiting"].clone()
+        };
+        let text = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
+        let message = format!("{text}; create it on the node, or give the hostPath the type DirectoryOrCreate");
+        assert_eq!(waiting(text), json!({"reason": "CreateContainerError", "message": message}));
+        assert_eq!(waiting("manifest for web:2 not found: manifest unknown")["reason"], "ErrImagePull");
+        assert_eq!(waiting("configmap \"images\" not found")["reason"], "CreateContainerConfigError");
+    }
+
+    #[test]
+    fn each_container_has_its_own_state_readiness_and_exit_code() {
+        let at = Timestamp(0);
+        let run = |exit_code| ContainerRun { exit_code, is_out_of_memory: false, started_at: at, finished_at: at };
+        let only = |state| PodContainerStatus { state: Some(state), ..Default::default() };
+        let containers = vec![
+            PodContainerStatus {
+                is_started: true,
+                is_ready: true,
+                ..only(PodContainerState::Running { started_at: at })
+            },
+            PodContainerStatus { restarts: 2, last_run: Some(run(3)), ..only(PodContainerState::BackingOff) },
+        ];
+        let status = shown(TaskState::Running, None, Some(PodStatus { phase: PodPhase::BackingOff, containers }));
+        assert_eq!(each(&status, "/ready"), json!([true, false]));
+        assert_eq!(each(&status, "/state/waiting/reason"), json!([null, "CrashLoopBackOff"]));
+        assert_eq!(each(&status, "/restartCount"), json!([0, 2]));
+        assert_eq!(each(&status, "/lastState/terminated/exitCode"), json!([null, 3]));
+        let containers = [143, 3].map(|code| only(PodContainerState::Ended { run: run(code) })).into();
+        let status = shown(TaskState::Failed, None, Some(PodStatus { phase: PodPhase::Ready, containers }));
+        assert_eq!(each(&status, "/state/terminated/exitCode"), json!([143, 3]));
+    }
+
+    #[test]
+    fn a_running_pod_is_ready_only_if_its_node_says_so() {
+        for (message, is_ready) in [("ready", true), ("not ready", false), ("ready; restarts: ?", false), ("", false)] {
+            let status = shown(TaskState::Running, None, legacy::pod_status(message));
+            assert_eq!(each(&status, "/ready"), json!([is_ready, is_ready]), "{message:?}");
+            assert_eq!(status["conditions"][1]["status"] == "True", is_ready, "{message:?}");
+        }
+    }
 }

@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 use skep_proto::model::kube::order::Order;
-use skep_proto::model::kube::progress::Progress;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Service, ServiceMode, Task, TaskState, Timestamp};
 
@@ -45,7 +44,7 @@ impl Counts {
                 counts.succeeded += u64::from(is_updated && state == TaskState::Complete);
                 counts.failed += u64::from(is_updated && matches!(state, TaskState::Failed | TaskState::Rejected));
             } else if task.desired < TaskState::Shutdown {
-                let is_ready = state == TaskState::Running && Progress::is_ready(&task.status.message);
+                let is_ready = task.is_ready();
                 counts.live += 1;
                 counts.updated += u64::from(is_updated);
                 counts.ready += u64::from(is_ready);

@@ -4,29 +4,32 @@ use skep_proto::command_line::quote;
 use skep_proto::model::Availability;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
+use skep_proto::model::status::{Filter, Reason, Rejections};
 
 use crate::overview::{NodeOverview, Overview, ServiceOverview};
 use skep_proto::quantity::{bytes, count, cpus};
 
 /// The reason in a few words, more about it in sentences, and advice.
-pub struct Reason {
+pub struct Diagnosis {
     pub short: String,
     pub cause: String,
     pub advice: Vec<Advice>,
 }
 
-/// `error` is the scheduler's text: counts of the nodes that each filter refused (`manager/src/scheduler/filter.rs`).
-pub fn explain(overview: &Overview, service: &ServiceOverview, error: &str) -> Reason {
-    if let Some(reason) = super::volumes::explain(overview, error) {
-        return reason;
-    }
-    let cause = format!("Scheduler: {error}.");
-    if error.contains("constraints not satisfied")
+pub fn explain(overview: &Overview, service: &ServiceOverview, reason: &Reason) -> Diagnosis {
+    let rejections = match reason {
+        Reason::VolumeUnavailable { volume, problem, .. } => return super::volumes::explain(overview, volume, problem),
+        Reason::NoSuitableNode { rejections } => Some(rejections).filter(|found| !found.counts.is_empty()),
+        _ => None,
+    };
+    let was_refused_by = |filter| rejections.is_some_and(|found| found.has(filter));
+    let cause = format!("Scheduler: {reason}.");
+    if was_refused_by(Filter::Constraints)
         && let Some(reason) = missing_label(overview, service, &cause)
     {
         return reason;
     }
-    if error.contains("insufficient resources") {
+    if was_refused_by(Filter::Resources) {
         return too_large(overview, service, cause);
     }
     if !overview.nodes.iter().any(NodeOverview::is_available) {
@@ -36,14 +39,13 @@ pub fn explain(overview: &Overview, service: &ServiceOverview, error: &str) -> R
             Advice::action("Let a node take tasks again", action)
         };
         let advice = drained.map(activate).into_iter().collect();
-        return Reason { short: "no node is available".into(), cause, advice };
+        return Diagnosis { short: "no node is available".into(), cause, advice };
     }
-    let short = error.strip_prefix("no suitable node (").and_then(|rest| rest.strip_suffix(')')).unwrap_or(error);
-    Reason { short: short.to_owned(), cause, advice: Vec::new() }
+    Diagnosis { short: rejections.map_or_else(|| reason.to_string(), Rejections::list), cause, advice: Vec::new() }
 }
 
 /// A constraint on a label that no node has.
-fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) -> Option<Reason> {
+fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) -> Option<Diagnosis> {
     service.service.spec.task.placement.constraints.iter().find_map(|constraint| {
         let (key, value) = constraint.split_once("==")?;
         let (key, value) = (key.trim().strip_prefix("node.labels.")?, value.trim());
@@ -58,7 +60,7 @@ fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) ->
         let others = if others.is_empty() { String::new() } else { format!(" Nodes have {}.", others.join(", ")) };
         let node = overview.nodes.iter().rfind(|node| node.is_available()).map_or("NODE", NodeOverview::name);
         let label = quote(&format!("{key}={value}"));
-        Some(Reason {
+        Some(Diagnosis {
             short: format!("no node has the label {key}={value}"),
             cause: format!("{cause}{others}"),
             advice: vec![
@@ -72,7 +74,7 @@ fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) ->
     })
 }
 
-fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> Reason {
+fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> Diagnosis {
     let wanted = service.service.spec.task.resources.reservations.clone().unwrap_or_default();
     let size = |n: i64| bytes(u64::try_from(n).unwrap_or(0));
     let available = overview.nodes.iter().filter(|node| node.is_available());
@@ -95,7 +97,7 @@ fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> R
     needs.extend(wanted.generic.iter().map(|(kind, n)| count(usize::try_from(*n).unwrap_or(usize::MAX), kind)));
     let name = quote(service.name());
     let reserve = if wanted.memory > 0 { "--reserve-memory 256M" } else { "--reserve-cpu 0.5" };
-    Reason {
+    Diagnosis {
         short: format!("no node has {} left", needs.join(" and ")),
         cause: format!("{cause}{}", largest.unwrap_or_default()),
         advice: vec![
@@ -112,9 +114,9 @@ mod tests {
     use super::*;
     use crate::overview::testing::{Observed, World};
 
-    fn reason(world: &World, error: &str) -> Reason {
+    fn reason(world: &World, error: &str) -> Diagnosis {
         let overview = world.overview();
-        explain(&overview, &overview.services[0], error)
+        explain(&overview, &overview.services[0], &skep_proto::model::status::legacy::reason(error).unwrap())
     }
 
     #[test]

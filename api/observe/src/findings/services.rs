@@ -8,9 +8,10 @@ use skep_proto::model::action::Action;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Finding, Subject};
 use skep_proto::model::service::{FailureAction, UpdateState};
-use skep_proto::model::{Availability, Task, TaskState, Timestamp, transfer};
+use skep_proto::model::status::Reason;
+use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
-use super::failure::{error_of, is_stuck, missing_image, reason};
+use super::failure::{is_stuck, summary};
 use super::{Outputs, placement, volumes};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
@@ -51,10 +52,10 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         .iter()
         .filter(|slot| slot.condition == Condition::Waiting)
         .map(|slot| &overview.tasks[slot.task])
-        .filter(|task| !task.status.error.is_empty() && !transfer::is_moving(&task.status.error))
+        .filter(|task| task.status.reason.as_ref().is_some_and(|reason| !reason.is_volume_in_transit()))
         .collect();
     let first = waiting.first()?;
-    let reason = placement::explain(overview, service, &first.status.error);
+    let reason = placement::explain(overview, service, first.status.reason.as_ref()?);
     // The task that it would replace still runs on a drained node.
     let is_kept = |task: &Task| {
         let node = task.node.and_then(|id| overview.node_of(id));
@@ -81,7 +82,8 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
 fn recovering(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let waiting = service.slots.iter().filter(|slot| slot.condition == Condition::Waiting);
     waiting.map(|slot| &overview.tasks[slot.task]).find_map(|task| {
-        let placement::Reason { short, cause, advice } = volumes::explain_recovery(overview, &task.status.error)?;
+        let Some(Reason::VolumeRecovering { volume, is_failover }) = &task.status.reason else { return None };
+        let placement::Diagnosis { short, cause, advice } = volumes::explain_recovery(overview, volume, *is_failover);
         let (problem, since) = (format!("{} waits, {short}", service.name()), task.meta.created_at);
         Some(Finding { outcome: Outcome::Warning, problem, cause, advice, since, ..Finding::default() })
     })
@@ -100,23 +102,36 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
     if has_other_task_spec(service) {
         advice.push(rollback(name));
     }
-    let (problem, cause) = if missing_image(last).is_some() {
+    let node = last.node.and_then(|id| overview.node_of(id)).map(|node| node.name());
+    let reason = last.status.reason.as_ref();
+    let (problem, cause) = if let Some(Reason::ImageUnavailable { detail, .. }) = reason {
         advice.push(Advice::command("Use another image", format!("docker service update --image IMAGE {word}")));
-        (format!("{name}: {}", reason(last)), format!("{}.", error_of(last)))
+        (format!("{name}: {}", summary(last)), format!("{detail}."))
+    } else if let Some(Reason::BindSourceMissing { path }) = reason {
+        let place = node.map_or_else(|| "its node".to_owned(), |node| format!("node {node}"));
+        let constrain = format!("docker service update --constraint-add node.hostname==NODE {word}");
+        advice.extend([
+            Advice::command(
+                &format!("If it is a directory, create it on {place}"),
+                format!("mkdir -p {}", quote(path)),
+            ),
+            Advice::command("Or run the service on a node that has it", constrain),
+        ]);
+        let cause = "A bind mount uses a path of the node on which the task runs.";
+        (format!("{name} cannot start: {} on {place}", summary(last)), cause.to_owned())
     } else if last.status.state != TaskState::Failed {
-        (format!("{name} cannot start: {}", error_of(last)), String::new())
+        (format!("{name} cannot start: {}", last.status.error()), String::new())
     } else {
-        if error_of(last).contains("OOMKilled") {
+        if reason.is_some_and(Reason::is_out_of_memory) {
             let raise = format!("docker service update --limit-memory 512M {word}");
             advice.push(Advice::command("Raise its memory limit", raise));
         }
         advice.push(Advice::command("Read its logs", format!("docker service logs --tail 50 {word}")));
-        let end = reason(last);
+        let end = summary(last);
         let problem = match recent.len() {
             1 => format!("{name} has failed: {end}"),
             n => format!("{name} keeps crashing: {end}, {n} times in the last {}", span(overview.now, first)),
         };
-        let node = last.node.and_then(|id| overview.node_of(id)).map(|node| node.name().to_owned());
         (problem, node.map(|node| format!("The last task ran on {node}.")).unwrap_or_default())
     };
     let output = outputs.get(&service.service.id).filter(|_| last.status.state == TaskState::Failed);
@@ -165,7 +180,7 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
         | UpdateState::RollbackCompleted => return None,
     };
     let failure = newest_failure(overview, service);
-    let failure = failure.map(|task| format!(": {}", reason(task))).unwrap_or_default();
+    let failure = failure.map(|task| format!(": {}", summary(task))).unwrap_or_default();
     let (problem, advice) = if outcome == Outcome::Failed {
         (format!("The {what} {name} is paused{failure}"), rollback(name))
     } else {
@@ -179,6 +194,7 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
 #[cfg(test)]
 mod tests {
     use skep_proto::model::service::{UpdateConfig, UpdateStatus};
+    use skep_proto::model::status::legacy;
 
     use super::*;
     use crate::overview::testing::{Observed, World};
@@ -217,7 +233,7 @@ mod tests {
     #[test]
     fn a_task_that_waits_for_a_failover_is_a_warning() {
         let mut world = World::new(&["m1"]);
-        world.add_service("db", 1).waiting(1, &transfer::explain_recovering("data", true));
+        world.add_service("db", 1).waiting(1, "the volume data is moving to a standby");
         let found = only(&world);
         assert_eq!(
             (found.outcome, &*found.problem),
@@ -228,7 +244,7 @@ mod tests {
     #[test]
     fn an_image_that_cannot_be_pulled_can_be_rolled_back() {
         let mut world = World::new(&["m1"]);
-        let error = "pulling the image cache:8: manifest unknown";
+        let error = "manifest for cache:8 not found: manifest unknown";
         let cache = world.add_service("cache", 1).updated(|spec| spec.task.containers[0].image = "cache:8".into());
         cache.rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
         let found = only(&world);
@@ -241,11 +257,11 @@ mod tests {
         let mut world = World::new(&["m1"]);
         world.add_service("web", 1).failed(1, "m1", 1, 5);
         world.tasks[0].status.exit_code = None;
-        world.tasks[0].status.error =
+        world.tasks[0].status.reason = legacy::reason(
             "starting container failed: failed to create shim task: OCI runtime create failed: \
                                        unable to start container process: exec: \"no\": executable file not found in \
-                                       $PATH: unknown"
-                .into();
+                                       $PATH: unknown",
+        );
         assert_eq!(only(&world).problem, "web has failed: exec: \"no\": executable file not found in $PATH");
     }
 
@@ -253,8 +269,23 @@ mod tests {
     fn an_image_is_named_while_its_node_still_tries_to_pull_it() {
         let mut world = World::new(&["m1"]);
         world.add_service("cache", 1).task(1, "m1", TaskState::Preparing);
-        world.tasks[0].status.error = "Get \"http://localhost:5999/v2/\": Connection refused".into();
+        world.tasks[0].status.reason = legacy::reason("Get \"http://localhost:5999/v2/\": Connection refused");
         assert_eq!(only(&world).problem, "cache: the image cache:1 cannot be pulled");
+        world.tasks[0].status.reason = Some(Reason::ImageUnavailable { image: "helper:2".into(), detail: "no".into() });
+        assert_eq!(only(&world).problem, "cache: the image helper:2 cannot be pulled");
+    }
+
+    #[test]
+    fn a_missing_bind_source_is_named_with_its_node_whatever_its_path() {
+        let mut world = World::new(&["m1"]);
+        let error = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
+        world.add_service("web", 1).rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
+        let found = only(&world);
+        assert_eq!(found.problem, "web cannot start: the bind source /srv/images does not exist on node m1");
+        assert_eq!(
+            Vec::from_iter(found.advice.iter().map(|advice| advice.command.as_str())),
+            ["mkdir -p /srv/images", "docker service update --constraint-add node.hostname==NODE web"]
+        );
     }
 
     #[test]

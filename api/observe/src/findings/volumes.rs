@@ -3,19 +3,30 @@
 use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
-use skep_proto::model::transfer::explain_recovering;
+use skep_proto::model::status::VolumeProblem;
 use skep_proto::model::{Availability, ClusterVolume};
 
 use super::backups::span;
-use super::placement::Reason;
+use super::placement::Diagnosis;
 use crate::overview::{NodeOverview, Overview};
 
-/// `None` unless `error` is the scheduler's text about a volume (`manager/src/volumes/location.rs`).
-pub fn explain(overview: &Overview, error: &str) -> Option<Reason> {
-    let (volume, rest) = error.strip_prefix("the volume ")?.split_once(' ')?;
-    let (why, _) = rest.split_once("; `skep volume use")?;
-    let (place, refused) = why.split_once(": ").unwrap_or((why, ""));
-    let node = place.strip_prefix("is on node ").and_then(|name| overview.node(name));
+pub fn explain(overview: &Overview, volume: &str, problem: &VolumeProblem) -> Diagnosis {
+    let (place, node, cause) = match problem {
+        VolumeProblem::NodesUnsuitable { nodes, rejections, move_failure } => {
+            let unmoved = move_failure.as_ref().map(|why| format!(", and it was not moved: {why}")).unwrap_or_default();
+            let node = nodes.only().and_then(|name| overview.node(name));
+            (format!("is on {nodes}"), node, format!("Scheduler: {rejections}{unmoved}."))
+        }
+        VolumeProblem::RecoveryFailed { node, detail } => {
+            (format!("is not on node {node}"), None, format!("Scheduler: {detail}."))
+        }
+        VolumeProblem::NodeRemoved { .. }
+        | VolumeProblem::Lost { .. }
+        | VolumeProblem::Ambiguous { .. }
+        | VolumeProblem::Split { .. } => {
+            (problem.to_string(), None, "skep starts no task on an empty or older copy of its volume.".into())
+        }
+    };
     let mut advice = Vec::new();
     let condition = match node {
         Some(node) if node.is_lost() => {
@@ -40,18 +51,11 @@ pub fn explain(overview: &Overview, error: &str) -> Option<Reason> {
         Advice::command("Use the copy on another node, which may be older", format!("skep volume use {word} NODE")),
         Advice::command("Or give up the data, and start empty", format!("skep volume use {word} NODE --empty")),
     ]);
-    let cause = match refused {
-        "" => "skep starts no task on an empty or older copy of its volume.".into(),
-        _ => format!("Scheduler: {refused}."),
-    };
-    Some(Reason { short: format!("its volume {volume} {place}{condition}"), cause, advice })
+    Diagnosis { short: format!("its volume {volume} {place}{condition}"), cause, advice }
 }
 
-/// `None` unless `error` says that a task waits for a failover or a restore.
-pub fn explain_recovery(overview: &Overview, error: &str) -> Option<Reason> {
-    let (volume, _) = error.strip_prefix("the volume ")?.split_once(' ')?;
-    let is_failover =
-        [true, false].into_iter().find(|is_failover| error == explain_recovering(volume, *is_failover))?;
+/// A task waits for a failover or a restore.
+pub fn explain_recovery(overview: &Overview, volume: &str, is_failover: bool) -> Diagnosis {
     let has_record = overview.volumes.iter().any(|record| record.name() == volume);
     let (what, cause) = match (is_failover, has_record) {
         (true, _) => ("fails over to a standby", "The standby takes over when the old node can no longer write."),
@@ -59,7 +63,7 @@ pub fn explain_recovery(overview: &Overview, error: &str) -> Option<Reason> {
         (false, false) => ("is to be restored", "The restore begins when a node can take the task."),
     };
     let advice = vec![Advice::command("See the progress", "skep volume ls --cluster")];
-    Some(Reason { short: format!("its volume {volume} {what}"), cause: cause.into(), advice })
+    Diagnosis { short: format!("its volume {volume} {what}"), cause: cause.into(), advice }
 }
 
 /// Whether the volume's node is up and has it.
@@ -98,23 +102,28 @@ mod tests {
     use skep_proto::model::NodeState;
     use skep_proto::model::backup::{BackupHistory, SavedBackup};
     use skep_proto::model::standby::Standby;
+    use skep_proto::model::status::{NodeNames, Rejections};
 
     use super::*;
     use crate::overview::testing::{Observed, World, volume};
+
+    fn on_w1() -> VolumeProblem {
+        VolumeProblem::NodesUnsuitable {
+            nodes: NodeNames::one("w1"),
+            rejections: Rejections::default(),
+            move_failure: None,
+        }
+    }
 
     #[test]
     fn the_finding_names_the_drain_and_offers_first_what_keeps_the_data() {
         let mut world = World::new(&["m1", "w1"]);
         world.node("w1").spec.availability = Availability::Drain;
         let overview = world.overview();
-        let reason = |why: &str| {
-            let error = format!("the volume data {why}; `skep volume use data NODE` chooses another copy");
-            explain(&overview, &error).unwrap()
-        };
-        let drained = reason("is on node w1: no suitable node (1 node not available for new tasks)");
+        let drained = explain(&overview, "data", &on_w1());
         assert_eq!(drained.short, "its volume data is on node w1, which is drained");
         assert_eq!(drained.advice[0].command, "docker node update --availability active w1");
-        let removed = reason("is on node w2, which was removed from the cluster");
+        let removed = explain(&overview, "data", &VolumeProblem::NodeRemoved { node: "w2".into() });
         assert_eq!(removed.short, "its volume data is on node w2, which was removed from the cluster");
         assert_eq!(removed.advice.last().unwrap().command, "skep volume use data NODE --empty");
     }
@@ -126,8 +135,7 @@ mod tests {
         let commands = |record: &ClusterVolume| {
             let mut overview = world.overview();
             overview.volumes.push(record.clone().into());
-            let error = "the volume data is on node w1: no suitable node; `skep volume use data NODE` chooses another";
-            Vec::from_iter(explain(&overview, error).unwrap().advice.into_iter().map(|advice| advice.command).take(3))
+            Vec::from_iter(explain(&overview, "data", &on_w1()).advice.into_iter().map(|advice| advice.command).take(3))
         };
         let mut record = volume("data", &world.nodes[1], &[]);
         assert_eq!(commands(&record), ["", "skep volume ls --cluster", "skep volume use data NODE"]);

@@ -62,7 +62,7 @@ pub fn of_service(
             };
             // Each replacement waits for a moment, until the scheduler has placed it or says why it cannot.
             let is_new = condition == Condition::Starting
-                || (condition == Condition::Waiting && place[*i].status.error.is_empty())
+                || (condition == Condition::Waiting && place[*i].status.reason.is_none())
                 || (condition == Condition::Running && now.since(place[*i].status.at) < STABLE);
             let keeps_failing = is_new && failures(place[*i].spec_version) > 1;
             slots.push(slot(*i, if keeps_failing { Condition::Failing } else { condition }));

@@ -85,7 +85,7 @@ fn requested_subnets_ranges_and_gateways_are_used_and_none_may_overlap() {
     let other = world.add_network_with("b", asking(&["fd01::8000:0:0:0/65"]));
     let stuck = world.add_service("stuck", ServiceMode::Replicated { replicas: 1 }, |s| s.task.networks = on(&[other]));
     world.settle();
-    let error = &world.tasks(stuck)[0].status.error;
+    let error = &world.tasks(stuck)[0].status.error();
     assert!(error.contains("network b has no subnet"), "{error}");
 }
 
@@ -138,7 +138,7 @@ fn a_task_does_not_run_without_its_ipv6_address() {
     let id = world.add_service("web", ServiceMode::Replicated { replicas: 9 }, |s| s.task.networks = on(&[network]));
     world.settle();
     assert_eq!(world.running(id).len(), 5, "eight, less the routers' address, the gateway and the virtual address");
-    let error = world.tasks(id).iter().map(|t| t.status.error.clone()).find(|e| !e.is_empty()).unwrap();
+    let error = world.tasks(id).iter().map(|t| t.status.error()).find(|e| !e.is_empty()).unwrap();
     assert!(error.starts_with("no free address in network small (fd01::/125)"), "{error}");
 }
 
@@ -213,7 +213,7 @@ fn a_plain_container_gets_the_requested_ipv6_address_or_an_error() {
     for (container, _, address, text) in wrong {
         let task = state.task(TaskId(u128::from(container))).unwrap();
         assert_eq!(task.status.state, TaskState::New);
-        assert!(task.status.error.starts_with(text), "{address}: {}", task.status.error);
+        assert!(task.status.error().starts_with(text), "{address}: {}", task.status.error());
     }
     state.check().unwrap();
     let again = world.reopened();

@@ -102,14 +102,7 @@ fn hello(node: u128) -> AgentMessage {
 fn status(task: u32, state: TaskState) -> StatusReport {
     StatusReport {
         task: TaskId(1000 + u128::from(task)),
-        status: TaskStatus {
-            state,
-            at: Timestamp(1),
-            message: String::new(),
-            error: String::new(),
-            exit_code: None,
-            host_ports: vec![],
-        },
+        status: TaskStatus::new(state, Timestamp(1)),
         vitals: TaskVitals { pid: task, ..TaskVitals::default() },
         mesh: None,
         unready: false,

@@ -1,6 +1,7 @@
 //! Reported statuses on their way into the store.
 
 use super::*;
+use crate::dispatcher::status;
 
 #[tokio::test(start_paused = true)]
 async fn a_node_may_report_only_its_own_tasks_and_states_only_move_forward() {
@@ -48,7 +49,7 @@ async fn an_error_is_reported_though_the_state_stays_the_same() {
     let now = tokio::time::Instant::now();
     let update = |error: &str| {
         let mut status = status(1, TaskState::Preparing).status;
-        status.error = error.into();
+        status.reason = (!error.is_empty()).then(|| skep_proto::model::status::Reason::other(error));
         store_api::StatusUpdate { task: TaskId(1001), node: NodeId(1), status, mesh: None }
     };
     queue.push(update(""), now);

@@ -58,7 +58,7 @@ fn run(world: &mut World, path: &str, replicas: u64, change: impl FnOnce(&mut Se
 }
 
 fn why(world: &World, id: ServiceId) -> String {
-    world.tasks(id).into_iter().find(|task| task.status.state == TaskState::Pending).unwrap().status.error
+    world.tasks(id).into_iter().find(|task| task.status.state == TaskState::Pending).unwrap().status.error()
 }
 
 fn drain(world: &mut World, name: &str) {

@@ -1,13 +1,13 @@
 //! Expected values are those of Kubernetes' "Disruptions" and "Specifying a Disruption Budget for your Application".
 
 use skep_proto::model::kube::budget::{Amount, Budget};
-use skep_proto::model::kube::progress::{Phase, Progress};
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
-use skep_proto::model::{Availability, NodeId, ServiceId, ServiceSpec, Task, TaskState};
+use skep_proto::model::status::PodPhase;
+use skep_proto::model::{Availability, NodeId, ServiceId, ServiceSpec, Task, TaskState, TaskStatus};
 
 use crate::orchestrator::irreplaceable::why_kept;
 use crate::pods::fixture::at_most_one_missing;
-use crate::store::{CLUSTER_VERSION, Change};
+use crate::store::CLUSTER_VERSION;
 use crate::world::World;
 
 /// Two workloads of two pods each under one budget, all on the only node, which is then drained.
@@ -41,15 +41,9 @@ fn all(world: &World, ids: [ServiceId; 2]) -> Vec<Task> {
 }
 
 fn make_unready(world: &mut World, task: &Task) {
-    world.apply(Change::Report {
-        task: world.view().reference(task.id).unwrap(),
-        state: TaskState::Running,
-        at_ms: world.now.0,
-        exit: None,
-        message: Progress { phase: Phase::Unready, ..Progress::default() }.to_string(),
-        error: String::new(),
-        host_ports: Vec::new(),
-    });
+    let (state, pod) = (world.view(), Some(PodPhase::Unready.into()));
+    let status = TaskStatus { pod, ..TaskStatus::new(TaskState::Running, world.now) };
+    world.apply(state.report_status(state.reference(task.id).unwrap(), &status).unwrap());
 }
 
 #[test]
@@ -57,7 +51,10 @@ fn a_drain_stops_a_pod_only_when_the_one_before_it_runs_again() {
     let (mut world, ids) = drained(at_most_one_missing(), |_| {});
     let left = all(&world, ids);
     assert_eq!(left.len(), 3);
-    assert_eq!(why_kept(&world.view(), left[0].id).unwrap(), "the disruption budget db needs 3 healthy pods and has 3");
+    assert_eq!(
+        why_kept(&world.view(), left[0].id).unwrap().to_string(),
+        "the disruption budget db needs 3 healthy pods and has 3"
+    );
     world.add_zoned_node("n2", "");
     for _ in 0..100 {
         let groups = world.plans().groups.into_iter().chain(world.agent_reports()).collect();

@@ -106,7 +106,7 @@ fn prepare<'a>(
         if state.volumes_named(&volume).len() > 1 {
             return Err(ProtectionError::SeveralCopies(volume));
         }
-        let owner = location::owner(state, member).map_err(|why| MoveError::Lost { volume, why })?;
+        let owner = location::owner(state, member).map_err(|why| MoveError::Lost { volume, why: why.to_string() })?;
         state.nodes().lookup(owner).map_or(Ok(()), |node| check_node(node))?;
     }
     let services = group.services().filter(|_| verification.is_none()).map(|service| &service.spec.annotations);

@@ -164,7 +164,8 @@ pub fn locate(
     rng: &mut dyn RngCore,
 ) -> Result<LocatedVolumes, ProtectionError> {
     let record = request::find(state, name, on, rng)?;
-    let owner = location::owner(state, &record).map_err(|why| MoveError::Lost { volume: name.to_owned(), why })?;
+    let owner = location::owner(state, &record)
+        .map_err(|why| MoveError::Lost { volume: name.to_owned(), why: why.to_string() })?;
     state.nodes().lookup(owner).map_or(Ok(()), |node| check_node(node))?;
     let volumes = VolumeGroup::of(state, &record).records.iter().map(|record| record.name().to_owned()).collect();
     Ok(LocatedVolumes { node: record.owner, volumes, capture: record.protection().capture })

@@ -34,18 +34,6 @@ impl Budget {
     }
 }
 
-/// The start of the reason why a task still runs on a drained node.
-const WAITS: &str = "the disruption budget ";
-
-pub fn explain(budget: &str, desired: u64, healthy: u64) -> String {
-    format!("{WAITS}{budget} needs {desired} healthy pods and has {healthy}")
-}
-
-/// Whether the error of a task is a text of [`explain`].
-pub fn is_waiting(error: &str) -> bool {
-    error.starts_with(WAITS)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,6 @@ pub mod guest;
 pub mod namespace;
 pub mod order;
 pub mod placement;
-pub mod progress;
 pub mod selector;
 pub mod token;
 pub mod variables;

@@ -21,6 +21,7 @@ mod protection;
 mod secret;
 mod service;
 mod session;
+mod status;
 mod task;
 mod values;
 mod view;
@@ -36,12 +37,14 @@ use prost::Message;
 
 pub use error::{DecodeError, FieldError};
 pub use session::{Assembler, PART_BYTES, encode_change, into_messages, into_parts};
+pub use status::{decode_pod_status, decode_reason, encode_code};
 pub use values::{decode_values, encode_values};
 
 use crate::{objects, session as session_wire};
 use skep_proto::model::gateway::{GatewayReport, GatewayRequest};
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::{AgentMessage, AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
+use skep_proto::model::status::{PodStatus, Reason};
 use skep_proto::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use skep_proto::model::{
     Cluster, ClusterSpec, ClusterVolume, Config, Document, Network, Node, NodeDescription, NodeSpec, Secret, Service,
@@ -83,7 +86,8 @@ pub fn author(object: &[u8]) -> String {
     objects::Authorship::decode(object).map(|found| found.author).unwrap_or_default()
 }
 
-const MIB: usize = 1024 * 1024;
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
 
 macro_rules! wire_form {
     ($($name:ident as $module:ident, $kind:literal, $max:expr;)+) => {$(
@@ -109,6 +113,8 @@ wire_form! {
     Config as objects, "config", 2 * MIB;
     Document as objects, "document", 2 * MIB;
     ClusterVolume as objects, "volume", MIB;
+    Reason as objects, "reason", 5 * KIB;
+    PodStatus as objects, "status of a pod", 8 * KIB;
     AgentMessage as session_wire, "message of an agent", 4 * MIB;
     AssignedSpec as session_wire, "assigned spec", 2 * MIB;
     AssignedTask as session_wire, "assigned task", MIB;

@@ -22,7 +22,6 @@ use skep_proto::model::session::{
     ManagerMessage, ManagerPeer, OpenStream, Position, SpecKey, StatusReport, TaskVitals, Welcome,
 };
 use skep_proto::model::{NodeRole, Timestamp};
-use skep_proto::text::clip;
 
 /// Size in bytes at which a part of an assignment set ends. A larger change gets a part of its own; gRPC's limit is 4
 /// MiB. A connection's buffer keeps the size of its largest message, and a manager has thousands of connections.
@@ -67,15 +66,7 @@ impl TryFrom<wire::AgentMessage> for AgentMessage {
         Ok(match required(message.message)? {
             FromAgent::Hello(hello) => Self::Hello(hello.try_into().at("hello")?),
             FromAgent::Heartbeat(wire::Heartbeat { at }) => Self::Heartbeat { at: Timestamp(at) },
-            FromAgent::Statuses(mut statuses) => {
-                // Earlier releases send texts of any length, and would send a refused one again in each session.
-                for status in statuses.reports.iter_mut().filter_map(|report| report.status.as_mut()) {
-                    for text in [&mut status.message, &mut status.error] {
-                        text.truncate(clip(text).len());
-                    }
-                }
-                Self::Statuses(Vec::from_wire(statuses.reports).at("statuses")?)
-            }
+            FromAgent::Statuses(statuses) => Self::Statuses(Vec::from_wire(statuses.reports).at("statuses")?),
             FromAgent::Describe(description) => Self::Describe(description.try_into().at("describe")?),
             FromAgent::Leaving(wire::Leaving {}) => Self::Leaving,
             FromAgent::Applied(wire::Applied { sets, busy }) => {

@@ -29,6 +29,7 @@ use skep_proto::model::service::Decision;
 use skep_proto::model::service::*;
 use skep_proto::model::session::*;
 use skep_proto::model::standby::*;
+use skep_proto::model::status::*;
 use skep_proto::model::task::*;
 use skep_proto::model::transfer::*;
 use skep_proto::model::view::*;
@@ -212,7 +213,13 @@ structs! {
     Placement { constraints, preferences, max_replicas, platforms }
     Platform { architecture, os }
     NetworkAttachmentSpec { target, aliases, driver_options }
-    TaskStatus { state, at, message, error, exit_code, host_ports }
+    Rejections { counts }
+    FilterCount { filter, nodes, drivers }
+    MissingDriver { kind, name }
+    NodeNames { names, has_more }
+    PodStatus { phase, containers }
+    PodContainerStatus { state, is_started, is_ready, restarts, last_run }
+    ContainerRun { exit_code, is_out_of_memory, started_at, finished_at }
     NetworkAttachment { network, addresses, aliases }
     ContainerSpec {
         name, image, labels, command, args, hostname, env, dir, user, groups, init, stop_signal, stop_grace, tty,
@@ -337,6 +344,7 @@ enums! {
     Protocol { Tcp, Udp, Sctp }
     PublishMode { Ingress, Host }
     Role { Main, Init, Sidecar }
+    PodPhase { Ready, Initializing, Unready, BackingOff }
     ProjectionKind { Text, Data, Token, Roots }
     Operator { In, NotIn, Exists, Absent, Greater, Less }
     Pull { Always, IfNotPresent, Never }
@@ -354,6 +362,65 @@ impl Arb for TaskState {
         prop::sample::select(&TaskState::ALL[..]).boxed()
     }
 }
+
+impl Arb for TaskStatus {
+    fn arb() -> BoxedStrategy<Self> {
+        let all = (arb::<TaskState>(), arb(), arb(), arb(), arb::<Option<PodStatus>>(), arb(), arb());
+        all.prop_map(|(state, at, message, reason, pod, exit_code, host_ports)| {
+            // The sentence of a pod's status takes the place of the message.
+            let message = if pod.is_some() && !state.is_terminal() { String::new() } else { message };
+            Self { state, at, message, reason, pod, exit_code, host_ports }
+        })
+        .boxed()
+    }
+}
+
+impl Arb for Filter {
+    fn arb() -> BoxedStrategy<Self> {
+        prop::sample::select(&Filter::ALL[..]).boxed()
+    }
+}
+
+macro_rules! variants {
+    ($name:ident: $($variant:ident { $($field:ident),* })+) => {
+        impl Arb for $name {
+            fn arb() -> BoxedStrategy<Self> {
+                prop::strategy::Union::new([$(
+                    nested!($($field),*).prop_map(|nested_pattern!($($field),*)| Self::$variant { $($field),* }).boxed()
+                ),+])
+                .boxed()
+            }
+        }
+    };
+}
+
+variants! { Reason:
+    NotAllocated { detail }
+    NoSuitableNode { rejections }
+    VolumeUnavailable { volume, problem, is_pinned }
+    VolumeMoving { volume, from, to }
+    VolumeMoveInterrupted { volume, node }
+    VolumeRecovering { volume, is_failover }
+    DisruptionBudget { budget, desired, healthy }
+    ImageUnavailable { image, detail }
+    BindSourceMissing { path }
+    VolumeMissing { volume }
+    DataMissing { is_secret, name, key }
+    RunsAsRoot { user_name }
+    StartFailed { exit_code, detail }
+    Exited { exit_code, is_out_of_memory, detail }
+    Unhealthy { is_out_of_memory, detail }
+    Other { detail }
+}
+variants! { VolumeProblem:
+    NodesUnsuitable { nodes, rejections, move_failure }
+    NodeRemoved { node }
+    Lost { node }
+    RecoveryFailed { node, detail }
+    Ambiguous { nodes }
+    Split { nodes, other_volume, other_nodes }
+}
+variants! { PodContainerState: Waiting {} Running { started_at } BackingOff {} Ended { run } }
 
 impl Arb for ServiceMode {
     fn arb() -> BoxedStrategy<Self> {

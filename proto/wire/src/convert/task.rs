@@ -6,7 +6,7 @@ use skep_proto::model::task::{
     Limits, NetworkAttachment, NetworkAttachmentSpec, Placement, Platform, Reservations, Resources, RestartCondition,
     RestartPolicy,
 };
-use skep_proto::model::{TaskSpec, TaskState, TaskStatus};
+use skep_proto::model::{TaskSpec, TaskState};
 
 record!(TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update });
 record!(Resources { limits, reservations });
@@ -33,5 +33,4 @@ choice!(TaskState {
     Remove,
     Orphaned,
 });
-record!(TaskStatus { state, at, message, error, exit_code, host_ports });
 record!(NetworkAttachment { network, addresses, aliases });

@@ -43,6 +43,7 @@ round_trips! {
     an_assigned_spec_round_trips: AssignedSpec;
     an_assigned_task_round_trips: AssignedTask;
     a_status_report_round_trips: StatusReport;
+    a_reason_round_trips: Reason;
     a_manager_round_trips: ManagerPeer;
     a_peer_round_trips: Peer;
     an_overlay_network_round_trips: OverlayNetwork;

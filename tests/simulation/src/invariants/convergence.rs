@@ -129,7 +129,7 @@ fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result
         let (is, desired) = (task.status.state, task.desired);
         let is_right = is == goal && task.spec_version == service.spec_version;
         let is_over = is.is_terminal() || (is < TaskState::Assigned && desired > TaskState::Running);
-        ensure!(is_right || is_over, "task {} of {name} is {is:?}, to be {desired:?} {}", task.id, task.status.error);
+        ensure!(is_right || is_over, "task {} of {name} is {is:?}, to be {desired:?} {}", task.id, task.status.error());
         // A job's task on a lost node may complete beside its replacement.
         count += u64::from(is_right && (goal == TaskState::Running || slots.insert(task.slot)));
     }

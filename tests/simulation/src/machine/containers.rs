@@ -226,29 +226,29 @@ impl Executor for Runtime {
 
     async fn prepare(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         match Program::of(&unit.spec.task) {
-            Program::Missing => return Err(ExecutorError::Permanent("no such image".into())),
-            Program::Verbose => return Err(ExecutorError::Permanent("no. ".repeat(5 << 18))),
+            Program::Missing => return Err(ExecutorError::permanent("no such image".into())),
+            Program::Verbose => return Err(ExecutorError::permanent("no. ".repeat(5 << 18))),
             _ => {}
         }
         for attachment in &unit.task.attachments {
             if !self.routes.knows(attachment.network).await {
                 lock(&self.inner).deeds.push(Deed::LackedNetwork(unit.clone()));
-                return Err(ExecutorError::Permanent("no such network".into()));
+                return Err(ExecutorError::permanent("no such network".into()));
             }
         }
         let secrets: Vec<FileId> = secrets_of(&unit.spec.task).collect();
-        self.files().get(&secrets).await.map_err(|_| ExecutorError::Permanent("no such secret".into()))?;
+        self.files().get(&secrets).await.map_err(|_| ExecutorError::permanent("no such secret".into()))?;
         self.node.prepare(unit).await
     }
 
     async fn fetch_image(&self, image: &TaskImage) -> Result<(), ExecutorError> {
         let is_missing = image.reference.starts_with(Program::Missing.image());
-        if is_missing { Err(ExecutorError::Permanent("no such image".into())) } else { Ok(()) }
+        if is_missing { Err(ExecutorError::permanent("no such image".into())) } else { Ok(()) }
     }
 
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         if unit.task.recorded_volumes.iter().any(|name| !self.volumes().contains(name)) {
-            return Err(ExecutorError::Permanent("a volume is missing".into()));
+            return Err(ExecutorError::permanent("a volume is missing".into()));
         }
         volumes_of(&unit.spec.task).for_each(|name| self.disk.create(name, unit.task.id));
         self.node.create(unit).await
@@ -256,7 +256,7 @@ impl Executor for Runtime {
 
     async fn start(&self, unit: &TaskUnit) -> Result<Running, ExecutorError> {
         let mounted = self.disk.mount(volumes_of(&unit.spec.task)).await;
-        let _mounted = mounted.ok_or_else(|| ExecutorError::Temporary("a volume is sealed".into()))?;
+        let _mounted = mounted.ok_or_else(|| ExecutorError::temporary("a volume is sealed".into()))?;
         let running = self.node.start(unit).await?;
         self.adopt(unit);
         Ok(Running { health: self.health(unit.task.id).flatten(), ..running })

@@ -1,7 +1,8 @@
 //! Volumes, variables, restarts, states and namespaces of pods.
 
+use anyhow::ensure;
 use serde_json::{Value, json};
-use skep_tests::Lab;
+use skep_tests::{Lab, eventually};
 
 use super::{Cluster, IDLE, container, object, pod, running, workload};
 
@@ -95,6 +96,8 @@ fn pods_restart_in_place_and_show_their_state() {
             "volumes": [{"name": "cache", "emptyDir": {}}],
         }),
     );
+    let missing_path = json!({"containers": [{"volumeMounts": [{"name": "images", "mountPath": "/images"}]}],
+        "volumes": [{"name": "images", "hostPath": {"path": "/srv/images/none", "type": "Directory"}}]});
     let shared = json!({"shareProcessNamespace": true, "containers": [{}, container("other", "exec sleep 601")]});
     cluster.apply(
         "default",
@@ -102,6 +105,7 @@ fn pods_restart_in_place_and_show_their_state() {
             pod("cache", crashing),
             pod("root", running(IDLE, json!({"securityContext": {"runAsNonRoot": true}}))),
             pod("shared", running(IDLE, shared)),
+            pod("gallery", running(IDLE, missing_path)),
             pod("host", running(IDLE, json!({"hostPID": true}))),
             pod(
                 "hiding",
@@ -127,6 +131,13 @@ fn pods_restart_in_place_and_show_their_state() {
 
     cluster.shows("describe pod root", "container has runAsNonRoot and image will run as root");
     cluster.shows("get pod root", "0/1 CreateContainerConfigError 0");
+    cluster.shows("describe pod gallery", "bind source path does not exist: /srv/images/none; create it on the node");
+    cluster.shows("get pod gallery", "0/1 CreateContainerError 0");
+    eventually("the doctor names the missing path", || {
+        let text = String::from_utf8(lab.skep_command("m1", "doctor").output()?.stdout)?;
+        ensure!(text.contains("the bind source /srv/images/none does not exist on node m1"), "{text}");
+        Ok(())
+    });
     cluster.prints("shared -c main", "ps | grep -c 'sleep 60[01]'", "2");
     cluster.prints("hiding", "touch /tmp/x 2>/dev/null || echo read-only", "read-only");
     cluster.shows("get pod host", "0/1 Pending");

@@ -9,6 +9,7 @@ use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, Projection, 
 use skep_proto::model::kube::token::Claims;
 use skep_proto::model::kube::variables::{Environment, is_variable};
 use skep_proto::model::session::FileId;
+use skep_proto::model::status::Reason;
 use skep_proto::model::{ContainerSpec, TaskId, TaskSpec, Timestamp};
 
 use crate::executor::ExecutorError;
@@ -52,7 +53,7 @@ impl Sources<'_> {
             };
             for (key, bytes) in self.values(pod, from, value)? {
                 let text = std::str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
-                let invalid = || ExecutorError::Permanent(format!("the key {key} of {} is not text", from.describe()));
+                let invalid = || ExecutorError::permanent(format!("the key {key} of {} is not text", from.describe()));
                 let name = if value.is_empty() { format!("{name}{key}") } else { name.clone() };
                 if is_variable(&name) && spend(bytes.len()) {
                     environment.set(&name, text.ok_or_else(invalid)?.to_owned());
@@ -68,7 +69,7 @@ impl Sources<'_> {
             *text = environment.expand(text, &mut spend);
         }
         if !spend(0) {
-            return Err(ExecutorError::Permanent(format!("the variables have more than {MAX_BYTES} bytes")));
+            return Err(ExecutorError::permanent(format!("the variables have more than {MAX_BYTES} bytes")));
         }
         // Those that were added through Docker's API come last, and win.
         spec.env.splice(..0, environment.lines());
@@ -99,27 +100,31 @@ impl Sources<'_> {
         let is_inside =
             |path: &&String| path.split('/').all(|part| !part.is_empty() && part != "..") && !path.starts_with("..");
         match tree.keys().find(|path| !is_inside(path)) {
-            Some(path) => Err(ExecutorError::Permanent(format!("a volume cannot have a file at {path:?}"))),
+            Some(path) => Err(ExecutorError::permanent(format!("a volume cannot have a file at {path:?}"))),
             None => Ok(tree),
         }
     }
 
-    /// One key, or all for an empty one. The errors are the kubelet's.
+    /// One key, or all for an empty one.
     fn values(&self, pod: &PodDetails, from: &DataRef, key: &str) -> Result<Values, ExecutorError> {
-        let missing = |text| if from.optional { Ok(Values::new()) } else { Err(ExecutorError::Temporary(text)) };
+        let missing = |key: Option<&str>| {
+            let reason =
+                Reason::DataMissing { is_secret: from.is_secret, name: from.name.clone(), key: key.map(Into::into) };
+            if from.optional { Ok(Values::new()) } else { Err(ExecutorError::Temporary(reason)) }
+        };
         match self.get(data::id(&from.path(&pod.namespace))) {
-            None => missing(format!("{} not found", from.describe())),
+            None => missing(None),
             Some(all) if key.is_empty() => Ok(all),
             Some(mut all) => match all.remove_entry(key) {
                 Some(entry) => Ok([entry].into()),
-                None => missing(format!("couldn't find key {key} in {}", from.describe())),
+                None => missing(Some(key)),
             },
         }
     }
 
     fn of_identity(&self, key: &str) -> Result<Bytes, ExecutorError> {
         let found = self.get(FileId::Identity(self.task)).and_then(|mut all| all.remove(key));
-        found.ok_or_else(|| ExecutorError::Temporary("the managers have sent no identity for the pod".into()))
+        found.ok_or_else(|| ExecutorError::temporary("the managers have sent no identity for the pod".into()))
     }
 
     fn get(&self, id: FileId) -> Option<Values> {

@@ -11,14 +11,15 @@ pub mod contents;
 pub mod folders;
 pub mod probe_action;
 pub mod probes;
+pub mod status;
 mod tls;
 pub mod watchers;
 
 use std::time::Duration;
 
 use skep_proto::model::engine::{Container, ContainerState, ContainerStatus};
-use skep_proto::model::kube::progress::{End, Phase, Progress};
 use skep_proto::model::pod::Role;
+use skep_proto::model::status::ContainerRun;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerSpec, HealthStatus, TaskSpec, Timestamp};
 
@@ -93,10 +94,10 @@ impl Member {
     }
 
     /// `None` unless it has run and ended.
-    pub fn last_run(&self) -> Option<End> {
-        let (code, state) = (self.end()?.code, &self.container.as_ref()?.state);
+    pub fn last_run(&self) -> Option<ContainerRun> {
+        let (exit_code, state) = (self.end()?.code, &self.container.as_ref()?.state);
         let (started_at, finished_at) = state.started_at.zip(state.finished_at)?;
-        Some(End { code, is_out_of_memory: state.oom_killed, started_at, finished_at })
+        Some(ContainerRun { exit_code, is_out_of_memory: state.oom_killed, started_at, finished_at })
     }
 
     fn is_live(&self) -> bool {
@@ -224,24 +225,6 @@ pub fn task_state(members: &[Member], restart: RestartCondition, running: Runnin
     })
 }
 
-/// What kubectl shows of a pod whose task has not ended. `earlier` returns the end before a container's present run.
-pub fn progress(members: &[Member], restart: RestartCondition, earlier: impl Fn(usize) -> Option<End>) -> Progress {
-    let waiting = to_restart(members, restart);
-    let phase = if members.iter().any(|member| member.role == Role::Main && member.was_never_started()) {
-        Phase::Initializing
-    } else if !waiting.is_empty() {
-        Phase::BackingOff
-    } else if members.iter().any(|member| member.is_live() && !(member.probed.started && member.probed.ready)) {
-        Phase::Unready
-    } else {
-        Phase::Ready
-    };
-    let restarts = members.iter().map(|member| member.container.as_ref().map_or(0, |found| found.restart_count));
-    let end = |index: usize| members[index].last_run().filter(|_| waiting.contains(&index)).or_else(|| earlier(index));
-    let ends = (0..members.len()).filter_map(|index| Some((index, end(index)?)));
-    Progress { phase, restarts: restarts.collect(), ends: ends.collect() }
-}
-
 /// The container's end that ends the task, if there is one.
 ///
 /// A failure of a container that is not restarted ends the task; of several failures the first counts. A main container
@@ -344,7 +327,13 @@ fn end_of(container: &Container) -> Option<Exit> {
         ContainerStatus::Running | ContainerStatus::Paused | ContainerStatus::Restarting => false,
     };
     let unhealthy = container.health.as_ref().is_some_and(|health| health.status == HealthStatus::Unhealthy);
-    ended.then(|| Exit { code: state.exit_code, error: end_error(state), unhealthy })
+    ended.then(|| Exit {
+        code: state.exit_code,
+        error: end_error(state),
+        unhealthy,
+        is_out_of_memory: state.oom_killed,
+        pod: None,
+    })
 }
 
 fn end_error(state: &ContainerState) -> String {

@@ -77,7 +77,22 @@ fn state_of(all: &[(Role, Option<Container>)], restart: RestartCondition) -> Con
 }
 
 fn exit(code: i32, error: &str) -> Containers {
-    Containers::Ended(Exit { code, error: error.into(), unhealthy: false })
+    Containers::Ended(Exit { code, error: error.into(), ..Exit::default() })
+}
+
+#[test]
+fn each_container_of_a_pod_has_its_own_state_and_readiness() {
+    use skep_proto::model::status::{PodContainerState as State, PodPhase};
+    let mut all = members(&[(Main, runs()), (Main, runs()), (Init, ended(0, 1))]);
+    all[1].probed.ready = false;
+    let pod = status::of(&all, RestartCondition::Any, |_| None);
+    let flags = Vec::from_iter(pod.containers.iter().map(|one| (one.is_started, one.is_ready)));
+    assert_eq!((pod.phase, flags), (PodPhase::Unready, vec![(true, true), (true, false), (false, false)]));
+    assert!(matches!(pod.containers[1].state, Some(State::Running { .. })));
+    assert!(matches!(pod.containers[2].state, Some(State::Ended { run: ContainerRun { exit_code: 0, .. } })));
+    assert_eq!(pod.to_string(), "not ready", "an earlier manager takes each listed end for a restart");
+    let pod = status::of(&members(&[(Main, created()), (Init, runs())]), RestartCondition::Any, |_| None);
+    assert_eq!((pod.phase, pod.containers[0].state), (PodPhase::Initializing, Some(State::Waiting)));
 }
 
 #[test]

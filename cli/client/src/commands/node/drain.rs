@@ -7,8 +7,7 @@ use anyhow::bail;
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::task::Task;
-use skep_proto::model::kube::budget;
-use skep_proto::model::transfer;
+use skep_proto::model::status::Reason;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
 
@@ -38,9 +37,9 @@ pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> a
         }
         let tasks: Vec<Task> = client.get(&query).await?;
         let left = tasks.iter().filter(|task| !task.has_ended()).count();
-        let staying = staying(client, &tasks).await?;
-        let kept: Vec<&str> =
-            tasks.iter().map(|task| &*task.status.err).filter(|why| budget::is_waiting(why)).collect();
+        let staying = staying(client, &tasks, may_stay).await?;
+        let is_kept = |task: &&Task| matches!(task.status.reason(), Some(Reason::DisruptionBudget { .. }));
+        let kept: Vec<&str> = tasks.iter().filter(is_kept).map(|task| &*task.status.err).collect();
         for why in kept.iter().filter(|why| reported_budgets.insert((**why).to_owned())) {
             eprintln!("{name}: waiting, because {}", printable(why));
         }
@@ -60,7 +59,7 @@ pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> a
 /// Says what is still on the node.
 fn conclude(node: &str, tasks: &[String], volumes: &[VolumeCopy], may_stay: bool) -> anyhow::Result<()> {
     if may_stay {
-        tasks.iter().for_each(|line| eprintln!("{}", line.split_once("; ").map_or(&**line, |(short, _)| short)));
+        tasks.iter().for_each(|line| eprintln!("{line}"));
         return Ok(());
     }
     if !tasks.is_empty() {
@@ -79,15 +78,22 @@ fn conclude(node: &str, tasks: &[String], volumes: &[VolumeCopy], may_stay: bool
     Ok(())
 }
 
-/// A line for each of these tasks that keeps running, because its replacement finds no node with its volume.
-async fn staying(client: &Client, tasks: &[Task]) -> anyhow::Result<Vec<String>> {
+/// A line for each of these tasks that keeps running, because its replacement finds no node with its volume. With
+/// `may_stay` that is as requested, so the line has no advice.
+async fn staying(client: &Client, tasks: &[Task], may_stay: bool) -> anyhow::Result<Vec<String>> {
     let mut lines = Vec::new();
     for task in tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running") {
-        let why = &task.status.err;
-        if why.starts_with("the volume ") && !transfer::is_moving(why) {
-            let service: Service = client.get(&format!("/services/{}", task.service_id)).await?;
-            lines.push(format!("{}.{}: {}", service.spec.name, task.slot, printable(why)));
-        }
+        let why = match task.status.reason() {
+            Some(Reason::VolumeUnavailable { volume, problem, .. }) if may_stay => {
+                format!("the volume {volume} {problem}")
+            }
+            Some(reason @ (Reason::VolumeUnavailable { .. } | Reason::VolumeMoveInterrupted { .. })) => {
+                reason.to_string()
+            }
+            _ => continue,
+        };
+        let service: Service = client.get(&format!("/services/{}", task.service_id)).await?;
+        lines.push(format!("{}.{}: {}", service.spec.name, task.slot, printable(&why)));
     }
     Ok(lines)
 }

@@ -10,6 +10,7 @@ use http::Method;
 use serde_json::{Value, json};
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::task::Task;
+use skep_proto::model::status::Reason;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{POLL, get};
@@ -144,11 +145,17 @@ async fn follow(client: &Client, service: &str) -> anyhow::Result<ExitCode> {
             if let Some(container) = container_of(task).filter(|_| has_run) {
                 output.print(client, container).await;
             }
-            let code = status.container_status.as_ref().and_then(|status| u8::try_from(status.exit_code).ok());
-            match (status.state.as_str(), code) {
+            match (status.state.as_str(), status.reason()) {
                 ("complete" | "failed", _) if output.is_retried() => {}
                 ("complete", _) => return output.finish(0),
-                ("failed", Some(code @ 1..)) if status.err.contains("non-zero exit") => return output.finish(code),
+                ("failed", Some(Reason::Exited { exit_code: code @ 1..=255, .. })) => {
+                    return output.finish(code.try_into()?);
+                }
+                // As `docker run`: the program cannot be executed, or does not exist.
+                ("failed", Some(Reason::StartFailed { exit_code: code @ (126 | 127), .. })) => {
+                    eprintln!("skep: {}", skep_proto::text::printable(&status.err));
+                    return Ok(u8::try_from(code)?.into());
+                }
                 (state, _) if task.has_ended() => bail!("the task has ended as {state}: {}", status.err),
                 _ if status.err != reported && !status.err.is_empty() => {
                     eprintln!("skep: waiting: {}", skep_proto::text::printable(&status.err));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use skep_docker_json::types::service::{RestartPolicy, Service};
 use skep_docker_json::types::task::Task;
 use skep_proto::labels::SCHEDULE_LABEL;
+use skep_proto::model::status::Reason;
 
 /// Time for the cluster to create a new task, after the delay of the restart policy.
 const GRACE: Duration = Duration::from_secs(10);
@@ -46,11 +47,10 @@ pub fn failed<'a>(tasks: &[&'a Task]) -> Option<&'a Task> {
 
 /// A short reason for the end of a failed task.
 pub fn end_of(task: &Task) -> String {
-    let (error, code) = (&task.status.err, task.status.container_status.as_ref().map_or(0, |status| status.exit_code));
-    if code != 0 && (error.is_empty() || error.contains("non-zero exit")) {
-        format!("exited with {code}")
-    } else {
-        error.clone()
+    let code = task.status.container_status.as_ref().map_or(0, |status| status.exit_code);
+    match task.status.reason() {
+        None | Some(Reason::Exited { .. }) if code != 0 => format!("exited with {code}"),
+        _ => task.status.err.clone(),
     }
 }
 

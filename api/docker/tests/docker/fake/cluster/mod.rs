@@ -324,7 +324,7 @@ impl World {
                     if let Some(error) = failed {
                         let task = state.tasks.get_mut(&task).unwrap();
                         task.status.state = TaskState::Rejected;
-                        task.status.error = error.to_string();
+                        task.status.reason = Some(skep_proto::model::status::Reason::other(error.to_string()));
                     }
                 }
                 Err(container) => {
@@ -367,12 +367,5 @@ impl World {
 
 /// The status of a task that runs.
 fn started() -> TaskStatus {
-    TaskStatus {
-        state: TaskState::Running,
-        at: now(),
-        message: "started".into(),
-        error: String::new(),
-        exit_code: None,
-        host_ports: Vec::new(),
-    }
+    TaskStatus { message: "started".into(), ..TaskStatus::new(TaskState::Running, now()) }
 }
