@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 use skep_docker_json::types::service::{ContainerSpec, FileTarget, Placement, Service, UpdateConfig};
+use skep_proto::text::printable;
 
 use super::mode_of;
 
@@ -15,7 +16,7 @@ pub fn text(service: &Service, networks: &BTreeMap<String, String>) -> String {
     out.line("Name", &spec.name);
     if !spec.labels.is_empty() {
         out.head("Labels");
-        out.0.extend(spec.labels.iter().map(|(key, value)| format!(" {key}={value}\n")));
+        out.0.extend(spec.labels.iter().map(|(key, value)| format!(" {}={}\n", printable(key), printable(value))));
     }
     out.line("Service Mode", &title(mode_of(service)));
     let job = spec.mode.replicated_job.as_ref();
@@ -57,7 +58,7 @@ struct Lines(String);
 impl Lines {
     fn line(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
-            let _ = writeln!(self.0, "{name}:\t{}{value}", if name.len() < 7 { "\t" } else { "" });
+            let _ = writeln!(self.0, "{name}:\t{}{}", if name.len() < 7 { "\t" } else { "" }, printable(value));
         }
     }
 
@@ -170,5 +171,13 @@ mod tests {
                       \x20TargetPort = 8080\n PublishMode = ingress\n\n";
         let networks = BTreeMap::from([("n1".to_owned(), "back".to_owned())]);
         assert_eq!(text(&serde_json::from_value(service).unwrap(), &networks), wanted);
+    }
+
+    #[test]
+    fn a_terminal_interprets_nothing_that_a_user_has_written() {
+        let task = json!({"ContainerSpec": {"Env": ["A=\u{1b}[2J"]}});
+        let service = json!({"Spec": {"Labels": {"\u{1b}a": "b\nName: \u{1b}"}, "TaskTemplate": task}});
+        let text = text(&serde_json::from_value(service).unwrap(), &BTreeMap::new());
+        assert!(text.contains(r" \u{1b}a=b Name: \u{1b}") && !text.contains('\u{1b}'), "{text}");
     }
 }
