@@ -149,6 +149,7 @@ impl Bench {
                     update: None,
                     rollback: None,
                     endpoint: None,
+                    order: None,
                 },
                 spec_version: 0,
                 previous: None,

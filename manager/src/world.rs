@@ -140,6 +140,7 @@ impl World {
             update: None,
             rollback: None,
             endpoint: Some(EndpointSpec::default()),
+            order: None,
         };
         change(&mut spec);
         let service = Service {

@@ -15,6 +15,7 @@ pub mod percent;
 pub mod platform;
 pub mod quantity;
 pub mod reference;
+pub mod settings;
 pub mod template;
 pub mod text;
 pub mod units;

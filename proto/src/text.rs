@@ -33,6 +33,23 @@ pub fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
+/// The characters that must be inserted, removed, replaced or swapped with their neighbour to get one text from the
+/// other (optimal string alignment). The cost is the product of their lengths.
+pub fn distance(a: &str, b: &str) -> usize {
+    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
+    let (mut older, mut last): (Vec<usize>, Vec<usize>) = (Vec::new(), (0..=b.len()).collect());
+    for i in 0..a.len() {
+        let mut row = vec![i + 1];
+        for j in 0..b.len() {
+            let edited = (last[j] + usize::from(a[i] != b[j])).min(last[j + 1] + 1).min(row[j] + 1);
+            let is_swapped = i > 0 && j > 0 && a[i] == b[j - 1] && a[i - 1] == b[j];
+            row.push(if is_swapped { edited.min(older[j - 1] + 1) } else { edited });
+        }
+        older = std::mem::replace(&mut last, row);
+    }
+    last[b.len()]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -49,5 +66,11 @@ mod tests {
     #[test]
     fn a_long_text_is_clipped_between_characters() {
         assert_eq!(clip(&format!("x{}", "é".repeat(MAX_STATUS_TEXT))).len(), MAX_STATUS_TEXT - 1);
+    }
+
+    #[test]
+    fn the_distance_counts_edits() {
+        let pairs = [("replica", "replicas"), ("image", "ports"), ("backup", "bakcup"), ("", "ab")];
+        assert_eq!(pairs.map(|(a, b)| distance(a, b)), [1, 5, 1, 2]);
     }
 }

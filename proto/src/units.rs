@@ -46,6 +46,43 @@ pub fn parse_lenient_duration(text: &str) -> Option<Duration> {
     parse_duration(text).or_else(|| text.parse::<jiff::SignedDuration>().ok()?.try_into().ok())
 }
 
+/// A duration in a setting: also `1d`, `2 weeks` and `1y`. A day has 24 hours, and a year 365 days.
+pub fn parse_typed_duration(text: &str) -> Option<Duration> {
+    let (number, rest) = split_number(text);
+    let rest = rest.trim_start();
+    let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len()));
+    let days = match unit.to_ascii_lowercase().as_str() {
+        "d" | "day" | "days" => 1,
+        "w" | "week" | "weeks" => 7,
+        "y" | "year" | "years" => 365,
+        // `1M` could be a month.
+        _ if unit == "M" => return None,
+        _ => return parse_lenient_duration(text).or_else(|| parse_lenient_duration(&text.to_ascii_lowercase())),
+    };
+    let whole = Duration::from_secs(scale(number, days * 86_400)?.try_into().ok()?);
+    if rest.is_empty() { Some(whole) } else { whole.checked_add(parse_lenient_duration(rest.trim_start())?) }
+}
+
+/// The shortest text in whole units that [`parse_duration`] reads: `1h30m`, `500ms`.
+pub fn format_duration(duration: Duration) -> String {
+    let (seconds, nanos) = (duration.as_secs(), u64::from(duration.subsec_nanos()));
+    let parts = [
+        (seconds / 3600, "h"),
+        (seconds / 60 % 60, "m"),
+        (seconds % 60, "s"),
+        (nanos / 1_000_000, "ms"),
+        (nanos % 1_000_000, "ns"),
+    ];
+    let text: String = parts.iter().filter(|(count, _)| *count > 0).map(|(n, unit)| format!("{n}{unit}")).collect();
+    if text.is_empty() { "0s".into() } else { text }
+}
+
+/// Parses `true`, `yes`, `on` and their opposites, in any case.
+pub fn parse_flag(text: &str) -> Option<bool> {
+    let is_one_of = |words: [&str; 3]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+    is_one_of(["true", "yes", "on"]).then_some(true).or(is_one_of(["false", "no", "off"]).then_some(false))
+}
+
 fn is_of_number(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
@@ -131,10 +168,29 @@ mod tests {
         assert_eq!(parse_lenient_duration("-1s"), None);
     }
 
+    #[test]
+    fn typed_durations_may_have_days_weeks_and_years() {
+        let day = 86_400;
+        let rows =
+            [("1d", day), ("1.5 days", day * 3 / 2), ("1d12h", day * 3 / 2), ("2w", 14 * day), ("1Y", 365 * day)];
+        for (text, seconds) in rows.into_iter().chain([("5min", 300), ("2H", 7200), ("90s", 90)]) {
+            assert_eq!(parse_typed_duration(text), Some(Duration::from_secs(seconds)), "{text}");
+        }
+        for wrong in ["", "d", "7", "-1d", "1M", "1d1", "99999999999999999y"] {
+            assert_eq!(parse_typed_duration(wrong), None, "{wrong}");
+        }
+    }
+
     proptest! {
         #[test]
-        fn parsing_never_panics(text in "([0-9]{0,24}\\.?[0-9]{0,24}(h|ns|p|kib|é| )?){0,3}") {
-            let _ = (parse_size(&text), parse_lenient_duration(&text));
+        fn a_formatted_duration_is_read_back(seconds: u64, nanos in 0..1_000_000_000_u32) {
+            let duration = Duration::new(seconds, nanos);
+            prop_assert_eq!(parse_duration(&format_duration(duration)), Some(duration));
+        }
+
+        #[test]
+        fn parsing_never_panics(text in "([0-9]{0,24}\\.?[0-9]{0,24}(h|d|y|ns|p|kib|é| )?){0,3}") {
+            let _ = (parse_size(&text), parse_lenient_duration(&text), parse_typed_duration(&text));
         }
     }
 }

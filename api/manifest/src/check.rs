@@ -8,6 +8,7 @@ use skep_proto::model::FileKind;
 use skep_proto::model::service::{EndpointMode, Protocol, PublishMode};
 use skep_proto::model::{ContainerSpec, ServiceMode, ServiceSpec};
 use skep_proto::reference;
+use skep_proto::settings::{self, mistakes};
 use skep_proto::template::task;
 
 use super::placement::{check_constraint, check_preference};
@@ -32,6 +33,9 @@ pub fn stack(parts: &Parts, problems: &mut Problems) {
     for service in &parts.services {
         for message in faults(&service.spec).into_iter().filter(|message| !reported.contains(message)) {
             problems.add(service.location, message);
+        }
+        for mistake in mistakes::of_service(&service.spec).filter(|mistake| mistake.is_unsafe) {
+            problems.refuse_if_new(service.location, mistake.to_string());
         }
     }
     ports(&parts.services, problems);
@@ -131,6 +135,9 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
     }
     if networks.len() > 1 && networks.iter().any(|network| *network == "host") {
         faults.push("a service on the host's network has no other network".into());
+    }
+    if faults.is_empty() {
+        faults.extend(settings::check_values(&spec.annotations.labels, None).err());
     }
     // The API's own check finds the remaining problems.
     let has_images = !spec.task.containers.is_empty() && spec.task.containers.iter().all(|c| !c.image.is_empty());

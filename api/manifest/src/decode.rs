@@ -6,7 +6,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use skep_proto::command_line;
-use skep_proto::units::{parse_duration, parse_size};
+use skep_proto::text::distance;
+use skep_proto::units::{parse_duration, parse_flag, parse_size};
 
 use crate::problem::Problems;
 use crate::yaml::{Entry, Node, Value};
@@ -58,14 +59,11 @@ pub fn parsed<T: FromStr>(node: &Node, what: &str, expected: &str, problems: &mu
 }
 
 pub fn boolean(node: &Node, what: &str, problems: &mut Problems) -> bool {
-    match text(node, what, problems).to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" => true,
-        "false" | "no" | "off" => false,
-        other => {
-            problems.add(node.location, format!("{what} is true or false, not {other:?}"));
-            false
-        }
-    }
+    let text = text(node, what, problems).to_ascii_lowercase();
+    parse_flag(&text).unwrap_or_else(|| {
+        problems.add(node.location, format!("{what} is true or false, not {text:?}"));
+        false
+    })
 }
 
 /// A list of texts, or a single text.
@@ -140,32 +138,6 @@ pub fn unknown_key(entry: &Entry, inside: &str, known: &[&str], problems: &mut P
 
 /// The most similar known word, if it is similar enough to be meant.
 pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    known.iter().map(|k| (distance(k, word), *k)).min().filter(|(d, _)| *d <= 2).map(|(_, key)| key)
-}
-
-/// The Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut corner = i;
-        row[0] = i + 1;
-        for (j, cb) in b.iter().enumerate() {
-            let step = corner + usize::from(ca != *cb);
-            corner = row[j + 1];
-            row[j + 1] = step.min(row[j] + 1).min(corner + 1);
-        }
-    }
-    row[b.len()]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_distance_counts_edits() {
-        assert_eq!(distance("replica", "replicas"), 1);
-        assert_eq!(distance("image", "ports"), 5);
-    }
+    let candidates = known.iter().filter(|key| key.len().abs_diff(word.len()) <= 8);
+    candidates.map(|k| (distance(k, word), *k)).min().filter(|(d, _)| *d <= 2).map(|(_, key)| key)
 }

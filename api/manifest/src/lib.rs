@@ -22,6 +22,6 @@ pub mod text;
 pub mod yaml;
 mod yaml_text;
 
-pub use problem::{Problem, Problems};
+pub use problem::{Problem, ProblemKind, Problems};
 pub use reader::{Disk, Input, Opened, Options, open, read};
 pub use stack::Stack;

@@ -31,8 +31,16 @@ pub struct Problem {
     pub location: SourceLocation,
     /// The problem, and how to fix it.
     pub message: String,
+    pub kind: ProblemKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProblemKind {
+    Plain,
     /// The value refers to an object, or a key of one, that may still come.
-    pub is_missing: bool,
+    Missing,
+    /// A warning for an object that is stored with it. Any other object is refused.
+    RefusedIfNew,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -125,12 +133,12 @@ impl Problems {
     }
 
     pub fn add(&mut self, location: SourceLocation, message: impl Into<String>) {
-        self.push(Problem { location, message: message.into(), is_missing: false });
+        self.push(Problem { location, message: message.into(), kind: ProblemKind::Plain });
     }
 
     /// Adds the problem that an object refers to another one, or to a key of it, that does not exist.
     pub fn add_missing(&mut self, location: SourceLocation, message: impl Into<String>) {
-        self.push(Problem { location, message: message.into(), is_missing: true });
+        self.push(Problem { location, message: message.into(), kind: ProblemKind::Missing });
     }
 
     fn push(&mut self, problem: Problem) {
@@ -153,8 +161,26 @@ impl Problems {
 
     /// Adds a problem that does not prevent the apply.
     pub fn warn(&mut self, location: SourceLocation, message: impl Into<String>) {
-        let warning = Problem { location, message: message.into(), is_missing: false };
-        let own = self.files.get_mut(location.file.position()).filter(|_| self.are_separate);
+        self.push_warning(Problem { location, message: message.into(), kind: ProblemKind::Plain });
+    }
+
+    /// Adds a warning that another object, which may still come, would make pointless.
+    pub fn warn_missing(&mut self, location: SourceLocation, message: impl Into<String>) {
+        self.push_warning(Problem { location, message: message.into(), kind: ProblemKind::Missing });
+    }
+
+    /// Adds a problem that earlier releases accepted. Separate files are stored objects, which must keep running, so
+    /// for them it is a warning.
+    pub fn refuse_if_new(&mut self, location: SourceLocation, message: impl Into<String>) {
+        if self.are_separate {
+            self.push_warning(Problem { location, message: message.into(), kind: ProblemKind::RefusedIfNew });
+        } else {
+            self.add(location, message);
+        }
+    }
+
+    fn push_warning(&mut self, warning: Problem) {
+        let own = self.files.get_mut(warning.location.file.position()).filter(|_| self.are_separate);
         self.more_warnings += u32::from(!keep(warning, &mut self.warnings, own.map(|file| &mut file.warnings)));
     }
 
@@ -240,7 +266,7 @@ fn keep(mut problem: Problem, all: &mut Vec<Problem>, own: Option<&mut Vec<usize
     let (is_known, has_room) = match &own {
         Some(own) => {
             // References to objects that may still come must not displace errors.
-            let alike = own.iter().filter(|at| all[**at].is_missing == problem.is_missing);
+            let alike = own.iter().filter(|at| all[**at].kind == problem.kind);
             (own.iter().any(|at| all[*at] == problem), alike.count() < MAX_PROBLEMS_OF_FILE)
         }
         None => (all.contains(&problem), all.len() < MAX_PROBLEMS),

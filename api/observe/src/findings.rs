@@ -9,6 +9,7 @@ mod health;
 mod nodes;
 mod placement;
 mod services;
+mod settings;
 mod standbys;
 mod volumes;
 
@@ -40,6 +41,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
     found.extend(gateway::find(overview));
     found.extend(documents::find(overview));
+    found.extend(settings::find(overview));
     found.extend(backups::of_state(overview));
     for record in &overview.volumes {
         found.extend(standbys::find(overview, record));

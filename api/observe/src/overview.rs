@@ -28,6 +28,8 @@ use skep_backend::state::{ClusterState, TaskCounts};
 pub use documents::DocumentChecks;
 pub use slots::{Slot, is_live};
 
+const ANNOTATED: [&str; 3] = ["persistentvolumeclaims/", "statefulsets.apps/", "ingresses.networking.k8s.io/"];
+
 /// The condition of a task or service, in the order of attention that it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Condition {
@@ -93,6 +95,8 @@ pub struct Overview {
     /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
     pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
     pub documents: DocumentChecks,
+    /// The objects of Kubernetes whose settings do not all become labels of a service.
+    pub annotated: Vec<Arc<skep_proto::model::Document>>,
     /// Positions of the nodes.
     positions: HashMap<NodeId, usize>,
 }
@@ -264,6 +268,7 @@ impl Overview {
             state_backups,
             failing_certificates,
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
+            annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
             positions,
         }
     }

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use serde_json::Value;
 use skep_backend::state::ClusterState;
 use skep_docker_json::requests::{read_network, read_service_spec};
-use skep_manifest::stack::STACK_LABEL;
+use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
 use skep_proto::model::protection::is_name;
 use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
+use skep_proto::settings::{self, Setting, mistakes};
 
 use crate::record::{Object, Target};
 use crate::{Request, StackError, observe, revisions};
@@ -20,27 +21,8 @@ use crate::{Request, StackError, observe, revisions};
 /// Any other port may be that of a server on the nodes, whose connections it would take.
 const PORTS: RangeInclusive<u16> = 30000..=32767;
 const TMPFS_OPTIONS: [&str; 10] = ["exec", "noexec", "nosuid", "nodev", "ro", "rw", "uid", "gid", "mode", "size"];
-/// Labels with these prefixes have an effect outside their object.
-const RESERVED: [&str; 4] = ["skep.", "io.skep.", "com.docker.", "traefik."];
-/// Those of them that concern only the stack.
-const HARMLESS: [&str; 16] = [
-    "com.docker.stack.image",
-    "io.skep.empty",
-    "io.skep.stack.file",
-    "skep.autoscale",
-    "skep.backup",
-    "skep.canary",
-    "skep.consistency",
-    "skep.depends-on",
-    "skep.failover",
-    "skep.max-pause",
-    "skep.rebalance",
-    "skep.route",
-    "skep.schedule",
-    "skep.standby",
-    "skep.volume-policy",
-    "skep.volume-writers",
-];
+/// Labels of other programs that have an effect outside their object. The table of settings decides about skep's own.
+const RESERVED: [&str; 2] = ["com.docker.", "traefik."];
 
 /// The names of the stacks.
 #[derive(Debug, Clone)]
@@ -154,11 +136,16 @@ impl<'a> Scope<'a> {
     }
 
     fn labels(&self, labels: &Labels) -> Verdict {
-        let begins = |key: &str, prefixes: &[&str]| prefixes.iter().any(|prefix| key.starts_with(prefix));
         labels.iter().try_for_each(|(key, value)| {
-            let is_own = key == STACK_LABEL && value == self.stack;
-            unless(is_own || begins(key, &HARMLESS) || !begins(&key.to_lowercase(), &RESERVED), || {
-                format!("the label {key}")
+            let lower = key.to_lowercase();
+            let is_reserved = settings::is_reserved(&lower) || RESERVED.iter().any(|prefix| lower.starts_with(prefix));
+            let is_own = (key == STACK_LABEL && value == self.stack) || key == IMAGE_LABEL;
+            unless(!is_reserved || is_own || settings::find(key).is_some_and(Setting::is_for_limited_tokens), || {
+                let meant = mistakes::of_key(key, &[]).and_then(|mistake| mistake.meant);
+                match meant.filter(|meant| meant.is_for_limited_tokens()) {
+                    Some(meant) => format!("the label {key} (did you mean {}?)", meant.key),
+                    None => format!("the label {key}"),
+                }
             })
         })
     }
@@ -180,8 +167,11 @@ impl<'a> Scope<'a> {
     }
 
     fn service(&self, spec: &ServiceSpec) -> Verdict {
-        let ServiceSpec { annotations: Annotations { name, labels }, task, endpoint, mode: _, update: _, rollback: _ } =
-            spec;
+        // The leader does the same, and only then can all routes be read.
+        let mut spec = spec.clone();
+        settings::normalise_service(&mut spec);
+        let ServiceSpec { annotations, task, endpoint, mode: _, update: _, rollback: _, order: _ } = &spec;
+        let Annotations { name, labels } = annotations;
         self.name("service", name, false)?;
         let check = || {
             self.own_labels(labels)?;

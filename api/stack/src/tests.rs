@@ -310,3 +310,29 @@ fn a_later_revision_replaces_only_the_services_that_it_changes() {
     let replaced = |name: &str| all[0].first_replaced(&all[1], &[name.to_owned()].into()).is_some();
     assert_eq!((replaced("demo_a"), replaced("demo_b")), (false, true));
 }
+
+#[test]
+fn a_limited_token_sets_the_labels_that_the_table_allows() {
+    let mut fake = Fake::default();
+    fake.apply("services: {shop: {image: x, x-route: a.test}}");
+    let other = &mut Arc::make_mut(fake.services.get_mut("demo_shop").unwrap()).spec.annotations.labels;
+    other.insert(skep_proto::labels::STACK_LABEL.into(), "other".into());
+    let check = |key: &str, value: &str| {
+        let mut request = fake.request("services: {web: {image: x}}");
+        request.wanted.services.values_mut().for_each(|spec| spec["Labels"][key] = json!(value));
+        let limit = crate::StackLimit([STACK.to_owned()].into());
+        limit.check_request(&request, &fake).map_err(|error| error.to_string())
+    };
+    for (key, value) in [("skep.route.old", "b.test"), ("skep.backup.dump", "x"), ("team", "a")] {
+        assert_eq!(check(key, value), Ok(()));
+    }
+    for (key, value, part) in [
+        ("skep.kubernetes", "x", "the label skep.kubernetes"),
+        ("io.skep.partition", "99", "the label io.skep.partition"),
+        ("skep.routes", "b.test", "did you mean skep.route?"),
+        ("skep.route", "HTTPS://a.test/x", "which has a route of another stack"),
+    ] {
+        let error = check(key, value).unwrap_err();
+        assert!(error.contains(part), "{error}");
+    }
+}

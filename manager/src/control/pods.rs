@@ -184,6 +184,7 @@ mod tests {
             update: None,
             rollback: None,
             endpoint: Some(EndpointSpec { redirects, ..EndpointSpec::default() }),
+            order: None,
         }
     }
 

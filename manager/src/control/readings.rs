@@ -94,6 +94,7 @@ mod tests {
             update: None,
             rollback: None,
             endpoint: None,
+            order: None,
         };
         Arc::new(Service {
             id: ServiceId(7),

@@ -2,15 +2,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ObjectFilter, ServiceStatus, ServiceUpdate};
-use skep_proto::labels::{
-    DEPENDS_ON_LABEL, REBALANCE_LABEL, SCHEDULE_LABEL, VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL,
-};
+use skep_proto::labels::{DEPENDS_ON_LABEL, OBJECT_LABEL, REBALANCE_LABEL, SCHEDULE_LABEL};
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::kube::order;
 use skep_proto::model::schedule::Concurrency;
 use skep_proto::model::service::{Endpoint, EndpointMode, UpdateState, UpdateStatus};
-use skep_proto::model::{
-    ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, autoscale, dependency, volume,
-};
+use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, autoscale, dependency};
+use skep_proto::settings::{self, mistakes};
 use skep_wire::convert::encode;
 
 use super::{Control, files, lookup, names, networks, pods};
@@ -18,7 +16,7 @@ use crate::cron;
 use crate::orchestrator::rebalance;
 use crate::placement::constraint;
 use crate::placement::eviction::{MustMove, must_move};
-use crate::store::{Change, Group, State, VOLUMES_VERSION};
+use crate::store::{Change, Group, ORDER_VERSION, State, VOLUMES_VERSION};
 
 /// Replicas of one service at most, so that a mistyped number does not fill the store.
 const MAX_REPLICAS: u64 = 100_000;
@@ -43,11 +41,13 @@ impl Control {
         Ok(status_of(&service, &state))
     }
 
-    pub(super) async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, ControlError> {
+    pub(super) async fn create_service(&self, mut spec: ServiceSpec) -> Result<ServiceId, ControlError> {
+        read_settings(&mut spec, None)?;
         check(&spec)?;
         let id = ServiceId::random(&mut rand::rng());
         self.change_local_first(|state| {
             let mut spec = spec.clone();
+            store_order_for_all(&mut spec, state);
             resolve_networks(&mut spec, state)?;
             files::check(&spec, state)?;
             check_stored_by_all(&spec, state)?;
@@ -120,6 +120,21 @@ pub fn find(state: &State, reference: &str) -> Result<Arc<Service>, ControlError
     lookup::find(state.services(), "service", reference, |s| !s.pending_delete)
 }
 
+/// Gives the labels their stored form, and refuses new mistakes in them.
+fn read_settings(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), ControlError> {
+    settings::normalise_service(spec);
+    mistakes::check_service(spec, before)
+        .and_then(|()| settings::check_values(&spec.annotations.labels, before.map(|spec| &spec.annotations.labels)))
+        .map_err(ControlError::InvalidArgument)
+}
+
+/// A manager of an earlier release would drop the field.
+fn store_order_for_all(spec: &mut ServiceSpec, state: &State) {
+    if state.cluster_version() < ORDER_VERSION {
+        order::move_to_labels(spec);
+    }
+}
+
 /// Refuses fields that a manager of an earlier release would drop.
 fn check_stored_by_all(spec: &ServiceSpec, state: &State) -> Result<(), ControlError> {
     let is_new = |container: &ContainerSpec| {
@@ -152,7 +167,12 @@ fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Servic
     };
     if !update.rollback {
         pods::preserve(&mut spec, &old.spec);
+        // Docker's clients do not know it. It ends when the service stops being a workload of Kubernetes.
+        let is_workload = spec.annotations.labels.contains_key(OBJECT_LABEL);
+        spec.order = spec.order.or(old.spec.order.filter(|_| is_workload));
+        read_settings(&mut spec, Some(&old.spec))?;
     }
+    store_order_for_all(&mut spec, state);
     check(&spec)?;
     if spec.annotations.name != old.spec.annotations.name {
         return Err(ControlError::InvalidArgument("renaming services is not supported".into()));
@@ -275,16 +295,6 @@ fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     check_labels(spec)?;
     let invalid = |text: String| Err(ControlError::InvalidArgument(text));
     check_size(spec)?;
-    let choices: [(&str, &[&str]); 3] = [
-        (REBALANCE_LABEL, &[rebalance::AUTO, rebalance::ONCE]),
-        (VOLUME_POLICY_LABEL, &volume::POLICIES),
-        (VOLUME_WRITERS_LABEL, &[volume::ONE, volume::MANY]),
-    ];
-    for (label, words) in choices {
-        if let Some(value) = spec.annotations.labels.get(label).filter(|value| !words.contains(&value.as_str())) {
-            return invalid(format!("the label {label} is {}, not {value:?}", words.join(" or ")));
-        }
-    }
     match spec.mode {
         ServiceMode::Replicated { replicas } if replicas > MAX_REPLICAS => {
             return invalid(format!("replicas: at most {MAX_REPLICAS} are allowed, not {replicas}"));
@@ -435,5 +445,48 @@ mod tests {
             let back = changed(&second, update(at, second.spec.clone(), true), &world.view()).unwrap();
             assert_eq!(back.update_status.map(|s| s.state), is_reported.then_some(UpdateState::RollbackStarted));
         }
+    }
+
+    /// Updates a new service in a cluster of this version, once for each change.
+    fn updated(version: u32, changes: &[&dyn Fn(&mut ServiceSpec)]) -> Result<ServiceSpec, ControlError> {
+        let mut world = World::new().nodes(1);
+        world.add_node("manager", |node| {
+            let address = "192.0.2.1:2377".parse().unwrap();
+            node.manager = Some(skep_proto::model::node::ManagerMembership { raft_id: 1, address });
+            node.description.cluster_version = version;
+        });
+        let id = world.add_service("web", ServiceMode::Replicated { replicas: 1 }, |_| {});
+        let mut service = (*world.service(id).unwrap()).clone();
+        for change in changes {
+            let mut spec = ServiceSpec { order: None, ..service.spec.clone() };
+            change(&mut spec);
+            let update = ServiceUpdate { at: service.meta.version, spec, rollback: false, auth_from_previous: false };
+            service = changed(&service, update, &world.view())?;
+        }
+        Ok(service.spec)
+    }
+
+    #[test]
+    fn an_order_is_stored_so_that_all_managers_read_it_and_outlives_an_update_by_docker() {
+        let wanted = order::Order { partition: Some(2), ..order::Order::default() };
+        let plan = |spec: &mut ServiceSpec| {
+            spec.annotations.labels.insert("skep.kubernetes".into(), "StatefulSet a/web".into());
+            spec.order = Some(wanted);
+        };
+        for (version, field, label) in [(9, None, Some("2")), (ORDER_VERSION, Some(wanted), None)] {
+            let spec = updated(version, &[&plan, &|_| {}]).unwrap();
+            let stored = spec.annotations.labels.get("io.skep.partition").map(String::as_str);
+            assert_eq!((order::Order::of(&spec), spec.order, stored), (wanted, field, label));
+        }
+    }
+
+    #[test]
+    fn labels_are_stored_in_their_plain_form_and_mistakes_are_refused() {
+        let with = |key: &str, value: &str| {
+            updated(ORDER_VERSION, &[&|spec| drop(spec.annotations.labels.insert(key.into(), value.into()))])
+        };
+        assert_eq!(with("skep.backup.timeout", "1d").unwrap().annotations.labels["skep.backup.timeout"], "24h");
+        assert!(with("skep.rebalance", "often").unwrap_err().to_string().contains("is auto or once"));
+        assert!(with("skep.route.allowlist", "192.0.2.0/24").unwrap_err().to_string().contains("skep.route.allow?"));
     }
 }

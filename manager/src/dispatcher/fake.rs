@@ -425,6 +425,7 @@ pub(crate) fn service(id: u128, networks: &[u128], port: Option<u16>) -> Service
             update: None,
             rollback: None,
             endpoint: None,
+            order: None,
         },
         spec_version: 1,
         previous: None,

@@ -182,13 +182,13 @@ fn has_failed(input: &Input<'_>, slots: &BTreeMap<u32, Slot<'_>>, now: Timestamp
         let earlier = input.state.extra(handle).map_or(0, |extra| extra.restarts.len() as u64);
         earlier + u64::from(matches!(row.state, TaskState::Failed | TaskState::Rejected))
     };
-    let limit = Order::of(&input.service.spec.annotations.labels).failures;
+    let limit = Order::of(&input.service.spec).failures;
     limit.is_some_and(|limit| slots.values().filter_map(Slot::newest).map(of_slot).sum::<u64>() > limit)
         || deadline(input, slots).is_some_and(|at| at <= now)
 }
 
 fn deadline(input: &Input<'_>, slots: &BTreeMap<u32, Slot<'_>>) -> Option<Timestamp> {
-    let time = Order::of(&input.service.spec.annotations.labels).deadline?;
+    let time = Order::of(&input.service.spec).deadline?;
     let first = || slots.values().flat_map(Slot::tasks).map(|(_, row)| Timestamp(row.created_ms)).min();
     let is_scheduled = input.service.runs.is_some();
     Some(if is_scheduled { first()? } else { input.service.meta.created_at }.after(time))

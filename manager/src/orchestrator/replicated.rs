@@ -22,7 +22,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     let mut judged: BTreeMap<u32, (Verdict, Slot<'_>)> = BTreeMap::new();
     let kept = budget::kept(input.state, input.reference);
     let (mut holds, mut held) = (Holds::new(input, &kept), BTreeMap::new());
-    let members = Order::of(&input.service.spec.annotations.labels).members;
+    let members = Order::of(&input.service.spec).members;
     // A member never runs twice.
     let mut still_running = BTreeSet::new();
     for (number, slot) in Slot::all(input.state, input.reference) {

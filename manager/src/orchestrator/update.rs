@@ -65,7 +65,7 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     if share.is_none() {
         stop_older(input, slots, plan);
     }
-    let order = Order::of(&service.spec.annotations.labels);
+    let order = Order::of(&service.spec);
     let mut outdated: Vec<_> = slots.iter().filter(|s| s.is_outdated(service) && order.updates(s.number)).collect();
     if order.members.is_some() {
         outdated.reverse();

@@ -34,11 +34,14 @@ pub const FORMAT: u8 = 1;
 /// | 7 | backups, standbys, failover and restore of volumes; a change of their labels replaces no task |
 /// | 8 | routes: each has one owner, keeps its secrets and the gateway's ports, and the first may replace tasks; autoscaling; canaries |
 /// | 9 | sessions on followers; indexes of nodes are reused; details of pods; a status may change the message of a pod's state ([`skep_proto::model::kube::VERSION`]) |
-/// | 10 | statuses and explanations have codes |
+/// | 10 | statuses and explanations have codes; the order of a workload is a field of its service's spec |
 pub const CLUSTER_VERSION: u32 = 10;
 
 /// Since this version managers can read changes with [`Codes`]. Nothing may propose one before.
 pub(super) const CODES_VERSION: u32 = 10;
+
+/// Since this version managers keep [`skep_proto::model::ServiceSpec::order`].
+pub const ORDER_VERSION: u32 = 10;
 
 /// Since this version all managers of a large cluster serve sessions.
 pub const SHARED_SESSIONS_VERSION: u32 = 9;

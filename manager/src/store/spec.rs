@@ -95,12 +95,12 @@ pub fn same_tasks_apart_from_names(old: &ServiceSpec, new: &ServiceSpec) -> bool
 fn without_protection(spec: &ServiceSpec) -> Cow<'_, ServiceSpec> {
     let mounts = spec.task.containers.iter().flat_map(|container| &container.mounts);
     let mut keys = mounts.filter_map(|mount| mount.volume.as_ref()).flat_map(|volume| volume.labels.keys());
-    if !keys.any(|key| protection::LABELS.contains(&key.as_str())) {
+    if !keys.any(|key| protection::is_label(key)) {
         return Cow::Borrowed(spec);
     }
     let mut spec = spec.clone();
     for mount in spec.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
-        mount.volume.iter_mut().for_each(|volume| volume.labels.retain(|key, _| !protection::LABELS.contains(&&**key)));
+        mount.volume.iter_mut().for_each(|volume| volume.labels.retain(|key, _| !protection::is_label(key)));
     }
     Cow::Owned(spec)
 }
@@ -145,6 +145,7 @@ mod tests {
                 update: None,
                 rollback: None,
                 endpoint: None,
+                order: None,
             }
         };
         assert!(same_tasks_apart_from_names(&spec("a", "web"), &spec("a", "site")));
@@ -172,6 +173,7 @@ mod tests {
                 update: None,
                 rollback: None,
                 endpoint: Some(EndpointSpec { ports, ..EndpointSpec::default() }),
+                order: None,
             };
             uses_mesh_alone(&spec, false, |id| id == NetworkId(1))
         };

@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use super::{Labels, ServiceMode, ServiceSpec};
-use crate::labels::{AUTOSCALE_LABEL, family};
-use crate::units::{parse_duration, parse_size};
-
-pub const OPTIONS: [&str; 7] = ["min", "max", "cpu", "memory", "requests", "idle", "window"];
-const MAX_TASKS: u64 = 100_000;
+use crate::labels::{self, AUTOSCALE_LABEL, family};
+use crate::settings::{self, Value};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Autoscale {
@@ -43,10 +40,8 @@ impl Autoscale {
         let (idle, window) = (Duration::from_secs(600), Duration::from_secs(300));
         let mut this = Self { min: 1, max: 0, cpu: None, memory: None, requests: None, idle, window };
         for (option, value) in family(labels, AUTOSCALE_LABEL) {
-            this.set(option, value).map_err(|what| match OPTIONS.contains(&option) {
-                true => format!("the label {AUTOSCALE_LABEL}.{option} is {what}, not {value:?}"),
-                false => format!("{option:?} is no option of {AUTOSCALE_LABEL}; these exist: {}", OPTIONS.join(", ")),
-            })?;
+            let (key, value) = settings::read_option(AUTOSCALE_LABEL, option, value)?;
+            this.set(key, value)?;
         }
         if this.max < this.min.max(1) {
             return Err(format!(
@@ -80,29 +75,18 @@ impl Autoscale {
         self.memory?.of(first_set(bytes))
     }
 
-    fn set(&mut self, option: &str, value: &str) -> Result<(), &'static str> {
-        let count = |least| value.parse().ok().filter(|count| (least..=MAX_TASKS).contains(count));
-        let percent = value.strip_suffix('%').map(|n| n.parse().ok().filter(|n| (1..=100_000).contains(n)));
-        let target = |amount: Option<u64>| match percent {
-            Some(percent) => percent.map(Target::Percent),
-            None => amount.filter(|amount| *amount > 0).map(Target::Amount),
-        };
-        let time = |least| parse_duration(value).filter(|time| (least..=30 * 86_400).contains(&time.as_secs()));
-        match option {
-            "min" => self.min = count(0).ok_or("a number from 0 to 100000")?,
-            "max" => self.max = count(1).ok_or("a number from 1 to 100000")?,
-            "cpu" => {
-                let thousandths = value.strip_suffix('m').and_then(|n| n.parse().ok());
-                self.cpu = Some(target(thousandths).ok_or("a share like 70%, or thousandths of a CPU like 250m")?);
-            }
-            "memory" => {
-                let bytes = parse_size(value).filter(|bytes| *bytes >= 1 << 20);
-                self.memory = Some(target(bytes).ok_or("a share like 80%, or a size like 512m")?);
-            }
-            "requests" => self.requests = Some(count(1).ok_or("a number from 1 to 100000")?),
-            "idle" => self.idle = time(5).ok_or("a duration from 5s to 720h")?,
-            "window" => self.window = time(0).ok_or("a duration up to 720h")?,
-            _ => return Err("unknown"),
+    fn set(&mut self, key: &str, value: Value<'_>) -> Result<(), String> {
+        match (key, value) {
+            (labels::AUTOSCALE_MIN_LABEL, Value::Number(tasks)) => self.min = tasks,
+            (labels::AUTOSCALE_MAX_LABEL, Value::Number(tasks)) => self.max = tasks,
+            (labels::AUTOSCALE_CPU_LABEL, Value::Share(percent)) => self.cpu = Some(Target::Percent(percent)),
+            (labels::AUTOSCALE_CPU_LABEL, Value::Number(amount)) => self.cpu = Some(Target::Amount(amount)),
+            (labels::AUTOSCALE_MEMORY_LABEL, Value::Share(percent)) => self.memory = Some(Target::Percent(percent)),
+            (labels::AUTOSCALE_MEMORY_LABEL, Value::Number(bytes)) => self.memory = Some(Target::Amount(bytes)),
+            (labels::AUTOSCALE_REQUESTS_LABEL, Value::Number(requests)) => self.requests = Some(requests),
+            (labels::AUTOSCALE_IDLE_LABEL, Value::Duration(time)) => self.idle = time,
+            (labels::AUTOSCALE_WINDOW_LABEL, Value::Duration(time)) => self.window = time,
+            _ => return Err(format!("the label {key} is not supported")),
         }
         Ok(())
     }

@@ -5,10 +5,8 @@ use std::time::Duration;
 use super::container::MountKind;
 use super::service::PublishMode;
 use super::{Labels, Service, ServiceMode, ServiceSpec, Timestamp};
-use crate::labels::{CANARY_LABEL, family};
-use crate::units::parse_duration;
-
-pub const OPTIONS: [&str; 3] = ["steps", "interval", "no-traffic"];
+use crate::labels::{CANARY_INTERVAL_LABEL, CANARY_LABEL, CANARY_NO_TRAFFIC_LABEL, CANARY_STEPS_LABEL, family};
+use crate::settings::{self, Value};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CanaryRules {
@@ -40,33 +38,19 @@ impl CanaryRules {
         let mut rules = None;
         for (option, value) in family(labels, CANARY_LABEL) {
             let usual = || Self { steps: vec![10, 50], interval: Duration::from_secs(60), needs_traffic: false };
-            rules.get_or_insert_with(usual).set(option, value).map_err(|what| match OPTIONS.contains(&option) {
-                true => format!("the label {CANARY_LABEL}.{option} is {what}, not {value:?}"),
-                false => format!("{option:?} is no option of {CANARY_LABEL}; these exist: {}", OPTIONS.join(", ")),
-            })?;
+            let rules = rules.get_or_insert_with(usual);
+            match settings::read_option(CANARY_LABEL, option, value)? {
+                (CANARY_STEPS_LABEL, Value::Steps(steps)) => rules.steps = steps,
+                (CANARY_INTERVAL_LABEL, Value::Duration(time)) => rules.interval = time,
+                (CANARY_NO_TRAFFIC_LABEL, Value::Text(word)) => rules.needs_traffic = word == "pause",
+                (key, _) => return Err(format!("the label {key} is not supported")),
+            }
         }
         Ok(rules)
     }
 
     pub fn of(spec: &ServiceSpec) -> Option<Self> {
         Self::read(&spec.annotations.labels).ok().flatten()
-    }
-
-    fn set(&mut self, option: &str, value: &str) -> Result<(), &'static str> {
-        match option {
-            "steps" => {
-                let steps = value.split(',').map(|step| step.trim().parse().ok().filter(|n| (1..100).contains(n)));
-                let steps = steps.collect::<Option<Vec<u8>>>().filter(|steps| steps.is_sorted_by(|a, b| a < b));
-                self.steps = steps.ok_or("ascending percentages from 1 to 99, like 10,50")?;
-            }
-            "interval" => {
-                let interval = parse_duration(value).filter(|time| (1..=7 * 86_400).contains(&time.as_secs()));
-                self.interval = interval.ok_or("a duration from 1s to 168h")?;
-            }
-            "no-traffic" if ["pause", "continue"].contains(&value) => self.needs_traffic = value == "pause",
-            _ => return Err("pause or continue"),
-        }
-        Ok(())
     }
 }
 

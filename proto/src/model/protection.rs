@@ -16,30 +16,13 @@ use crate::labels::{
     CONSISTENCY_LABEL, DUMP_LABEL, FAILOVER_LABEL, HOOK_CONTAINER_LABEL, HOOK_TIMEOUT_LABEL, MAX_LOSS_LABEL,
     MAX_PAUSE_LABEL, RESTORE_FROM_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL,
 };
-use crate::units::parse_duration;
+use crate::settings::{self, Object, Value};
 
-/// The labels of a volume that [`Protection`] reads. A change of them replaces no task.
-pub const LABELS: [&str; 11] = [
-    BACKUP_LABEL,
-    BACKUP_ZONE_LABEL,
-    BACKUP_TARGET_LABEL,
-    BACKUP_KEEP_LABEL,
-    STANDBY_LABEL,
-    STANDBY_INTERVAL_LABEL,
-    FAILOVER_LABEL,
-    MAX_LOSS_LABEL,
-    CONSISTENCY_LABEL,
-    MAX_PAUSE_LABEL,
-    RESTORE_FROM_LABEL,
-];
 /// The labels of a service that [`Hooks`] reads.
 pub const HOOK_LABELS: [&str; 5] =
     [BEFORE_BACKUP_LABEL, AFTER_BACKUP_LABEL, DUMP_LABEL, HOOK_TIMEOUT_LABEL, HOOK_CONTAINER_LABEL];
 /// Those of them that contain a command, which may contain a password.
 pub const COMMAND_LABELS: [&str; 3] = [BEFORE_BACKUP_LABEL, AFTER_BACKUP_LABEL, DUMP_LABEL];
-/// Each one costs the volume's containers a pause in every interval.
-const MAX_STANDBYS: usize = 4;
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Protection {
@@ -125,50 +108,64 @@ impl Protection {
     /// For labels that were checked one source at a time. What is invalid has its default.
     pub fn of(labels: &Labels) -> Self {
         let mut this = Self::default();
-        labels.iter().for_each(|(key, value)| drop(this.set(key, value)));
+        labels.iter().filter(|(key, _)| is_label(key)).for_each(|(key, value)| drop(this.set(key, value)));
         this
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
-        let either = |no: &str, yes: &str| match value {
-            _ if value == yes || value == no => Ok(value == yes),
-            _ => Err(format!("is {no} or {yes}, not {value:?}")),
-        };
-        match key {
-            BACKUP_LABEL if value == "never" => self.schedule.clear(),
-            BACKUP_LABEL => {
-                Times::parse(value).map_err(|why| format!("is never or a schedule: {why}"))?;
-                value.clone_into(&mut self.schedule);
+        if HOOK_LABELS.contains(&key) {
+            return Err("has no effect: it is a label of the service".into());
+        }
+        let setting = settings::find(key).filter(|_| is_label(key));
+        let setting = setting.ok_or_else(|| format!("is unknown; these exist: {}", label_names()))?;
+        let invalid = || format!("is {}, not {value:?}", setting.kind);
+        match (key, setting.kind.parse(value).ok_or_else(invalid)?) {
+            (BACKUP_LABEL, Value::Text("never")) => self.schedule.clear(),
+            (BACKUP_LABEL, Value::Text(times)) => {
+                Times::parse(times).map_err(|why| format!("is never or a schedule: {why}"))?;
+                times.clone_into(&mut self.schedule);
             }
-            BACKUP_ZONE_LABEL => value.clone_into(&mut self.time_zone),
-            BACKUP_TARGET_LABEL => value.clone_into(&mut self.target),
-            BACKUP_KEEP_LABEL => self.keep = value.parse().map_err(|why| format!("is invalid: {why}"))?,
-            STANDBY_LABEL => {
-                let number = value.parse().ok().filter(|number| *number <= MAX_STANDBYS);
-                self.standbys = number.ok_or_else(|| format!("is a number up to {MAX_STANDBYS}, not {value:?}"))?;
+            (BACKUP_ZONE_LABEL, Value::Text(zone)) => zone.clone_into(&mut self.time_zone),
+            (BACKUP_TARGET_LABEL, Value::Text(target)) => target.clone_into(&mut self.target),
+            (BACKUP_KEEP_LABEL, Value::Text(counts)) => {
+                self.keep = counts.parse().map_err(|why| format!("is invalid: {why}"))?;
             }
-            STANDBY_INTERVAL_LABEL => self.interval = duration(value, Duration::from_secs(1), DAY)?,
-            FAILOVER_LABEL => self.is_automatic = either("manual", "auto")?,
-            MAX_LOSS_LABEL => self.max_loss = duration(value, Duration::from_secs(30), 365 * DAY)?,
-            CONSISTENCY_LABEL => self.capture.is_live = either("freeze", "live")?,
-            MAX_PAUSE_LABEL => {
-                self.capture.max_pause = duration(value, Duration::from_millis(10), Duration::from_secs(3600))?;
-            }
-            RESTORE_FROM_LABEL => {
-                let names = value.split_once('/').filter(|(target, volume)| is_name(target) && is_name(volume));
-                let (target, volume) = names.ok_or_else(|| format!("is TARGET/VOLUME, not {value:?}"))?;
+            (STANDBY_LABEL, Value::Number(copies)) => self.standbys = copies.try_into().map_err(|_| invalid())?,
+            (STANDBY_INTERVAL_LABEL, Value::Duration(time)) => self.interval = time,
+            (FAILOVER_LABEL, Value::Text(word)) => self.is_automatic = word == "auto",
+            (MAX_LOSS_LABEL, Value::Duration(time)) => self.max_loss = time,
+            (CONSISTENCY_LABEL, Value::Text(word)) => self.capture.is_live = word == "live",
+            (MAX_PAUSE_LABEL, Value::Duration(time)) => self.capture.max_pause = time,
+            (RESTORE_FROM_LABEL, Value::Text(from)) => {
+                let names = from.split_once('/').filter(|(target, volume)| is_name(target) && is_name(volume));
+                let (target, volume) = names.ok_or_else(invalid)?;
                 self.restore_from = Some((target.to_owned(), volume.to_owned()));
             }
-            _ if HOOK_LABELS.contains(&key) => return Err("has no effect: it is a label of the service".into()),
-            _ => return Err(format!("is unknown; these exist: {}", LABELS.join(", "))),
+            _ => return Err("is not supported".into()),
         }
         Ok(())
     }
 }
 
-/// Whether the key is one of [`LABELS`], or looks like one.
+/// The labels of a volume that [`Protection`] reads. A change of them replaces no task, which Raft's state machine
+/// decides: a further one needs a cluster version.
+fn labels() -> impl Iterator<Item = &'static str> {
+    settings::TABLE.iter().filter(|setting| setting.objects.contains(&Object::Claim)).map(|setting| setting.key)
+}
+
+/// Whether [`Protection`] reads this label.
+pub fn is_label(key: &str) -> bool {
+    settings::is_reserved(key) && labels().any(|label| label == key)
+}
+
+/// The labels that [`Protection`] reads, as a list for messages.
+pub fn label_names() -> String {
+    Vec::from_iter(labels()).join(", ")
+}
+
+/// Whether the key is a label that [`Protection`] reads, or begins like one.
 pub fn is_reserved(key: &str) -> bool {
-    LABELS.iter().any(|label| key.starts_with(label))
+    settings::is_reserved(key) && labels().any(|label| key.starts_with(label))
 }
 
 /// Whether the text can name a volume, a snapshot or a target. Such a name is safe as a part of a path.
@@ -178,12 +175,6 @@ pub fn is_name(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
 }
 
-fn duration(text: &str, least: Duration, most: Duration) -> Result<Duration, String> {
-    let duration = parse_duration(text).filter(|duration| (least..=most).contains(duration));
-    let (least, most) = (least.as_secs_f32(), most.as_secs() / 3600);
-    duration.ok_or_else(|| format!("is a duration from {least}s to {most}h, like 45s, not {text:?}"))
-}
-
 impl Hooks {
     /// `None` if the service has no command.
     ///
@@ -191,15 +182,13 @@ impl Hooks {
     /// The invalid label, and what it may be.
     pub fn read(service: &str, labels: &Labels) -> Result<Option<Self>, String> {
         if let Some(key) = labels.keys().find(|key| is_reserved(key) && !HOOK_LABELS.contains(&key.as_str())) {
-            return Err(match LABELS.contains(&key.as_str()) {
+            return Err(match is_label(key) {
                 true => format!("the label {key} has no effect on a service: it is a label of the volume"),
                 false => format!("the label {key} is unknown; a service has these: {}", HOOK_LABELS.join(", ")),
             });
         }
-        let [before, after, dump, timeout, container] = HOOK_LABELS.map(|key| labels.get(key).cloned());
-        let timeout = duration(timeout.as_deref().unwrap_or("5m"), Duration::from_secs(1), DAY)
-            .map_err(|why| format!("the label {HOOK_TIMEOUT_LABEL} {why}"))?;
-        let [before, after, dump, container] = [before, after, dump, container].map(Option::unwrap_or_default);
+        let timeout = settings::read(labels, HOOK_TIMEOUT_LABEL)?.and_then(Value::duration).unwrap_or_default();
+        let [before, after, dump, _, container] = HOOK_LABELS.map(|key| labels.get(key).cloned().unwrap_or_default());
         let has_command = [&before, &after, &dump].iter().any(|command| !command.is_empty());
         Ok(has_command.then(|| Self { service: service.to_owned(), container, before, dump, after, timeout }))
     }

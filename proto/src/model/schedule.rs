@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Labels;
 use crate::labels::{CONCURRENCY_LABEL, DEADLINE_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL, ZONE_LABEL};
+use crate::settings::{self, Value};
 
 /// All labels of a schedule. A change to any of them applies to later runs.
 pub const LABELS: [&str; 5] = [SCHEDULE_LABEL, ZONE_LABEL, CONCURRENCY_LABEL, DEADLINE_LABEL, SUSPENDED_LABEL];
@@ -14,7 +15,7 @@ pub const LABELS: [&str; 5] = [SCHEDULE_LABEL, ZONE_LABEL, CONCURRENCY_LABEL, DE
 /// The schedule of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
-    /// In the format of [`SCHEDULE_LABEL`].
+    /// In the format of [`Times::parse`].
     pub times: String,
     /// IANA name; empty for UTC.
     pub time_zone: String,
@@ -184,29 +185,18 @@ impl Schedule {
     /// The invalid label and the expected format. [`Times::parse`] checks the times.
     pub fn read(labels: &Labels) -> Result<Option<Self>, String> {
         let Some(times) = labels.get(SCHEDULE_LABEL) else { return Ok(None) };
-        let concurrency = match labels.get(CONCURRENCY_LABEL).map(String::as_str) {
-            None | Some("forbid") => Concurrency::Forbid,
-            Some("replace") => Concurrency::Replace,
-            Some("allow") => Concurrency::Allow,
-            Some(other) => {
-                return Err(format!("the label {CONCURRENCY_LABEL} is forbid, replace or allow, not {other:?}"));
-            }
+        let concurrency = match settings::read(labels, CONCURRENCY_LABEL)? {
+            Some(Value::Text("replace")) => Concurrency::Replace,
+            Some(Value::Text("allow")) => Concurrency::Allow,
+            _ => Concurrency::Forbid,
         };
-        let deadline = labels.get(DEADLINE_LABEL).map(|text| {
-            let seconds: u32 =
-                text.parse().map_err(|_| format!("the label {DEADLINE_LABEL} is a number of seconds, not {text:?}"))?;
-            Ok::<_, String>(Duration::from_secs(seconds.into()))
-        });
-        let is_suspended = match labels.get(SUSPENDED_LABEL).map(String::as_str) {
-            None | Some("false") => false,
-            Some("true") => true,
-            Some(other) => return Err(format!("the label {SUSPENDED_LABEL} is true or false, not {other:?}")),
-        };
+        let deadline = settings::read(labels, DEADLINE_LABEL)?.and_then(Value::duration);
+        let is_suspended = settings::read(labels, SUSPENDED_LABEL)? == Some(Value::Flag(true));
         Ok(Some(Self {
             times: times.clone(),
             time_zone: labels.get(ZONE_LABEL).cloned().unwrap_or_default(),
             concurrency,
-            deadline: deadline.transpose()?,
+            deadline,
             is_suspended,
         }))
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::kube::order::Order;
 use super::pod::PortRedirect;
 use super::{Annotations, Meta, NetworkId, ServiceId, TaskSpec, Timestamp};
 
@@ -21,6 +22,8 @@ pub struct ServiceSpec {
     pub rollback: Option<UpdateConfig>,
     /// How clients reach the service; `None` for the defaults (a virtual address, no published port).
     pub endpoint: Option<EndpointSpec>,
+    /// Only the planner of Kubernetes' workloads sets it; [`Order::of`] reads it. Stored since cluster version 10.
+    pub order: Option<Order>,
 }
 
 /// The number of a service's tasks, and whether they run to completion.

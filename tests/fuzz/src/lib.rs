@@ -7,6 +7,7 @@ mod document;
 mod gateway;
 mod protection;
 mod seeds;
+mod settings;
 mod status;
 
 use skep_kubernetes::fuzz as kubernetes;
@@ -39,6 +40,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "document", check: document::check, seeds: document::seeds },
     Target { name: "task-status", check: status::check, seeds: status::seeds },
     Target { name: "gateway", check: gateway::check, seeds: gateway::seeds },
+    Target { name: "settings", check: settings::check, seeds: settings::seeds },
     Target { name: "dns", check: skep_network::dns::exercise_message, seeds: seeds::dns },
     Target { name: "wireguard", check: |input| _ = skep_wireguard::exercise_message(input), seeds: seeds::wireguard },
     Target { name: "raft-log", check: raft_log::check, seeds: raft_log::seeds },

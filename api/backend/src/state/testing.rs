@@ -83,6 +83,7 @@ impl World {
                 update: None,
                 rollback: None,
                 endpoint: None,
+                order: None,
             },
             spec_version: 1,
             previous: None,

@@ -48,6 +48,7 @@ pub fn read(spec: json::ServiceSpec) -> Result<ServiceSpec, RequestError> {
         update: update_config.map(read_update).transpose()?,
         rollback: rollback_config.map(read_update).transpose()?,
         endpoint: endpoint_spec.map(read_endpoint).transpose()?,
+        order: None,
     })
 }
 

@@ -47,9 +47,7 @@ pub(crate) async fn create(
     let drawn = names::generate(id, 0);
     let name = if query.name.is_empty() { &drawn } else { &query.name };
     let mut new = container_config::read(id, name, body)?;
-    if skep_proto::model::route::has_any(&new.config.spec.labels) {
-        warnings.push("the label skep.route has no effect on a plain container: only services have routes".into());
-    }
+    warnings.extend(skep_proto::settings::mistakes::of_plain_container(&new.config.spec));
     if version < ApiVersion(1, 44) {
         // Before this version, mounts below a read-only one stay writable.
         let read_only =

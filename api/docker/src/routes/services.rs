@@ -17,6 +17,7 @@ use skep_proto::model::ContainerSpec;
 use skep_proto::model::autoscale;
 use skep_proto::model::service::ServiceSpec;
 use skep_proto::reference::split_registry;
+use skep_proto::settings::{mistakes, normalise_service};
 
 use crate::error::ApiError;
 use crate::extract::{Filters, Flag, Json, Query, object_version, registry_auth};
@@ -106,6 +107,7 @@ async fn create(
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, None, resolve, &headers).await;
     warnings.extend(skep_backend::gateway::terms(&spec, &*control));
+    warnings.extend(about_settings(&spec));
     let id = control.create_service(spec).await?.to_string();
     Ok((StatusCode::CREATED, axum::Json(json::ServiceCreated { id, warnings })))
 }
@@ -146,6 +148,7 @@ async fn update(
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, Some(&id), resolve, &headers).await;
     warnings.extend(skep_backend::gateway::terms(&spec, &*control));
+    warnings.extend(about_settings(&spec).filter(|_| !rollback));
     if !rollback && autoscale::has_any(&spec.annotations.labels) {
         let present = control.service(&id).await?.service;
         let is_scaling = present.spec.mode != spec.mode && present.meta.version == at && present.spec.task == spec.task;
@@ -168,6 +171,10 @@ async fn remove(app: App, Path(id): Path<String>) -> Result<(), ApiError> {
 async fn rebalance(app: App, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     app.control()?.rebalance_service(&id).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn about_settings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    mistakes::of_service(spec).take(mistakes::MAX_REPORTED).map(|mistake| mistake.to_string())
 }
 
 /// Pins the images of a spec. Only for skep's own client does the spec also get their platforms: other programs compare
@@ -223,6 +230,7 @@ async fn read(
     headers: &HeaderMap,
 ) -> Result<ServiceSpec, ApiError> {
     let mut spec = service::read(body)?;
+    normalise_service(&mut spec);
     set_registry_auth(&mut spec.task.containers, headers);
     for network in &mut spec.task.networks {
         match control.network(&network.target).await {

@@ -12,6 +12,7 @@ use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::volume as json;
 use skep_operations::volumes::is_anonymous;
 use skep_proto::model::engine::{Container, Volume};
+use skep_proto::settings::mistakes;
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, Json, Query};
@@ -62,6 +63,10 @@ async fn create(
     version: ApiVersion,
     Json(body): Json<json::VolumeCreate>,
 ) -> Result<(StatusCode, axum::Json<json::Volume>), ApiError> {
+    // The answer has no field for a warning.
+    if let Some(text) = body.labels.keys().find_map(|key| mistakes::of_plain_volume(&body.name, key)) {
+        return Err(ApiError::bad_request(text));
+    }
     let volume = app
         .engine()
         .create_volume(NewVolume {

@@ -59,3 +59,15 @@ async fn the_tasks_of_a_removed_service_are_not_found() {
     let answer = face.ask("GET", &tasks, &Value::Null).await;
     assert_eq!(answer, (404, json!({"message": format!("service {id} not found")})));
 }
+
+/// dockerd would accept these, but it promises no backups.
+#[tokio::test]
+async fn a_volume_is_not_created_with_a_backup_that_would_never_be_made() {
+    let face = Face::open().await;
+    for key in ["skep.backup", "skep.bakup"] {
+        let body = json!({"Name": "data", "Labels": {key: "@daily"}});
+        let (status, answer) = face.ask("POST", "/volumes/create", &body).await;
+        assert_eq!(status, 400);
+        assert!(answer["message"].as_str().unwrap().contains("skep volume set data skep.backup=VALUE"), "{answer}");
+    }
+}

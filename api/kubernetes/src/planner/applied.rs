@@ -3,6 +3,7 @@
 use sha2::{Digest, Sha256};
 use skep_docker_json::requests;
 use skep_proto::labels::APPLIED_LABEL;
+use skep_proto::model::kube::order;
 use skep_proto::model::{Service, ServiceSpec};
 
 /// The generation of the workload's document, and a digest of the resulting spec.
@@ -27,7 +28,10 @@ impl Applied {
     /// `spec` is the spec built from the manifests, without this label.
     pub fn new(generation: u64, spec: &ServiceSpec) -> Self {
         let mut hash = Sha256::new();
-        hash.update(requests::service_spec(spec).to_string());
+        // All releases must get the same digest, or a change of the leader would update the service.
+        let mut as_labels = spec.clone();
+        order::move_to_labels(&mut as_labels);
+        hash.update(requests::service_spec(&as_labels).to_string());
         for auth in spec.task.containers.iter().filter_map(|container| container.registry_auth.as_ref()) {
             hash.update(&auth.0);
         }

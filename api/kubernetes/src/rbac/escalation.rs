@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skep_proto::settings::PREFIXES;
 
 use super::{Access, Account, ENFORCED, GROUP, Rule, builtin, own_rules, rules_of, text};
 use crate::kinds::Kind;
@@ -10,7 +11,7 @@ use crate::refusal::Refusal;
 use crate::view::World;
 
 /// Keys with these prefixes reach beyond a namespace: networks, secrets and backups of the cluster, privileges of nodes.
-const RESERVED: [&str; 3] = ["skep.", "io.skep.", "com.docker."];
+const RESERVED: [&str; 3] = [PREFIXES[0], PREFIXES[1], "com.docker."];
 /// Combinations of verb, group, resource and name that are checked at most.
 const MAX_GRANTS: usize = 100_000;
 

@@ -22,7 +22,7 @@ use crate::view::{World, meta};
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 /// The annotation of bindings that have an effect. Earlier releases stored bindings without one, and these get it only
 /// when they are written again.
-pub const ENFORCED: &str = "io.skep.enforced";
+pub const ENFORCED: &str = skep_proto::labels::ENFORCED_ANNOTATION;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Account {

@@ -7,7 +7,7 @@ use skep_proto::model::{Document, Task};
 use super::{World, meta, pod_status};
 
 /// The annotation with `targetContainerName`.
-pub const TARGET: &str = "io.skep.guest-target";
+pub const TARGET: &str = skep_proto::labels::GUEST_TARGET_ANNOTATION;
 
 pub fn pod_name(host: &str, container: &str) -> String {
     format!("{host}.{container}")

@@ -13,7 +13,7 @@ use crate::schema::{Shape, message};
 const COPIES: [&str; 3] = ["kubectl.kubernetes.io/last-applied-configuration", "skep.spec", "skep.networks"];
 /// Annotation of a pod template with hidden values: the name of its revision. With it `kubectl rollout undo` can tell
 /// templates apart that differ only in those values.
-pub const HIDDEN_TEMPLATE: &str = "skep.hidden-template";
+pub const HIDDEN_TEMPLATE: &str = skep_proto::labels::HIDDEN_TEMPLATE_ANNOTATION;
 
 /// Whether roles below admin see objects of a kind at all.
 pub fn is_visible(kind: &Kind) -> bool {

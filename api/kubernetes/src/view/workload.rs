@@ -15,7 +15,7 @@ use crate::kinds::Kind;
 use crate::planner::Applied;
 
 /// Annotation of a workload that shows a service of docker: the service's name.
-pub const DOCKER: &str = "skep.docker-service";
+pub const DOCKER: &str = skep_proto::labels::DOCKER_SERVICE_ANNOTATION;
 
 /// Label of the pods of a Job, with its name.
 pub const JOB_LABEL: &str = "batch.kubernetes.io/job-name";

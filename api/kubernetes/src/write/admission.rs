@@ -1,6 +1,7 @@
 //! Admission: checks an object's schema, its name, and whether skep can use it.
 
 use serde_json::Value;
+use skep_manifest::ProblemKind;
 use skep_manifest::kube::PROVISIONER;
 use skep_manifest::kube::known::ClusterContext;
 use skep_manifest::kube::objects::{Finding, Read};
@@ -122,7 +123,7 @@ pub fn admit(
         false => inputs.read(Some(object)),
     };
     let (read, position) = read_with(object);
-    let is_own = |finding: &&Finding| finding.object == position && !finding.is_missing;
+    let is_own = |finding: &&Finding| finding.object == position && finding.kind != ProblemKind::Missing;
     let problems = read.problems.iter().filter(is_own);
     let causes: Vec<(String, String)> =
         problems.map(|problem| (problem.field.clone(), problem.message.clone())).collect();
@@ -132,21 +133,21 @@ pub fn admit(
     if let Some(text) = (kind.kind == "Ingress").then(|| foreign_route(&inputs, &read)).flatten() {
         return invalid("spec.rules", text);
     }
-    let warnings = |(read, position): (Read, usize)| -> Vec<String> {
-        let own = read.warnings.iter().filter(|warning| warning.object == position);
+    let warnings = |(read, position): (Read, usize)| -> Vec<Finding> {
         // A Service may come before the pods that it selects, and after a StatefulSet.
-        let is_early = |text: &str| text.contains("selects no pod") || text.contains("of serviceName is not in");
-        let own = own.filter(|warning| !is_early(&warning.message));
-        let own = own.filter(|warning| !USUAL.iter().any(|field| warning.field.ends_with(field)));
-        own.map(|warning| format!("{}: {}", warning.field, warning.message)).collect()
+        let own = read.warnings.into_iter().filter(|one| one.object == position && one.kind != ProblemKind::Missing);
+        own.filter(|warning| !USUAL.iter().any(|field| warning.field.ends_with(field))).collect()
     };
     let mut found = warnings((read, position));
     // Each warning is reported once, not on every change of the object.
     if let Some(old) = old.filter(|_| !found.is_empty()) {
         let known = warnings(read_with(old));
-        found.retain(|warning| !known.contains(warning));
+        found.retain(|new| !known.iter().any(|old| (&old.field, &old.message) == (&new.field, &new.message)));
     }
-    Ok(found)
+    match found.iter().find(|warning| warning.kind == ProblemKind::RefusedIfNew) {
+        Some(refused) => invalid(&refused.field, refused.message.clone()),
+        None => Ok(found.iter().map(|warning| format!("{}: {}", warning.field, warning.message)).collect()),
+    }
 }
 
 /// A route that the namespace would get, and that a service outside it has. The store would refuse the workload's

@@ -336,3 +336,23 @@ async fn what_is_not_stored_is_a_warning_or_an_error() {
     let (status, _) = send(&fake, Role::Admin, MERGE, &format!("{WEB}/status"), &json!({"status": {}})).await.unwrap();
     assert!(status.warnings[0].contains("has no effect"));
 }
+
+#[tokio::test]
+async fn a_misspelt_setting_is_a_warning_and_a_misspelt_guard_is_refused() {
+    let mut fake = shop().await;
+    let annotated = |annotations: Value| json!({"metadata": {"annotations": annotations}});
+    let (answer, _) =
+        send(&fake, Role::Admin, MERGE, WEB, &annotated(json!({"skep.rebalanse": "auto"}))).await.unwrap();
+    assert!(answer.warnings.concat().ends_with("did you mean skep.rebalance?"), "{:?}", answer.warnings);
+
+    let open = annotated(json!({"skep.route": "a.test", "skep.route.allowlist": "192.0.2.0/24"}));
+    let refused = send(&fake, Role::Admin, MERGE, WEB, &open).await.map(drop).map_err(|refusal| refusal.code);
+    assert_eq!(refused, Err(422));
+
+    // As an earlier release has stored it.
+    let mut stored = example(known("Deployment"), "web");
+    crate::patch::merge(&mut stored, &open);
+    fake.put(stored);
+    let (scaled, _) = send(&fake, Role::Admin, MERGE, WEB, &json!({"spec": {"replicas": 3}})).await.unwrap();
+    assert_eq!(scaled.warnings, [""; 0]);
+}

@@ -9,6 +9,7 @@ use skep_proto::model::{ConfigId, Labels, SecretId};
 
 use super::interpolate::Variables;
 use super::network::external;
+use super::settings;
 use crate::Problems;
 use crate::decode::{entries, items, pairs, text, unknown_key};
 use crate::problem::SourceLocation;
@@ -170,10 +171,11 @@ fn read_declared(kind: FileKind, entry: &Entry, scope: &Scope<'_>, problems: &mu
                 }
                 template_driver = Some(driver);
             }
-            key if key.starts_with("x-") => {}
+            key if key.starts_with("x-") => settings::foreign_extension(field, problems),
             _ => unknown_key(field, "a secret or config", &KEYS[..6 + usize::from(kind == FileKind::Config)], problems),
         }
     }
+    settings::labels(&mut labels, skep_proto::settings::Object::SecretOrConfig, entry, problems);
     let choices = if kind == FileKind::Config {
         "file, environment, content or external"
     } else {

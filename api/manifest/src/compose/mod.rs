@@ -12,6 +12,7 @@ mod merge;
 mod network;
 mod paths;
 mod service;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -97,6 +98,7 @@ impl<'a> TopLevel<'a> {
                 "name" => drop(text(&entry.value, "name", problems)),
                 // Obsolete in the Compose Specification, and without effect.
                 "version" => {}
+                // Anchors stand here, under any name.
                 key if key.starts_with("x-") => {}
                 _ => unknown_key(entry, "a Compose file", &TOP_LEVEL, problems),
             }

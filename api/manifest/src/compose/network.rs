@@ -7,8 +7,10 @@ use skep_proto::model::container::{Driver, VolumeOptions};
 use skep_proto::model::network::IpamConfig;
 use skep_proto::model::protection::{check, is_reserved};
 use skep_proto::model::{Annotations, NetworkSpec, addressing};
+use skep_proto::settings::Object;
 
 use super::service::service_name;
+use super::settings;
 use crate::Problems;
 use crate::decode::{boolean, entries, items, pairs, parsed, text, unknown_key};
 use crate::problem::SourceLocation;
@@ -118,10 +120,11 @@ pub fn read_networks(declared: &[Entry], stack: &str, problems: &mut Problems) -
                     }
                 }
                 "enable_ipv6" => spec.ipv6 = boolean(value, "enable_ipv6", problems),
-                key if key.starts_with("x-") => {}
+                key if key.starts_with("x-") => settings::foreign_extension(field, problems),
                 _ => unknown_key(field, "a network", &NETWORK_KEYS, problems),
             }
         }
+        settings::labels(&mut spec.annotations.labels, Object::Network, entry, problems);
         if let Some(text) = addressing::contradiction(spec.ipv6, &spec.ipam) {
             problems.add(
                 ipam_location,
@@ -235,10 +238,11 @@ pub fn read_volumes(declared: &[Entry], stack: &str, problems: &mut Problems) ->
                 "driver" => driver.name = text(value, "driver", problems),
                 "driver_opts" => driver.options = pairs(value, "driver_opts", problems),
                 "labels" => labels.extend(pairs(value, "labels", problems)),
-                key if key.starts_with("x-") => {}
+                key if key.starts_with("x-") => settings::foreign_extension(field, problems),
                 _ => unknown_key(field, "a volume", &VOLUME_KEYS, problems),
             }
         }
+        settings::labels(&mut labels, Object::Volume, entry, problems);
         let default = if external { entry.key.clone() } else { format!("{stack}_{}", entry.key) };
         let location = entry.value.get("labels").map_or(entry.location, |labels| labels.location);
         if let Some(key) = labels.keys().find(|key| external && is_reserved(key)) {

@@ -7,10 +7,11 @@ use skep_proto::model::pod::Pull;
 use skep_proto::model::service::EndpointSpec;
 use skep_proto::model::task::{Limits, NetworkAttachmentSpec, Platform, Reservations, RestartCondition, RestartPolicy};
 use skep_proto::model::{Annotations, ContainerSpec, ServiceMode, ServiceSpec, TaskSpec};
+use skep_proto::settings::Object;
 
-use super::Names;
 use super::files::Files;
 use super::network::Networks;
+use super::{Names, settings};
 use crate::Problems;
 use crate::decode::{boolean, bytes, command, duration, entries, items, pairs, parsed, text, texts, unknown_key};
 use crate::stack::{Dependency, IMAGE_LABEL, ImageBuild, STACK_LABEL, StackService};
@@ -169,7 +170,7 @@ impl<'a> Reader<'a> {
             "logging" => self.log = logging(value, problems),
             // Profiles were applied while loading. Containers are reachable on all ports in their networks.
             "profiles" | "expose" => {}
-            key if key.starts_with("x-") => {}
+            key if key.starts_with("x-") => settings::extension(field, Object::ComposeService, problems),
             _ => self.single_host_field(field, problems),
         }
     }
@@ -328,7 +329,7 @@ impl<'a> Reader<'a> {
         if let (Some((location, _)), false) = (&deploy.schedule, mode.is_job()) {
             problems.add(*location, "a schedule is for jobs: set deploy.mode to replicated-job or global-job");
         }
-        let spec = ServiceSpec {
+        let mut spec = ServiceSpec {
             annotations: Annotations { name: service_name(names.scope.stack, key), labels },
             task: TaskSpec {
                 containers: vec![container],
@@ -343,7 +344,9 @@ impl<'a> Reader<'a> {
             update: deploy.update,
             rollback: deploy.rollback,
             endpoint: Some(endpoint),
+            order: None,
         };
+        settings::service(&mut spec, entry, problems);
         let schedule = deploy.schedule.map(|(_, schedule)| schedule);
         StackService {
             key: key.clone(),
@@ -485,7 +488,7 @@ fn attachments(
                 "priority" | "gw_priority" | "interface_name" => {
                     problems.warn(field.location, format!("{}: it has no effect in a cluster", field.key));
                 }
-                key if key.starts_with("x-") => {}
+                key if key.starts_with("x-") => settings::foreign_extension(field, problems),
                 _ => unknown_key(field, "a network of a service", &NETWORK_KEYS, problems),
             }
         }

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 
 pub use skep_proto::labels::OBJECT_LABEL;
 use skep_proto::model::kube::namespace::Workload as PodsOfService;
-use skep_proto::model::kube::order::{Members, Order};
+use skep_proto::model::kube::order::{self, Members, Order};
 use skep_proto::model::pod::PortRedirect;
 use skep_proto::model::protection::is_reserved;
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PortConfig, PublishMode};
 use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
 use skep_proto::model::{Annotations, Labels, ServiceMode, ServiceSpec, TaskSpec};
+use skep_proto::settings::normalise_service;
 
 use super::extension;
 use super::ingress;
@@ -54,7 +55,7 @@ pub fn with_workloads(objects: &Objects, stack: &str, problems: &mut Problems) -
     }
     for (_, service) in objects.services.iter().enumerate().filter(|(index, _)| !selected.contains(index)) {
         let text = format!("the Service {} selects no pod in the files: its name will not resolve", service.meta.name);
-        problems.warn(service.meta.location, text);
+        problems.warn_missing(service.meta.location, text);
     }
     let Build { networks, uses, mut parts, pods, .. } = build;
     parts.networks = networks.used.values().cloned().collect();
@@ -160,10 +161,13 @@ impl Build<'_> {
             update: workload.update.clone(),
             rollback: None,
             endpoint: Some(endpoint),
+            order: None,
         };
         meta.change(&mut spec, problems);
         spec.annotations.labels.extend(routes);
-        spec.annotations.labels.extend(self.order(workload, is_second, problems).labels());
+        normalise_service(&mut spec);
+        order::remove_labels(&mut spec.annotations.labels);
+        spec.order = Some(self.order(workload, is_second, problems)).filter(|_| self.objects.known.is_current());
         for autoscaler in self.objects.autoscalers.iter().filter(|one| one.is_for(workload)) {
             autoscaler.apply(&mut spec, problems);
         }
@@ -326,7 +330,7 @@ fn endpoint_and_names(
     {
         let text =
             format!("the Service {governing} of serviceName is not in the files: the pods have no names of their own");
-        problems.warn(workload.meta.location, text);
+        problems.warn_missing(workload.meta.location, text);
     }
     endpoint.ports.extend(pod.host_ports.iter().cloned());
     check_published(if has_details { &pod.host_ports } else { &endpoint.ports }, workload.meta.location, problems);

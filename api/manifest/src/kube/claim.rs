@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use skep_proto::model::Labels;
 use skep_proto::model::protection::{check, is_reserved};
+use skep_proto::settings::{Object, normalise};
 
 use super::build::cluster_name;
 use super::meta::Meta;
@@ -41,12 +42,10 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 };
 
 /// Reads a claim or a claim template.
-pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Claim {
+pub fn read(node: &Node, mut meta: Meta, problems: &mut Problems) -> Claim {
     let annotations = node.get("metadata").and_then(|metadata| metadata.get("annotations"));
     let annotations_location = annotations.map_or(meta.location, |annotations| annotations.location);
-    if let Some(key) = meta.labels.keys().find(|key| is_reserved(key)) {
-        problems.warn(meta.location, format!("the label {key} has no effect: make it an annotation"));
-    }
+    normalise(&mut meta.annotations, Object::Claim);
     let mut claim = Claim { meta, class: None, volume: None, annotations_location };
     match node.get("spec") {
         Some(spec) => read_spec(spec, &mut claim, problems),

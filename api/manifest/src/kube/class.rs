@@ -1,7 +1,8 @@
 //! `storage.k8s.io/v1` StorageClass with the provisioner `skep`: the backups and standbys of its claims.
 
 use skep_proto::model::Labels;
-use skep_proto::model::protection::{LABELS, check};
+use skep_proto::model::protection::{check, is_label, label_names};
+use skep_proto::settings::{Object, normalise};
 
 use super::meta::Meta;
 use super::unread_keys::UnreadKeys;
@@ -27,11 +28,12 @@ pub fn read(node: &Node, meta: &Meta, problems: &mut Problems) -> Labels {
         match field.key.as_str() {
             "parameters" => {
                 labels = text_map(value, "parameters", problems);
-                for key in labels.keys().filter(|key| !LABELS.contains(&key.as_str())) {
-                    let text = format!("the parameter {key} is unknown; these exist: {}", LABELS.join(", "));
+                for key in labels.keys().filter(|key| !is_label(key)) {
+                    let text = format!("the parameter {key} is unknown; these exist: {}", label_names());
                     problems.add(value.get(key).map_or(value.location, |own| own.location), text);
                 }
-                labels.retain(|key, _| LABELS.contains(&key.as_str()));
+                labels.retain(|key, _| is_label(key));
+                normalise(&mut labels, Object::Volume);
                 if let Err(why) = check::read(&labels) {
                     problems.add(value.location, why);
                 }

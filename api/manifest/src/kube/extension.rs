@@ -1,14 +1,7 @@
 //! Annotations of skep for settings that Kubernetes cannot express. Kubernetes ignores them.
 //!
-//! `skep stack export -o kube` writes them where needed. Users can write them as well.
-//!
-//! | annotation | of | meaning |
-//! |---|---|---|
-//! | [`DEFAULTS`] | a workload | `docker`: missing settings have Docker's defaults, not those of Kubernetes |
-//! | [`NAME`] | a workload, a Service | its name in the stack, if Kubernetes does not allow that name |
-//! | [`NETWORKS`] | a workload | its networks as JSON, by name; `null` for one that must exist |
-//! | [`SPEC`] | a workload | further settings of its service's spec, as a JSON merge patch (RFC 7396) of the canonical form |
-//! | [`FILES`] | a ConfigMap, a Secret | names of its configs or secrets in the cluster as JSON, by key; they must exist for keys without a value |
+//! `skep stack export -o kube` writes them where needed. Users can write them as well. [`skep_proto::settings`]
+//! describes them.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +15,12 @@ use crate::plan::{canonical, plain};
 use crate::problem::Problems;
 use crate::stack::STACK_LABEL;
 
-pub const DEFAULTS: &str = "skep.defaults";
+pub const DEFAULTS: &str = skep_proto::labels::DEFAULTS_ANNOTATION;
 pub const DOCKER: &str = "docker";
-pub const NAME: &str = "skep.name";
-pub const NETWORKS: &str = "skep.networks";
-pub const SPEC: &str = "skep.spec";
-pub const FILES: &str = "skep.files";
+pub const NAME: &str = skep_proto::labels::NAME_ANNOTATION;
+pub const NETWORKS: &str = skep_proto::labels::NETWORKS_ANNOTATION;
+pub const SPEC: &str = skep_proto::labels::SPEC_ANNOTATION;
+pub const FILES: &str = skep_proto::labels::FILES_ANNOTATION;
 /// A label that exists only for selectors, and is not copied to containers.
 pub const SELECTED: &str = skep_proto::labels::SERVICE_LABEL;
 

@@ -29,6 +29,7 @@ mod policy;
 mod ports;
 mod selector;
 mod service;
+mod settings;
 mod unread_keys;
 mod uses;
 mod workload;

@@ -86,6 +86,7 @@ impl Objects {
         }
         let location = node.get("kind").map_or(node.location, |kind| kind.location);
         let metadata = node.get("metadata").map(|node| &**node);
+        super::settings::check(node, &kind, problems);
         if let Some(workload) = Kind::of(&kind) {
             self.expect(&version, workload.api_version(), node, problems);
             let meta = meta::read(metadata, location, true, problems);

@@ -12,7 +12,7 @@ use super::build;
 use super::known::ClusterContext;
 use super::object::Objects;
 use crate::check;
-use crate::problem::{FileId, Problem, Problems, SourceLocation};
+use crate::problem::{FileId, Problem, ProblemKind, Problems, SourceLocation};
 use crate::stack::Parts;
 use crate::yaml::{self, Entry, Node};
 
@@ -35,8 +35,7 @@ pub struct Finding {
     /// `spec.template.spec.containers[0].image`.
     pub field: String,
     pub message: String,
-    /// Another object, or a key of it, does not exist yet.
-    pub is_missing: bool,
+    pub kind: ProblemKind,
 }
 
 /// Reads all objects as the stack of this name.
@@ -65,7 +64,7 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
         object: position(problem.location),
         field: fields.get(problem.location.line).cloned().unwrap_or_default(),
         message: problem.message.clone(),
-        is_missing: problem.is_missing,
+        kind: problem.kind,
     };
     Read {
         origins: parts.services.iter().map(|service| position(service.location)).collect(),
@@ -118,7 +117,8 @@ mod tests {
         let container = json!({"name": "a", "image": "x", "envFrom": [{"configMapRef": {"name": "later"}}]});
         let good = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c", "namespace": "shop"}});
         let read = super::read("shop", &[&good, &pod(json!({"containers": [container], "hostPID": true}))]);
-        let problems: Vec<_> = read.problems.iter().map(|p| (p.object, p.field.as_str(), p.is_missing)).collect();
+        let problems: Vec<_> =
+            read.problems.iter().map(|p| (p.object, p.field.as_str(), p.kind == ProblemKind::Missing)).collect();
         assert_eq!(problems, [(1, "spec.hostPID", false), (1, "spec.containers[0].envFrom[0].configMapRef", true),]);
         assert_eq!(
             (read.origins.as_slice(), read.parts.services[0].spec.annotations.name.as_str()),

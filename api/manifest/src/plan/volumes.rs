@@ -3,7 +3,7 @@
 use serde_json::Value;
 use skep_docker_json::requests::read_service_spec;
 use skep_proto::labels::VOLUME_POLICY_LABEL;
-use skep_proto::model::protection::{HOOK_LABELS, LABELS, Protection};
+use skep_proto::model::protection::{HOOK_LABELS, Protection, is_label};
 use skep_proto::model::volume::{FOLLOW, STAY};
 use skep_proto::quantity::count;
 use skep_proto::template::task::{TaskContext, expand_text};
@@ -39,7 +39,7 @@ pub fn protection(mount: &Value) -> String {
 fn is_protection(field: &Field) -> bool {
     match Vec::from_iter(field.path.iter().map(String::as_str))[..] {
         ["Labels", key] => HOOK_LABELS.contains(&key),
-        ["TaskTemplate", "ContainerSpec", "Mounts", _, "VolumeOptions", "Labels", key] => LABELS.contains(&key),
+        ["TaskTemplate", "ContainerSpec", "Mounts", _, "VolumeOptions", "Labels", key] => is_label(key),
         // The further containers of a pod are one field.
         ["TaskTemplate", "Pod", "Containers"] => without_protection(&field.old) == without_protection(&field.new),
         _ => false,
@@ -50,7 +50,7 @@ fn without_protection(containers: &Option<Value>) -> Option<Value> {
     let mut containers = containers.clone()?;
     let mounts = containers.as_array_mut()?.iter_mut().filter_map(|one| one.get_mut("mounts")?.as_array_mut());
     for labels in mounts.flatten().filter_map(|mount| mount.pointer_mut("/volume/labels")?.as_object_mut()) {
-        labels.retain(|key, _| !LABELS.contains(&key.as_str()));
+        labels.retain(|key, _| !is_label(key));
     }
     Some(containers)
 }

@@ -39,16 +39,8 @@ pub struct DashboardFlags {
 
 /// Reads `30m`, `12h` or `7d`.
 pub fn session_length(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration: write 30m, 12h or 7d");
-    let (number, unit) = text.split_at(text.len() - text.chars().last().map_or(0, char::len_utf8));
-    let seconds = match unit {
-        "m" => 60,
-        "h" => 3600,
-        "d" => 86_400,
-        _ => return Err(wrong()),
-    };
-    let number = number.parse::<u32>().ok().filter(|number| *number > 0).ok_or_else(wrong)?;
-    Ok(Duration::from_secs(u64::from(number) * seconds))
+    let length = skep_proto::units::parse_typed_duration(text).filter(|length| length.as_secs() > 0);
+    length.ok_or_else(|| format!("{text:?} is not a duration: write 30m, 12h, 7d or 1y"))
 }
 
 /// Runs until a signal ends it.
@@ -113,7 +105,8 @@ mod tests {
     fn a_session_lasts_minutes_hours_or_days() {
         assert_eq!(session_length("90m"), Ok(Duration::from_secs(5400)));
         assert_eq!(session_length("7d"), Ok(Duration::from_secs(604_800)));
-        for wrong in ["", "d", "0h", "5", "-1h", "1.5h", "5ü"] {
+        assert_eq!(session_length("1y"), Ok(Duration::from_secs(365 * 86_400)));
+        for wrong in ["", "d", "0h", "5", "-1h", "1M", "5ü"] {
             assert!(session_length(wrong).is_err(), "{wrong}");
         }
     }

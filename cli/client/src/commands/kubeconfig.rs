@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use skep_proto::model::kube::access::{Access, AccessRequest};
 use skep_proto::model::role::Role;
-use skep_proto::units::parse_duration;
+use skep_proto::units::parse_typed_duration;
 
 use crate::client::{Client, user};
 
@@ -40,7 +40,7 @@ pub async fn run(flags: KubeconfigFlags, client: &Client) -> anyhow::Result<()> 
         client.call(Method::DELETE, "/skep/kubeconfig", None).await?;
         return Ok(());
     }
-    let ttl = parse_duration(&flags.ttl).with_context(|| format!("--ttl {}: write 90m or 24h", flags.ttl))?;
+    let ttl = parse_typed_duration(&flags.ttl).with_context(|| format!("--ttl {}: write 90m or 24h", flags.ttl))?;
     ensure!(ttl.as_secs() >= 60, "--ttl {}: a minute at least", flags.ttl);
     let user = flags.user.unwrap_or_else(user);
     let request = AccessRequest { role: flags.role, user: user.clone(), ttl: ttl.as_secs() };

@@ -4,6 +4,7 @@ use rand::RngCore;
 use skep_proto::labels::FAILOVER_LABEL;
 use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
+use skep_proto::settings::{Object, mistakes, normalise};
 
 use super::{ProtectionError, Round, backups, check_managers};
 use crate::placement::mounts;
@@ -54,8 +55,11 @@ pub(super) fn follow_services<'a>(round: &mut Round<'a>, record: &'a ClusterVolu
 pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) -> Result<Group, ProtectionError> {
     let mut record = find_only(state, name, rng)?;
     for (key, value) in settings {
-        if !protection::LABELS.contains(&key.as_str()) || value.len() > 256 {
-            let known = protection::LABELS.join(", ");
+        if !protection::is_label(key) || value.len() > 256 {
+            if let Some(mistake) = mistakes::of_key(key, &[Object::Volume]).filter(|mistake| mistake.meant.is_some()) {
+                return Err(ProtectionError::Invalid(mistake.to_string()));
+            }
+            let known = protection::label_names();
             return Err(ProtectionError::Invalid(format!(
                 "{key:?} is unknown or its value too long; known are {known}"
             )));
@@ -63,6 +67,7 @@ pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) 
         record.settings.insert(key.clone(), value.clone());
     }
     record.settings.retain(|_, value| !value.is_empty());
+    normalise(&mut record.settings, Object::Volume);
     let protection = read(&record.protection_labels()).map_err(ProtectionError::Invalid)?;
     // A lease would freeze its containers for nothing. The record of a new task's volume may come a moment later.
     let is_mounted = || {

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::model::{ContainerId, Labels, TaskId};
 
 /// The annotation of a guest's pod, and the label of its service.
-pub const LABEL: &str = "io.skep.guest-of";
+pub const LABEL: &str = crate::labels::GUEST_LABEL;
 
 /// Written as `TASK`, or `TASK/TARGET`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

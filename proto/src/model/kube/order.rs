@@ -1,14 +1,12 @@
-//! How the orchestrator treats the tasks of StatefulSets, DaemonSets and Jobs. The settings are labels of the service,
-//! so that a change replaces no task.
+//! How the orchestrator treats the tasks of StatefulSets, DaemonSets and Jobs. It is a field of the service's spec beside
+//! the task's, so that a change replaces no task. Releases up to 0.3.0 know it only as labels.
 
 use std::time::Duration;
 
-use crate::model::Labels;
+use crate::labels::{BACKOFF_LIMIT_LABEL, MEMBERS_LABEL, OBJECT_LABEL, PARTITION_LABEL, RUN_DEADLINE_LABEL};
+use crate::model::{Labels, ServiceSpec};
 
-const MEMBERS: &str = "io.skep.members";
-const PARTITION: &str = "io.skep.partition";
-const DEADLINE: &str = "io.skep.deadline-seconds";
-const FAILURES: &str = "io.skep.backoff-limit";
+const LABELS: [&str; 4] = [MEMBERS_LABEL, PARTITION_LABEL, RUN_DEADLINE_LABEL, BACKOFF_LIMIT_LABEL];
 
 /// A partition that no update passes: tasks get the new spec only when they are replaced for another reason.
 pub const ON_DELETE: u32 = u32::MAX;
@@ -33,29 +31,42 @@ pub enum Members {
 }
 
 impl Order {
-    pub fn of(labels: &Labels) -> Self {
-        let members = |word: &String| if word == "ordered" { Members::Ordered } else { Members::Parallel };
-        Self {
-            members: labels.get(MEMBERS).map(members),
-            partition: labels.get(PARTITION).and_then(|text| text.parse().ok()),
-            deadline: labels.get(DEADLINE).and_then(|text| text.parse().ok()).map(Duration::from_secs),
-            failures: labels.get(FAILURES).and_then(|text| text.parse().ok()),
-        }
+    /// Labels count only for a workload of Kubernetes that was stored without the field.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        let labels = &spec.annotations.labels;
+        spec.order.or_else(|| labels.contains_key(OBJECT_LABEL).then(|| Self::from_labels(labels))).unwrap_or_default()
     }
 
-    pub fn labels(&self) -> impl Iterator<Item = (String, String)> {
-        let members = |members| if members == Members::Ordered { "ordered" } else { "parallel" }.to_owned();
-        let all = [
-            (MEMBERS, self.members.map(members)),
-            (PARTITION, self.partition.map(|slot| slot.to_string())),
-            (DEADLINE, self.deadline.map(|time| time.as_secs().to_string())),
-            (FAILURES, self.failures.map(|count| count.to_string())),
-        ];
-        all.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)))
+    fn from_labels(labels: &Labels) -> Self {
+        let [members, partition, deadline, failures] = LABELS.map(|key| labels.get(key));
+        Self {
+            members: members.map(|word| if word == "ordered" { Members::Ordered } else { Members::Parallel }),
+            partition: partition.and_then(|text| text.parse().ok()),
+            deadline: deadline.and_then(|text| text.parse().ok()).map(Duration::from_secs),
+            failures: failures.and_then(|text| text.parse().ok()),
+        }
     }
 
     /// Whether an update replaces the task in this slot; 0 for that of a global service.
     pub fn updates(&self, slot: u32) -> bool {
         self.partition.is_none_or(|partition| slot > partition)
     }
+}
+
+pub fn remove_labels(labels: &mut Labels) {
+    labels.retain(|key, _| !LABELS.contains(&key.as_str()));
+}
+
+/// Gives a spec the form that releases up to 0.3.0 store.
+pub fn move_to_labels(spec: &mut ServiceSpec) {
+    let Some(Order { members, partition, deadline, failures }) = spec.order.take() else { return };
+    let values = [
+        members.map(|members| if members == Members::Ordered { "ordered" } else { "parallel" }.to_owned()),
+        partition.map(|slot| slot.to_string()),
+        deadline.map(|time| time.as_secs().to_string()),
+        failures.map(|count| count.to_string()),
+    ];
+    let labels = &mut spec.annotations.labels;
+    remove_labels(labels);
+    labels.extend(LABELS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))));
 }

@@ -3,7 +3,7 @@
 //! | label | value |
 //! |---|---|
 //! | `skep.route`, `skep.route.NAME` | `[http://]HOST[/PATH] [-> PORT]`; several with commas between them |
-//! | `skep.route.OPTION`, `skep.route.NAME.OPTION` | one of [`OPTIONS`], for the routes of that label |
+//! | `skep.route.OPTION`, `skep.route.NAME.OPTION` | a row of [`crate::settings`], for the routes of that label |
 
 pub mod path;
 mod read;
@@ -16,7 +16,7 @@ use ipnet::IpNet;
 
 use super::{Labels, ServiceSpec};
 use crate::labels::{ROUTE_LABEL, family};
-pub use read::{OPTIONS, parse_network, read};
+pub use read::{parse_network, read};
 
 /// Routes of one service at most.
 pub const MAX_ROUTES: usize = 1000;

@@ -1,35 +1,17 @@
 //! Reads routes from labels.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
 
 use super::{MAX_ROUTES, Route, TaskProtocol, Tls, path};
-use crate::labels::{ROUTE_LABEL, family};
+use crate::labels::{self, ROUTE_LABEL, family};
 use crate::model::Labels;
-use crate::units::{parse_duration, parse_size};
+use crate::settings::{self, Value};
 
-pub const OPTIONS: [&str; 17] = [
-    "port",
-    "exact",
-    "protocol",
-    "tls",
-    "tls-key",
-    "redirect-http",
-    "strip-path",
-    "redirect-to",
-    "allow",
-    "basic-auth",
-    "sticky",
-    "hold",
-    "drain",
-    "timeout",
-    "max-body",
-    "group",
-    "weight",
-];
 /// No public authority signs names with these endings.
 const LOCAL: [&str; 8] = ["localhost", "test", "internal", "lan", "local", "home.arpa", "invalid", "example"];
 const MAX_PATH: usize = 1024;
@@ -39,7 +21,7 @@ const MAX_PATH: usize = 1024;
 pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
     let mut named: BTreeMap<&str, (Option<&str>, Vec<_>)> = BTreeMap::new();
     for (rest, value) in family(labels, ROUTE_LABEL) {
-        match rest.split_once('.').or_else(|| OPTIONS.contains(&rest).then_some(("", rest))) {
+        match rest.split_once('.').or_else(|| settings::option(ROUTE_LABEL, rest).map(|_| ("", rest))) {
             Some((name, option)) => named.entry(name).or_default().1.push((option, value)),
             None => named.entry(rest).or_default().0 = Some(value),
         }
@@ -104,10 +86,12 @@ fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, String> {
     };
     // In the order of the labels, `tls` comes before `tls-key`.
     for (option, value) in [("port", port)].iter().chain(options) {
-        set(&mut route, option, value).map_err(|what| match OPTIONS.contains(option) {
-            true => format!("has the {option} {value:?}, but that is {what}"),
-            false => format!("has the unknown option {option}; these exist: {}", OPTIONS.join(", ")),
+        let setting = settings::option(ROUTE_LABEL, option).ok_or_else(|| {
+            format!("has the unknown option {option}; these exist: {}", settings::option_names(ROUTE_LABEL))
         })?;
+        let invalid = |what: &dyn Display| format!("has the {option} {value:?}, but that is {what}");
+        let read = setting.kind.parse(value).ok_or_else(|| invalid(&setting.kind))?;
+        set(&mut route, setting.key, read).map_err(|what| invalid(&what))?;
     }
     if !route.is_exact {
         route.path.truncate(route.path.trim_end_matches('/').len());
@@ -146,58 +130,38 @@ fn automatic(host: &str) -> Tls {
 }
 
 /// The error says what the value may be.
-fn set(route: &mut Route, option: &str, value: &str) -> Result<(), &'static str> {
-    let flag = || value.parse::<bool>().map_err(|_| "true or false");
-    let time = |hours: u64, what| parse_duration(value).filter(|time| time.as_secs() <= hours * 3600).ok_or(what);
-    let secret = || Some(value.to_owned()).filter(|name| !name.is_empty()).ok_or("the name of a secret");
-    match option {
-        "port" => route.port = value.parse().ok().filter(|port| *port > 0).ok_or("a number from 1 to 65535")?,
-        "exact" => route.is_exact = flag()?,
-        "protocol" => {
-            route.protocol = match value {
-                "http" => TaskProtocol::Http,
-                "h2c" | "grpc" => TaskProtocol::H2c,
-                "https" => TaskProtocol::Https,
-                _ => return Err("http, h2c, grpc or https"),
-            }
-        }
-        "tls" => {
-            route.tls = match value {
+fn set(route: &mut Route, key: &str, value: Value<'_>) -> Result<(), &'static str> {
+    match (key, value) {
+        (labels::ROUTE_PORT_LABEL, Value::Number(port)) => route.port = port.try_into().map_err(|_| "a port")?,
+        (labels::ROUTE_EXACT_LABEL, Value::Flag(is_set)) => route.is_exact = is_set,
+        (labels::ROUTE_PROTOCOL_LABEL, Value::Text("http")) => route.protocol = TaskProtocol::Http,
+        (labels::ROUTE_PROTOCOL_LABEL, Value::Text("h2c" | "grpc")) => route.protocol = TaskProtocol::H2c,
+        (labels::ROUTE_PROTOCOL_LABEL, Value::Text("https")) => route.protocol = TaskProtocol::Https,
+        (labels::ROUTE_TLS_LABEL, Value::Text(text)) => {
+            route.tls = match text {
                 "auto" => automatic(&route.host),
                 "internal" => Tls::Internal,
                 "none" => Tls::None,
-                _ => Tls::Secret { chain: secret()?, key: secret()? },
+                secret => Tls::Secret { chain: secret.into(), key: secret.into() },
             }
         }
-        "tls-key" => match &mut route.tls {
-            Tls::Secret { key, .. } => *key = secret()?,
+        (labels::ROUTE_TLS_KEY_LABEL, Value::Text(secret)) => match &mut route.tls {
+            Tls::Secret { key, .. } => secret.clone_into(key),
             Tls::None | Tls::Internal | Tls::Acme => return Err("only for a secret in the option tls"),
         },
-        "redirect-http" => route.redirects_http = flag()?,
-        "strip-path" => route.strips_path = flag()?,
-        "redirect-to" => {
-            let rest = value.strip_prefix("https://").or_else(|| value.strip_prefix("http://"));
-            let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"?#".contains(&byte);
-            rest.filter(|rest| rest.starts_with(char::is_alphanumeric) && rest.bytes().all(is_plain))
-                .ok_or("a URL without a query, like https://example.com")?;
-            value.trim_end_matches('/').clone_into(&mut route.redirect_to);
-        }
-        "allow" => {
-            let networks = value.split(',').map(|text| parse_network(text.trim()));
-            route.allow = networks.collect::<Option<_>>().ok_or("a list like 192.0.2.0/24,2001:db8::1")?;
-        }
-        "basic-auth" => route.basic_auth = secret()?,
-        "sticky" => route.is_sticky = flag()?,
-        "hold" => route.hold = time(1, "a duration up to 1h, like 30s")?,
-        "drain" => route.drain = time(1, "a duration up to 1h, like 30s")?,
-        "timeout" => {
-            let what = "a duration from 1s to 168h";
-            route.timeout = Some(time(168, what)?).filter(|time| time.as_secs() > 0).ok_or(what)?;
-        }
-        "max-body" => route.max_body = Some(parse_size(value).ok_or("a size like 10m")?).filter(|size| *size > 0),
-        "group" => value.clone_into(&mut route.group),
-        "weight" => route.weight = Some(value.parse().ok().filter(|n| *n <= 100).ok_or("a number from 0 to 100")?),
-        _ => return Err("unknown"),
+        (labels::ROUTE_REDIRECT_HTTP_LABEL, Value::Flag(is_set)) => route.redirects_http = is_set,
+        (labels::ROUTE_STRIP_PATH_LABEL, Value::Flag(is_set)) => route.strips_path = is_set,
+        (labels::ROUTE_REDIRECT_TO_LABEL, Value::Text(url)) => route.redirect_to = url.trim_end_matches('/').into(),
+        (labels::ROUTE_ALLOW_LABEL, Value::Networks(networks)) => route.allow = networks,
+        (labels::ROUTE_BASIC_AUTH_LABEL, Value::Text(secret)) => route.basic_auth = secret.into(),
+        (labels::ROUTE_STICKY_LABEL, Value::Flag(is_set)) => route.is_sticky = is_set,
+        (labels::ROUTE_HOLD_LABEL, Value::Duration(time)) => route.hold = time,
+        (labels::ROUTE_DRAIN_LABEL, Value::Duration(time)) => route.drain = time,
+        (labels::ROUTE_TIMEOUT_LABEL, Value::Duration(time)) => route.timeout = time,
+        (labels::ROUTE_MAX_BODY_LABEL, Value::Number(bytes)) => route.max_body = Some(bytes).filter(|bytes| *bytes > 0),
+        (labels::ROUTE_GROUP_LABEL, Value::Text(group)) => route.group = group.into(),
+        (labels::ROUTE_WEIGHT_LABEL, Value::Number(percent)) => route.weight = percent.try_into().ok(),
+        _ => return Err("not supported"),
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use super::field::{choice, message, record, required};
 use crate::objects as wire;
 use crate::objects::service_mode::{Global, GlobalJob, Mode, Replicated, ReplicatedJob};
 use skep_proto::model::canary::Canary;
+use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::{
     Endpoint, EndpointMode, EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode,
@@ -28,7 +29,9 @@ record!(Service {
 record!(Canary { stable, began, step, since });
 record!(Decision { at, text });
 record!(ScheduledRuns { decided_at, last_at, iteration });
-record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint });
+record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint, order });
+record!(Order { members, partition, deadline, failures });
+choice!(Members { Ordered, Parallel });
 record!(PreviousSpec { spec, spec_version });
 record!(UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order });
 choice!(FailureAction { Pause, Continue, Rollback });

@@ -16,6 +16,7 @@ use skep_proto::model::container::*;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::isolation::DeviceMapping;
 use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
+use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::kube::placement::{PodTerm, Toleration};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::network::{IpamConfig, Subnet};
@@ -197,7 +198,8 @@ structs! {
         acme_profile
     }
     ScheduledRuns { decided_at, last_at, iteration }
-    ServiceSpec { annotations, task, mode, update, rollback, endpoint }
+    ServiceSpec { annotations, task, mode, update, rollback, endpoint, order }
+    Order { members, partition, deadline, failures }
     PreviousSpec { spec, spec_version }
     UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order }
     UpdateStatus { state, started_at, completed_at, message }
@@ -338,6 +340,7 @@ structs! {
 
 enums! {
     FailureAction { Pause, Continue, Rollback }
+    Members { Ordered, Parallel }
     UpdateOrder { StopFirst, StartFirst }
     UpdateState { Updating, Paused, Completed, RollbackStarted, RollbackPaused, RollbackCompleted }
     EndpointMode { Vip, DnsRoundRobin }

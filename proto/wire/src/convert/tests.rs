@@ -126,6 +126,7 @@ fn service() -> objects::Service {
             update: None,
             rollback: None,
             endpoint: None,
+            order: None,
         },
         spec_version: 1,
         previous: None,

@@ -58,6 +58,7 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
         update: (!mode.is_job()).then(|| update(rng)),
         rollback: None,
         endpoint: (!mode.is_job() && rng.random()).then(|| endpoint(rng)),
+        order: None,
     }
 }
 

@@ -6,9 +6,11 @@ use std::time::Duration;
 use skep_proto::model::ServiceMode;
 use skep_proto::model::service::{EndpointMode, FailureAction, UpdateConfig, UpdateOrder};
 use skep_proto::model::task::{Limits, Placement, Reservations, Resources, RestartCondition, RestartPolicy};
+use skep_proto::settings::Object;
 
 use super::{routes, schedule};
 use crate::Problems;
+use crate::compose::settings;
 use crate::decode::{bytes, duration, entries, items, pairs, parsed, text, texts, unknown_key};
 use crate::problem::SourceLocation;
 use crate::stack::Schedule;
@@ -72,7 +74,7 @@ pub fn read(node: &Node, problems: &mut Problems) -> Deploy {
                 other => problems.add(value.location, format!("an endpoint mode is vip or dnsrr, not {other:?}")),
             },
             "x-schedule" => deploy.schedule = schedule::read(value, problems).map(|s| (field.location, s)),
-            key if key.starts_with("x-") => {}
+            key if key.starts_with("x-") => settings::extension(field, Object::ComposeDeploy, problems),
             _ => unknown_key(field, "deploy", &KEYS, problems),
         }
     }

@@ -7,6 +7,7 @@ use skep_proto::units::parse_size;
 
 use crate::Problems;
 use crate::compose::Names;
+use crate::compose::settings;
 use crate::decode::{boolean, bytes, entries, text, unknown_key};
 use crate::yaml::{Node, Value};
 
@@ -156,7 +157,7 @@ fn long(node: &Node, names: &Names<'_>, problems: &mut Problems) -> Option<Mount
                 }
                 result.tmpfs = Some(options);
             }
-            key if key.starts_with("x-") => {}
+            key if key.starts_with("x-") => settings::foreign_extension(field, problems),
             _ => unknown_key(field, "a volume", &KEYS, problems),
         }
     }

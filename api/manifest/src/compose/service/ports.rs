@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 
 use crate::Problems;
+use crate::compose::settings;
 use crate::decode::{entries, items, parsed, text, unknown_key};
 use crate::yaml::{Node, Value};
 
@@ -75,7 +76,7 @@ fn long(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConfig> 
             "host_ip" => address = Some((text(value, "host_ip", problems), value.location)),
             // A comment for the reader (Compose Specification, "ports", long syntax).
             "app_protocol" => {}
-            key if key.starts_with("x-") => {}
+            key if key.starts_with("x-") => settings::foreign_extension(field, problems),
             _ => unknown_key(field, "a port", &KEYS, problems),
         }
     }

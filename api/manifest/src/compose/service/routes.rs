@@ -2,10 +2,14 @@
 
 use std::rc::Rc;
 
-use skep_proto::labels::{AUTOSCALE_LABEL, CANARY_LABEL, ROUTE_LABEL};
-use skep_proto::model::autoscale::{self, Autoscale};
-use skep_proto::model::canary::{self, CanaryRules};
+use skep_proto::labels::{
+    AUTOSCALE_KEY, AUTOSCALE_LABEL, CANARY_KEY, CANARY_LABEL, CANARY_STEPS_LABEL, ROUTE_KEY, ROUTE_LABEL,
+};
+use skep_proto::model::autoscale::Autoscale;
+use skep_proto::model::canary::CanaryRules;
 use skep_proto::model::{Labels, route};
+use skep_proto::settings::{self, Object, Setting, mistakes};
+use skep_proto::units::parse_flag;
 
 use crate::compose::files::Files;
 use crate::decode::{boolean, entries, items, text, texts, unknown_key};
@@ -17,7 +21,7 @@ pub fn routes(node: &Rc<Node>, files: &mut Files<'_>, problems: &mut Problems) -
     let all =
         if let Value::Sequence(_) = node.value { items(node, "x-route", problems) } else { std::slice::from_ref(node) };
     let mut labels = Labels::new();
-    for (at, one) in all.iter().enumerate() {
+    for (at, one) in all.iter().enumerate().filter(|(_, one)| !is_off(one)) {
         let label = if at == 0 { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{}", at + 1) };
         let own = match one.value {
             Value::Mapping(_) => long_form(one, &label, files, problems),
@@ -31,7 +35,9 @@ pub fn routes(node: &Rc<Node>, files: &mut Files<'_>, problems: &mut Problems) -
 /// Reads `MIN-MAX`, or a mapping.
 pub fn autoscale(node: &Node, problems: &mut Problems) -> Labels {
     let labels = if let Value::Mapping(_) = node.value {
-        options(node, AUTOSCALE_LABEL, &autoscale::OPTIONS, problems)
+        options(node, AUTOSCALE_KEY, AUTOSCALE_LABEL, problems)
+    } else if is_off(node) {
+        Labels::new()
     } else {
         let bounds = text(node, "x-autoscale", problems);
         let (min, max) = bounds.split_once('-').unwrap_or(("1", &bounds));
@@ -45,40 +51,69 @@ pub fn autoscale(node: &Node, problems: &mut Problems) -> Labels {
 /// Reads `true`, or a mapping.
 pub fn canary(node: &Node, problems: &mut Problems) -> Labels {
     let mut labels = match node.value {
-        Value::Mapping(_) => options(node, CANARY_LABEL, &canary::OPTIONS, problems),
+        Value::Mapping(_) => options(node, CANARY_KEY, CANARY_LABEL, problems),
         _ if boolean(node, "x-canary", problems) => Labels::new(),
         _ => return Labels::new(),
     };
-    labels.entry(format!("{CANARY_LABEL}.steps")).or_insert_with(|| "10,50".into());
+    let steps = settings::find(CANARY_STEPS_LABEL).map_or("", |setting| setting.default);
+    labels.entry(CANARY_STEPS_LABEL.to_owned()).or_insert_with(|| steps.to_owned());
     checked(labels, |labels| CanaryRules::read(labels).map(drop), node, problems)
 }
 
+/// `none` is the word of the flags `--route` and `--autoscale`.
+fn is_off(node: &Node) -> bool {
+    node.as_text().is_some_and(|text| text == "none" || parse_flag(text) == Some(false))
+}
+
 fn long_form(node: &Node, label: &str, files: &mut Files<'_>, problems: &mut Problems) -> Labels {
-    let mut labels = options(node, label, &[&["host", "path"][..], &route::OPTIONS].concat(), problems);
-    let [host, path] = ["host", "path"].map(|key| labels.remove(&format!("{label}.{key}")).unwrap_or_default());
+    let mut labels = options(node, ROUTE_KEY, label, problems);
+    let [hosts, paths] = ["host", "path"].map(|key| labels.remove(&format!("{label}.{key}")).unwrap_or_default());
     for (key, value) in labels.iter_mut().filter(|(key, value)| route::secret_in(key, value).is_some()) {
         let Some(name) = key.rsplit('.').next().and_then(|option| node.get(option)) else { continue };
         let used = files.secrets(&Node::new(name.location, Value::Sequence(vec![Rc::clone(name)]), None), problems);
         used.into_iter().for_each(|secret| *value = secret.name);
     }
-    let slash = if path.is_empty() || path.starts_with('/') { "" } else { "/" };
-    labels.insert(label.to_owned(), format!("{host}{slash}{path}"));
+    let pairs = hosts.split(',').flat_map(|host| paths.split(',').map(move |path| (host, path.trim())));
+    // One more than the limit, which is then reported.
+    let pairs = pairs.take(route::MAX_ROUTES + 1);
+    let pairs = pairs.take_while(|(host, path)| problems.spend(host.len() + path.len(), node.location));
+    let routes = pairs.map(|(host, path)| match path {
+        "" => host.to_owned(),
+        _ => format!("{}/{}", host.trim_end(), path.strip_prefix('/').unwrap_or(path)),
+    });
+    labels.insert(label.to_owned(), Vec::from_iter(routes).join(","));
     labels
 }
 
-fn options(node: &Node, family: &str, known: &[&str], problems: &mut Problems) -> Labels {
+/// Reads the mapping of an `x-` key into labels `FAMILY.FIELD`.
+fn options(node: &Node, key: &str, family: &str, problems: &mut Problems) -> Labels {
+    let fields = settings::find(key).map(Setting::fields).unwrap_or_default();
+    let known = Vec::from_iter(fields.iter().map(|(name, _)| *name));
     let mut labels = Labels::new();
     for field in entries(node, family, problems) {
+        let label = format!("{family}.{}", field.key);
         if known.contains(&field.key.as_str()) {
-            labels.insert(format!("{family}.{}", field.key), texts(&field.value, &field.key, problems).join(","));
-        } else {
-            unknown_key(field, family, known, problems);
+            labels.insert(label, texts(&field.value, &field.key, problems).join(","));
+            continue;
+        }
+        let guard = mistakes::of_key(&label, &[]).filter(|mistake| mistake.is_about_guard());
+        match fields.iter().find(|(_, setting)| guard.is_some_and(|guard| guard.meant == Some(*setting))) {
+            Some((name, _)) => {
+                problems.add(field.location, format!("{key} has no key {:?}; did you mean {name}?", field.key))
+            }
+            None => unknown_key(field, key, &known, problems),
         }
     }
     labels
 }
 
 /// None of the labels if they are wrong, so that the mistake is reported once, with its line.
-fn checked(labels: Labels, check: fn(&Labels) -> Result<(), String>, node: &Node, problems: &mut Problems) -> Labels {
+fn checked(
+    mut labels: Labels,
+    check: fn(&Labels) -> Result<(), String>,
+    node: &Node,
+    problems: &mut Problems,
+) -> Labels {
+    settings::normalise(&mut labels, Object::Service);
     check(&labels).map(|()| labels).map_err(|why| problems.add(node.location, why)).unwrap_or_default()
 }

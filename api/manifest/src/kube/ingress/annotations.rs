@@ -2,6 +2,7 @@
 
 use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::{Labels, route};
+use skep_proto::settings::{self, Object};
 
 use crate::kube::meta::Meta;
 use crate::problem::Problems;
@@ -66,10 +67,17 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
             _ => refuse(problems, "is not supported by skep, or not with this value"),
         }
     }
+    let of_ingress = settings::options(ROUTE_LABEL).filter(|(_, setting)| setting.objects.contains(&Object::Ingress));
     for (option, value) in family(&meta.annotations, ROUTE_LABEL) {
-        if route::secret_in(&format!("{ROUTE_LABEL}.{option}"), value).is_some() || !route::OPTIONS.contains(&option) {
-            problems
-                .add(meta.location, format!("an Ingress cannot have the annotation {ROUTE_LABEL}.{option}={value}"));
+        if route::secret_in(&format!("{ROUTE_LABEL}.{option}"), value).is_some()
+            || settings::option(ROUTE_LABEL, option).is_none()
+        {
+            let key = format!("{ROUTE_LABEL}.{option}");
+            let names = Vec::from_iter(of_ingress.clone().map(|(name, _)| name)).join(", ");
+            problems.add(
+                meta.location,
+                format!("an Ingress cannot have the annotation {key}={value}; it may have {names}"),
+            );
         }
         options.route.insert(option.to_owned(), value.to_owned());
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::FileKind;
 use skep_proto::model::{Labels, route};
+use skep_proto::settings::{Object, normalise};
 
 use super::{Ingress, Rule};
 use crate::kube::object::Objects;
@@ -144,7 +145,10 @@ impl Ingress {
             .map(|(option, _)| (option, "true".to_owned()))
             .chain(options)
             .map(|(option, value)| (key(name, option), value));
-        options.chain([(format!("{ROUTE_LABEL}.{name}"), format!("{host}{} -> {port}", rule.path))]).collect()
+        let route = (format!("{ROUTE_LABEL}.{name}"), format!("{host}{} -> {port}", rule.path));
+        let mut labels = options.chain([route]).collect();
+        normalise(&mut labels, Object::Service);
+        labels
     }
 
     /// The name of the Secret for a host that has TLS. An entry without hosts is for all of them.

@@ -49,7 +49,7 @@ pub async fn plan(docker: &Client, client: &Client, containers: &[Value]) -> any
         let options = volume["Options"].as_object().filter(|options| !options.is_empty());
         let source = options.is_none().then(|| PathBuf::from(text(&volume["Mountpoint"])));
         let request = json!({
-            "Name": name, "Driver": "local", "DriverOpts": volume["Options"], "Labels": volume["Labels"],
+            "Name": name, "Driver": "local", "DriverOpts": volume["Options"], "Labels": labels_of(volume),
         });
         let mut sizes = usage["Volumes"].as_array().into_iter().flatten().filter(|used| used["Name"] == name.as_str());
         let bytes = sizes.next().and_then(|used| used["UsageData"]["Size"].as_u64());
@@ -72,6 +72,14 @@ async fn is_complete(client: &Client, name: &str) -> anyhow::Result<bool> {
     let folder = content.parent().context("a volume has a folder")?;
     let is_empty = fs::read_dir(&content).with_context(|| format!("reading {}", content.display()))?.next().is_none();
     Ok(folder.join(COMPLETE).exists() || !is_empty && !folder.join(INCOMPLETE).exists())
+}
+
+/// Without those for backups and standbys, which count only on the mount of a service, and would be refused.
+fn labels_of(volume: &Value) -> Value {
+    let mut labels = volume["Labels"].clone();
+    let is_refused = |key: &str| skep_proto::settings::mistakes::of_plain_volume("", key).is_some();
+    labels.as_object_mut().into_iter().for_each(|all| all.retain(|key, _| !is_refused(key)));
+    labels
 }
 
 fn is_running(container: &Value) -> bool {

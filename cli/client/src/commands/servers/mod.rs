@@ -23,7 +23,7 @@ use crate::output::chain;
 use crate::output::table::Table;
 
 /// The label of a node with its destination for ssh.
-const SSH_LABEL: &str = "skep.ssh";
+const SSH_LABEL: &str = skep_proto::labels::SSH_LABEL;
 /// Servers that are worked on at a time.
 const PARALLEL: usize = 8;
 /// How long a node may take to be ready.

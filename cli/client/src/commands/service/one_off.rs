@@ -21,7 +21,7 @@ use crate::commands::{filters, text};
 use crate::output::{Status, broken_pipe, chain};
 
 /// The label of a one-off's service, with the name of the original.
-const LABEL: &str = "skep.run-of";
+const LABEL: &str = skep_proto::labels::RUN_OF_LABEL;
 /// Characters of the original's name that are kept.
 const NAME: usize = 50;
 /// How long the output of a command that has ended is asked for again.

@@ -18,7 +18,7 @@ use crate::commands::migrate::connect;
 use crate::commands::{filters, text};
 
 /// The label of a service that was stopped for its move, with a [`Found`].
-const LABEL: &str = "io.skep.moved";
+const LABEL: &str = skep_proto::labels::MOVED_LABEL;
 /// Where a mount is read and written, and the first part of the paths in its archive.
 pub const FOLDER: &str = "/skep-import";
 pub const POLL: Duration = Duration::from_millis(100);
