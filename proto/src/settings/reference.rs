@@ -38,6 +38,7 @@ These mistakes are refused:
 - A misspelt option that would be the name of a route, like `skep.route.ports=8080`. If a route is meant, write its
   scheme: `skep.route.auth=https://sso`.
 - Labels for backups and standbys in `docker volume create`. Use `skep volume set`, or the labels of a service's mount.
+  `docker compose up` gets a warning instead.
 
 A service that has such a mistake already keeps running, and can be scaled and updated.
 

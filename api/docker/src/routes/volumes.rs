@@ -11,12 +11,16 @@ use skep_backend::engine::NewVolume;
 use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::volume as json;
 use skep_operations::volumes::is_anonymous;
+use skep_proto::model::ContainerSpec;
+use skep_proto::model::container::MountKind;
 use skep_proto::model::engine::{Container, Volume};
 use skep_proto::settings::mistakes;
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, Json, Query};
 use crate::state::App;
+
+const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 
 pub(crate) fn routes() -> Router<App> {
     Router::new()
@@ -63,8 +67,11 @@ async fn create(
     version: ApiVersion,
     Json(body): Json<json::VolumeCreate>,
 ) -> Result<(StatusCode, axum::Json<json::Volume>), ApiError> {
-    // The answer has no field for a warning.
-    if let Some(text) = body.labels.keys().find_map(|key| mistakes::of_plain_volume(&body.name, key)) {
+    // The answer has no field for a warning. Compose gets one with its containers, so that a file can serve both it and
+    // `skep apply`.
+    if !body.labels.contains_key(COMPOSE_PROJECT)
+        && let Some(text) = body.labels.keys().find_map(|key| mistakes::of_plain_volume(&body.name, key))
+    {
         return Err(ApiError::bad_request(text));
     }
     let volume = app
@@ -77,6 +84,19 @@ async fn create(
         })
         .await?;
     Ok((StatusCode::CREATED, axum::Json(show(&volume, version))))
+}
+
+/// Warnings for a container of Compose whose volumes ask for backups or standbys.
+pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if spec.labels.contains_key(COMPOSE_PROJECT) {
+        for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Volume) {
+            // One that does not exist yet gets the labels of its mount, which have their own warnings.
+            let Ok(volume) = app.engine().volume(&mount.source).await else { continue };
+            warnings.extend(volume.labels.keys().find_map(|key| mistakes::of_plain_volume(&volume.name, key)));
+        }
+    }
+    warnings
 }
 
 /// `GET /volumes/{name}` (Engine API, Volume, "Inspect a volume").

@@ -71,3 +71,15 @@ async fn a_volume_is_not_created_with_a_backup_that_would_never_be_made() {
         assert!(answer["message"].as_str().unwrap().contains("skep volume set data skep.backup=VALUE"), "{answer}");
     }
 }
+
+#[tokio::test]
+async fn compose_is_warned_of_such_a_backup_instead() {
+    let (face, project) = (Face::open().await, "com.docker.compose.project");
+    let volume = json!({"Name": "data", "Labels": {"skep.backup": "@daily", project: "shop"}});
+    assert_eq!(face.ask("POST", "/volumes/create", &volume).await.0, 201);
+    let container =
+        json!({"Image": "bb:1", "Cmd": ["true"], "Labels": {project: "shop"}, "HostConfig": {"Binds": ["data:/data"]}});
+    let (status, answer) = face.ask("POST", "/containers/create", &container).await;
+    assert_eq!(status, 201, "{answer}");
+    assert!(answer["Warnings"][0].as_str().unwrap().contains("skep volume set data skep.backup=VALUE"), "{answer}");
+}
