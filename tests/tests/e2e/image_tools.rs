@@ -64,7 +64,8 @@ fn buildah_builds_on_an_image_and_returns_it(lab: &Lab, program: &str, dir: &Pat
         let said = on_the_usual_socket(lab, program, &[&places, arguments].concat());
         said.unwrap_or_else(|said| panic!("buildah {arguments:?}: {said}"))
     };
-    std::fs::write(dir.join("Containerfile"), "FROM docker-daemon:busybox:test\nRUN echo made >/made\nCMD cat /made\n")
+    std::fs::write(dir.join("made"), "made\n").unwrap();
+    std::fs::write(dir.join("Containerfile"), "FROM docker-daemon:busybox:test\nCOPY made /made\nCMD cat /made\n")
         .unwrap();
     std::fs::write(dir.join("policy.json"), r#"{"default": [{"type": "insecureAcceptAnything"}]}"#).unwrap();
     let policy = format!("--signature-policy={}/policy.json", dir.display());

@@ -235,7 +235,13 @@ impl Switch {
             return Ok(());
         }
         let mut inside = Rtnl::open(&self.netns).step("open rtnetlink")?;
-        inside.send(Requests::new().set_vxlan_local(self.vxlan, local)).step("change the address of a VXLAN link")?;
+        let mut requests = Requests::new();
+        requests.set_vxlan_local(self.vxlan, local);
+        // Each entry caches its route with the source address of its last packet, and only a new entry forgets that.
+        for entry in self.entries.iter().filter(|entry| matches!(entry, Neighbour::Tunnel(..))) {
+            requests.delete_neighbour(self.vxlan, *entry).replace_neighbour(self.vxlan, *entry);
+        }
+        inside.send(&requests).step("change the address of a VXLAN link")?;
         self.path.local = local;
         Ok(())
     }

@@ -71,3 +71,30 @@ async fn a_node_with_both_ip_versions_reaches_nodes_with_either() {
         ["10.0.1.20", "fd00:1::14", "10.0.1.30", "fd00:1::1e"].iter().all(|to| pings(&a.netns, to))
     });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_node_that_sends_while_its_address_changes_uses_the_new_one_afterwards() {
+    let mut w = World::new(2);
+    for node in [0, 1] {
+        w.leave_ipv6_alone(node);
+    }
+    let open = w.plain_network(1);
+    w.apply().await;
+    let a = w.task(1, 0, None, open, "10.0.1.10/24").await;
+    w.task(2, 1, None, open, "10.0.1.20/24").await;
+    w.apply().await;
+    eventually("an answer", || pings(&a.netns, "10.0.1.20"));
+
+    let (ip, old, new) = (format!("nsenter --net={} ip", w.nodes[0].netns.display()), node6(1), node6(9));
+    run(&format!("{ip} address del {old}/64 dev uplink && {ip} address add {new}/64 dev uplink nodad"));
+    // IPv6 sends these from the address that the node has lost. The second comes after the kernel's changes of routes.
+    for _ in 0..2 {
+        pings(&a.netns, "10.0.1.20");
+    }
+    w.enter_with(0, vec![new.into()]).await;
+    let id = w.nodes[0].id;
+    w.view.peers.get_mut(&id).unwrap().data_path = vec![new.into()];
+    w.apply().await;
+    assert!(reaches(&a.netns, "10.0.1.20"));
+}
