@@ -18,6 +18,8 @@ pub const MAX_REPORTED: usize = 20;
 const MAX_SHOWN: usize = 200;
 /// Endings that the name of a secret may have, and no host has.
 const FILE_ENDINGS: [&str; 8] = ["htpasswd", "passwd", "users", "secret", "txt", "pem", "crt", "key"];
+/// What people guess to be options of routes, from other proxies.
+const GUESSED_OPTIONS: &str = "deny denylist blacklist block ips users compress gzip headers cors ratelimit rewrite";
 
 /// `Display` says what is wrong, and names the right key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub enum Kind {
     Internal,
     /// `skep.route.NAME`, where an option was meant.
     NotAnOption,
-    /// A route whose value is a flag, or the path of another route.
+    /// A route whose value is a flag, a number, or the path of another route.
     NotAHost,
 }
 
@@ -155,7 +157,9 @@ fn of_route<'a>(key: &'a str, value: &str) -> Option<Mistake<'a>> {
     let meant = same.map(|(_, option)| option).or_else(|| similar::route_option(&name).filter(fits));
     match meant.or_else(|| find(ROUTE_ALLOW_LABEL).filter(|_| is_networks)) {
         Some(meant) => mistake(Kind::NotAnOption, Some(meant), true),
-        None => parse_flag(value).and_then(|_| mistake(Kind::NotAHost, None, true)),
+        None if GUESSED_OPTIONS.split(' ').any(|guess| guess == name) => mistake(Kind::NotAnOption, None, true),
+        None if parse_flag(value).is_some() || value.parse::<u64>().is_ok() => mistake(Kind::NotAHost, None, true),
+        None => None,
     }
 }
 
@@ -209,7 +213,9 @@ impl fmt::Display for Mistake<'_> {
             }
             Some(meant) if self.is_elsewhere => write!(f, "; did you mean {}, {}?", meant.key, meant.home()),
             Some(meant) => write!(f, "; did you mean {}?", meant.key),
-            None if self.kind == Kind::Unknown => f.write_str("; docs/settings.md lists the settings of skep"),
+            None if matches!(self.kind, Kind::Unknown | Kind::NotAnOption) => {
+                f.write_str("; docs/settings.md lists the settings of skep")
+            }
             None => Ok(()),
         }
     }

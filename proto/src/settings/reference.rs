@@ -124,6 +124,9 @@ fn schema() -> Value {
         let mut keys = Map::from_iter(on(object).map(|setting| (setting.key.to_owned(), extension(setting))));
         let labels = if object == Object::ComposeDeploy { Object::Service } else { Object::Container };
         keys.insert("labels".into(), self::labels(labels));
+        let elsewhere =
+            TABLE.iter().filter(|setting| setting.key.starts_with("x-") && !setting.objects.contains(&object));
+        keys.extend(elsewhere.map(|setting| (setting.key.to_owned(), json!(false))));
         Value::Object(keys)
     };
     let mut service = keys(Object::ComposeService);

@@ -6,6 +6,8 @@ use crate::text::distance;
 
 /// No longer key is a misspelling. This bounds the cost of comparing.
 const MAX_KEY: usize = 100;
+/// Words of their own, though they are close to a key.
+const OTHER_WORDS: [&str; 2] = ["root", "roots"];
 /// The options that keep clients out of a route, with the names that other proxies have for them.
 pub(super) const GUARDS: [(&str, &[&str]); 2] = [
     (ROUTE_ALLOW_LABEL, &["whitelist", "ipwhitelist", "ipallow", "sourcerange"]),
@@ -36,7 +38,7 @@ pub(super) fn label(key: &str, here: &[Object]) -> Option<&'static Setting> {
 
 /// For an `x-` key. Most of those are other programs', so it must be very close.
 pub(super) fn extension(key: &str) -> Option<&'static Setting> {
-    let rest = key.strip_prefix("x-").filter(|rest| rest.len() <= MAX_KEY)?;
+    let rest = key.strip_prefix("x-").filter(|rest| rest.len() <= MAX_KEY && !OTHER_WORDS.contains(rest))?;
     let text = squashed(&after_skep(rest).unwrap_or_else(|| words(rest)));
     best(|setting| {
         let own = match setting.key.strip_prefix("x-") {

@@ -151,7 +151,7 @@ fn keys_of_others_and_of_skep_itself_are_no_mistake() {
     for key in others.split(' ').chain(["io.skep.document", "skep.service/web", "skep.run-of", ""]) {
         assert_eq!(mistakes::of_key(key, &[Object::Service]), None, "{key}");
     }
-    let others = "common logging environment defaults name networks depends_on ports restart role aws-autoscaling";
+    let others = "common logging environment defaults name networks depends_on ports restart role root aws-autoscaling";
     for key in others.split(' ').map(|name| format!("x-{name}")) {
         assert_eq!(mistakes::of_extension(&key, Object::ComposeService), None, "{key}");
     }
@@ -185,6 +185,9 @@ fn an_option_does_not_become_a_second_route() {
         ("stiky=True", "skep.route.sticky?"),
         ("tls_key=site", "skep.route.tls-key?"),
         ("enable=true", "names no host"),
+        ("target=8080", "names no host"),
+        ("deny=192.0.2.1", "is no option"),
+        ("compress=gzip", "is no option"),
     ] {
         let spec = service(&format!("skep.route=a.test|skep.route.{label}"), "");
         let error = mistakes::check_service(&spec, None).unwrap_err();

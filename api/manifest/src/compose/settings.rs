@@ -1,6 +1,7 @@
 //! Reports mistakes in skep's own labels and `x-` keys.
 
-use skep_proto::model::{Labels, ServiceSpec};
+use skep_proto::labels::{ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL};
+use skep_proto::model::{Labels, ServiceSpec, route};
 use skep_proto::settings::mistakes::{self, MAX_REPORTED, Mistake};
 use skep_proto::settings::{self, Object};
 
@@ -40,6 +41,37 @@ pub fn service(spec: &mut ServiceSpec, entry: &Entry, problems: &mut Problems) {
         let deploy = entry.value.get("deploy").filter(|_| mistake.found_on == Object::Service);
         warn(&mistake, deploy.unwrap_or(&entry.value), problems);
     }
+    if route::has_any(&spec.annotations.labels) {
+        for mapping in [Some(&entry.value), entry.value.get("deploy")].into_iter().flatten() {
+            stray_guards(mapping, &spec.annotations.labels, problems);
+        }
+    }
+}
+
+/// Refuses a guard that a service lacks because it stands beside `x-route`, or in a misspelt one.
+fn stray_guards(mapping: &Node, labels: &Labels, problems: &mut Problems) {
+    for field in entries(mapping) {
+        let Some(name) = field.key.strip_prefix("x-") else { continue };
+        let mistake = mistakes::of_extension(&field.key, Object::ComposeService);
+        let is_route = mistake.and_then(|mistake| mistake.meant).is_some_and(|meant| meant.key == "x-route");
+        let inner = entries(&field.value).iter().filter(|_| is_route).map(|inner| inner.key.as_str());
+        for name in inner.chain([name]) {
+            let (option, label) = match name.to_lowercase().replace(['-', '_'], "").as_str() {
+                "allow" | "allowlist" | "whitelist" => ("allow", ROUTE_ALLOW_LABEL),
+                "basicauth" => ("basic-auth", ROUTE_BASIC_AUTH_LABEL),
+                _ => continue,
+            };
+            if !labels.keys().any(|key| settings::find(key).is_some_and(|setting| setting.key == label)) {
+                let text =
+                    format!("this leaves the service open to anybody: write x-route: {{host: HOST, {option}: …}}");
+                problems.add(field.location, text);
+            }
+        }
+    }
+}
+
+fn entries(node: &Node) -> &[Entry] {
+    if let Value::Mapping(entries) = &node.value { entries } else { &[] }
 }
 
 /// Warns at the label in the `labels` of `parent`.

@@ -72,6 +72,9 @@ fn a_route_is_not_left_open_or_doubled() {
         ("x-route: a.test, deploy: {labels: {skep.route.path: /api}}", "skep.route=HOST/PATH"),
         ("x-route: a.test, labels: {skep.route.allow: 192.0.2.0/24}", "deploy.labels"),
         ("x-route: {host: a.test, whitelist: 192.0.2.0/24}", "did you mean allow?"),
+        ("x-route: a.test, x-allow: 192.0.2.0/24", "x-route: {host: HOST, allow: …}"),
+        ("x-route: a.test, deploy: {x-basic-auth: users}", "x-route: {host: HOST, basic-auth: …}"),
+        ("x-route: a.test, x-routes: {allow: 192.0.2.0/24}", "open to anybody"),
         ("x-route: true", "names no host"),
     ] {
         let error = compose(keys, "").unwrap_err();
