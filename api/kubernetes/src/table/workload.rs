@@ -104,10 +104,12 @@ pub fn pod(object: &Value, now: Timestamp, age: Value) -> Vec<Value> {
         Some(last) => format!("{restarts} ({} ago)", span(now.since(last).as_secs())),
         None => restarts.to_string(),
     };
-    let reason = containers.iter().find_map(|container| {
+    let reasons = containers.iter().filter_map(|container| {
         let state = &container["state"];
         state["waiting"]["reason"].as_str().or_else(|| state["terminated"]["reason"].as_str())
     });
+    // A failure counts more than a container that has completed, or that waits for the others.
+    let reason = reasons.min_by_key(|reason| ["Completed", "ContainerCreating"].contains(reason));
     // One container may have completed while others run.
     let is_running = containers.iter().any(|container| container["state"].get("running").is_some());
     let reason = reason.filter(|reason| *reason != "Completed" || !is_running);
@@ -131,4 +133,20 @@ pub fn pod(object: &Value, now: Timestamp, age: Value) -> Vec<Value> {
 fn joined(template: &Value, field: &str) -> String {
     let containers = template["containers"].as_array().into_iter().flatten();
     containers.filter_map(|container| container[field].as_str()).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_shows_the_container_that_has_failed() {
+        for (state, harmless, failure) in
+            [("terminated", "Completed", "OOMKilled"), ("waiting", "ContainerCreating", "ErrImagePull")]
+        {
+            let containers = [harmless, failure].map(|reason| json!({"state": {state: {"reason": reason}}}));
+            let object = json!({"status": {"containerStatuses": containers}});
+            assert_eq!(pod(&object, Timestamp(0), Value::Null)[1], failure);
+        }
+    }
 }

@@ -174,6 +174,9 @@ impl Containers<'_> {
             _ if is_main && step == Some(PodPhase::BackingOff) => self.waiting("CrashLoopBackOff"),
             _ if is_main && step == Some(PodPhase::Initializing) => self.waiting("PodInitializing"),
             _ if is_main && is_initialized => json!({"running": {"startedAt": at}}),
+            Some(reason) if is_uncreated && is_about_another(reason, task, index) => {
+                json!({"waiting": {"reason": "ContainerCreating"}})
+            }
             Some(reason) if is_uncreated => self.waiting(why_not_created(reason)),
             _ if is_initialized || state == TaskState::Complete => {
                 json!({"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": time(task.meta.created_at),
@@ -198,6 +201,13 @@ impl Containers<'_> {
 
 fn reported(task: &Task, index: usize) -> Option<&PodContainerStatus> {
     task.status.pod.as_ref()?.containers.get(index)
+}
+
+/// Whether the reason names the image of another container of the pod.
+fn is_about_another(reason: &Reason, task: &Task, index: usize) -> bool {
+    let Reason::ImageUnavailable { image, .. } = reason else { return false };
+    let containers = &task.spec.containers;
+    containers[index].image != *image && containers.iter().any(|other| other.image == *image)
 }
 
 /// The kubelet's word.
@@ -232,7 +242,9 @@ fn ended(task: &Task, index: usize) -> Value {
         },
     };
     let mut state = terminated(run);
-    state["terminated"]["message"] = json!(status.error());
+    if run.exit_code != 0 || status.pod.is_none() {
+        state["terminated"]["message"] = json!(status.error());
+    }
     state
 }
 
@@ -253,8 +265,12 @@ mod tests {
     /// A pod with the main containers `a` and `b`.
     fn shown(state: TaskState, reason: Option<Reason>, pod: Option<PodStatus>) -> Value {
         let details = PodContainer { details: Some(Box::default()), ..PodContainer::default() };
-        let container =
-            |name: &str| ContainerSpec { name: name.into(), pod: Some(details.clone()), ..Default::default() };
+        let container = |name: &str| ContainerSpec {
+            name: name.into(),
+            image: name.into(),
+            pod: Some(details.clone()),
+            ..Default::default()
+        };
         let task = Task {
             id: TaskId(1),
             meta: Meta::default(),
@@ -289,6 +305,13 @@ mod tests {
         assert_eq!(waiting(text), json!({"reason": "CreateContainerError", "message": message}));
         assert_eq!(waiting("manifest for web:2 not found: manifest unknown")["reason"], "ErrImagePull");
         assert_eq!(waiting("configmap \"images\" not found")["reason"], "CreateContainerConfigError");
+    }
+
+    #[test]
+    fn a_failed_pull_is_shown_for_the_container_with_that_image() {
+        let reason = Reason::ImageUnavailable { image: "b".into(), detail: "manifest unknown".into() };
+        let status = shown(TaskState::Rejected, Some(reason), None);
+        assert_eq!(each(&status, "/state/waiting/reason"), json!(["ContainerCreating", "ErrImagePull"]));
     }
 
     #[test]
