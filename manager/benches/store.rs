@@ -150,6 +150,7 @@ impl Bench {
                     rollback: None,
                     endpoint: None,
                     order: None,
+                    storage: None,
                 },
                 spec_version: 0,
                 previous: None,

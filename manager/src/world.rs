@@ -141,6 +141,7 @@ impl World {
             rollback: None,
             endpoint: Some(EndpointSpec::default()),
             order: None,
+            storage: None,
         };
         change(&mut spec);
         let service = Service {

@@ -84,6 +84,8 @@ pub struct Options {
     pub environment: BTreeMap<String, String>,
     /// Active profiles.
     pub profiles: Vec<String>,
+    /// Compose files mean what they mean to `docker stack deploy`, and not to `docker compose up`.
+    pub is_swarm: bool,
 }
 
 /// What readers of documents can access.
@@ -240,6 +242,7 @@ impl Opened<'_> {
             scope,
             warnings: self.problems.warnings(),
             sources: self.problems,
+            checkout: None,
         })
     }
 }

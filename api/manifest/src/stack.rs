@@ -14,6 +14,7 @@ use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec, dependency};
 
 pub use super::kube::earlier::Object;
 use super::plan::Refusal;
+use super::plan::checkout::Checkout;
 use super::problem::{Problems, SourceLocation};
 
 /// Objects have their names in the cluster (`STACK_NAME`), in references too.
@@ -33,6 +34,8 @@ pub struct Stack {
     pub warnings: Vec<String>,
     /// The files, for problems that only the cluster finds.
     pub sources: Problems,
+    /// For Compose files with the meaning that they have under `docker compose up`.
+    pub checkout: Option<Checkout>,
 }
 
 impl Stack {

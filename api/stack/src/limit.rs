@@ -170,7 +170,7 @@ impl<'a> Scope<'a> {
         // The leader does the same, and only then can all routes be read.
         let mut spec = spec.clone();
         settings::normalise_service(&mut spec);
-        let ServiceSpec { annotations, task, endpoint, mode: _, update: _, rollback: _, order: _ } = &spec;
+        let ServiceSpec { annotations, task, endpoint, mode: _, update: _, rollback: _, order: _, storage: _ } = &spec;
         let Annotations { name, labels } = annotations;
         self.name("service", name, false)?;
         let check = || {

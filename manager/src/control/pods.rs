@@ -185,6 +185,7 @@ mod tests {
             rollback: None,
             endpoint: Some(EndpointSpec { redirects, ..EndpointSpec::default() }),
             order: None,
+            storage: None,
         }
     }
 

@@ -95,6 +95,7 @@ mod tests {
             rollback: None,
             endpoint: None,
             order: None,
+            storage: None,
         };
         Arc::new(Service {
             id: ServiceId(7),

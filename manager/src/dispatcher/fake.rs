@@ -426,6 +426,7 @@ pub(crate) fn service(id: u128, networks: &[u128], port: Option<u16>) -> Service
             rollback: None,
             endpoint: None,
             order: None,
+            storage: None,
         },
         spec_version: 1,
         previous: None,

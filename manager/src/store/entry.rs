@@ -35,7 +35,8 @@ pub const FORMAT: u8 = 1;
 /// | 8 | routes: each has one owner, keeps its secrets and the gateway's ports, and the first may replace tasks; autoscaling; canaries |
 /// | 9 | sessions on followers; indexes of nodes are reused; details of pods; a status may change the message of a pod's state ([`skep_proto::model::kube::VERSION`]) |
 /// | 10 | statuses and explanations have codes; the order of a workload is a field of its service's spec |
-pub const CLUSTER_VERSION: u32 = 10;
+/// | 11 | the fields for Compose files that were written for one host ([`skep_proto::model::service_storage::COMPOSE_VERSION`]) |
+pub const CLUSTER_VERSION: u32 = 11;
 
 /// Since this version managers can read changes with [`Codes`]. Nothing may propose one before.
 pub(super) const CODES_VERSION: u32 = 10;

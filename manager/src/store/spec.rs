@@ -146,6 +146,7 @@ mod tests {
                 rollback: None,
                 endpoint: None,
                 order: None,
+                storage: None,
             }
         };
         assert!(same_tasks_apart_from_names(&spec("a", "web"), &spec("a", "site")));
@@ -174,6 +175,7 @@ mod tests {
                 rollback: None,
                 endpoint: Some(EndpointSpec { ports, ..EndpointSpec::default() }),
                 order: None,
+                storage: None,
             };
             uses_mesh_alone(&spec, false, |id| id == NetworkId(1))
         };

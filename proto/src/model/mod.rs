@@ -34,6 +34,7 @@ pub mod route;
 pub mod schedule;
 pub mod secret;
 pub mod service;
+pub mod service_storage;
 pub mod session;
 pub mod standby;
 pub mod stats;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::kube::order::Order;
 use super::pod::PortRedirect;
+use super::service_storage::ServiceStorage;
 use super::{Annotations, Meta, NetworkId, ServiceId, TaskSpec, Timestamp};
 
 /// The desired state of a service.
@@ -24,6 +25,8 @@ pub struct ServiceSpec {
     pub endpoint: Option<EndpointSpec>,
     /// Only the planner of Kubernetes' workloads sets it; [`Order::of`] reads it. Stored since cluster version 10.
     pub order: Option<Order>,
+    /// `None` where mounts have Swarm's meaning. Stored since cluster version 11.
+    pub storage: Option<Box<ServiceStorage>>,
 }
 
 /// The number of a service's tasks, and whether they run to completion.

@@ -23,6 +23,7 @@ fn service(own: &str, of_container: &str) -> ServiceSpec {
         rollback: None,
         endpoint: None,
         order: None,
+        storage: None,
     }
 }
 

@@ -84,6 +84,7 @@ impl World {
                 rollback: None,
                 endpoint: None,
                 order: None,
+                storage: None,
             },
             spec_version: 1,
             previous: None,

@@ -36,6 +36,7 @@ pub fn read(spec: json::ServiceSpec) -> Result<ServiceSpec, RequestError> {
         rollback_config,
         networks,
         endpoint_spec,
+        storage,
     } = spec;
     let mut task = read_task(task_template)?;
     if task.networks.is_empty() {
@@ -49,6 +50,7 @@ pub fn read(spec: json::ServiceSpec) -> Result<ServiceSpec, RequestError> {
         rollback: rollback_config.map(read_update).transpose()?,
         endpoint: endpoint_spec.map(read_endpoint).transpose()?,
         order: None,
+        storage,
     })
 }
 
@@ -63,6 +65,7 @@ pub fn show(spec: &ServiceSpec) -> json::ServiceSpec {
         update_config: spec.update.as_ref().map(show_update),
         rollback_config: spec.rollback.as_ref().map(show_update),
         endpoint_spec: spec.endpoint.as_ref().map(show_endpoint),
+        storage: spec.storage.clone(),
         ..Default::default()
     }
 }

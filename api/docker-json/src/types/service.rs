@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_proto::model::service_storage::ServiceStorage;
 
 use super::host_config::DeviceRequest;
 use super::{Empty, is_default};
@@ -26,6 +27,9 @@ pub struct ServiceSpec {
     pub networks: Vec<NetworkAttachment>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint_spec: Option<EndpointSpec>,
+    /// skep's extension.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Box<ServiceStorage>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -345,6 +345,7 @@ impl<'a> Reader<'a> {
             rollback: deploy.rollback,
             endpoint: Some(endpoint),
             order: None,
+            storage: None,
         };
         settings::service(&mut spec, entry, problems);
         let schedule = deploy.schedule.map(|(_, schedule)| schedule);

@@ -162,6 +162,7 @@ impl Build<'_> {
             rollback: None,
             endpoint: Some(endpoint),
             order: None,
+            storage: None,
         };
         meta.change(&mut spec, problems);
         spec.annotations.labels.extend(routes);

@@ -8,6 +8,7 @@
 //! that declared them are given again without them; objects of other files are kept (`owner.rs`).
 
 mod canonical;
+pub mod checkout;
 mod describe;
 mod diff;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use serde_json::Value;
 use skep_docker_json::requests::{self, each_reference};
 use skep_proto::model::FileKind;
 
+use super::checkout::Checkout;
 use crate::stack::{Follower, Object, Stack};
 
 /// A stack in the API's format. Clients send it and revisions store it, so fields may only be added.
@@ -44,6 +45,9 @@ pub struct Wanted {
     /// By service, the paths of fields that an incomplete apply may have written. A difference there is no manual change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unsettled: BTreeMap<String, BTreeSet<Vec<String>>>,
+    /// `None` where mounts have Swarm's meaning, and in revisions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkout: Option<Checkout>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +93,7 @@ impl From<&Stack> for Wanted {
             followers: followers.collect(),
             other_names: other_names.collect(),
             unsettled: BTreeMap::new(),
+            checkout: stack.checkout.clone(),
         }
     }
 }

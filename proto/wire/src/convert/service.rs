@@ -11,6 +11,7 @@ use skep_proto::model::service::{
     Endpoint, EndpointMode, EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode,
     ScheduledRuns, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VirtualIp,
 };
+use skep_proto::model::service_storage::{RelativeMount, ServiceStorage};
 use skep_proto::model::{Service, ServiceMode, ServiceSpec};
 
 record!(Service {
@@ -29,7 +30,9 @@ record!(Service {
 record!(Canary { stable, began, step, since });
 record!(Decision { at, text });
 record!(ScheduledRuns { decided_at, last_at, iteration });
-record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint, order });
+record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage });
+record!(ServiceStorage { volumes, anonymous, beside, nodes, home, relative });
+record!(RelativeMount { target, path, import });
 record!(Order { members, partition, deadline, failures });
 choice!(Members { Ordered, Parallel });
 record!(PreviousSpec { spec, spec_version });

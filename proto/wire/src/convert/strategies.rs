@@ -28,6 +28,7 @@ use skep_proto::model::repository::*;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::*;
+use skep_proto::model::service_storage::{RelativeMount, ServiceStorage};
 use skep_proto::model::session::*;
 use skep_proto::model::standby::*;
 use skep_proto::model::status::*;
@@ -198,7 +199,9 @@ structs! {
         acme_profile
     }
     ScheduledRuns { decided_at, last_at, iteration }
-    ServiceSpec { annotations, task, mode, update, rollback, endpoint, order }
+    ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage }
+    ServiceStorage { volumes, anonymous, beside, nodes, home, relative }
+    RelativeMount { target, path, import }
     Order { members, partition, deadline, failures }
     PreviousSpec { spec, spec_version }
     UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order }

@@ -127,6 +127,7 @@ fn service() -> objects::Service {
             rollback: None,
             endpoint: None,
             order: None,
+            storage: None,
         },
         spec_version: 1,
         previous: None,

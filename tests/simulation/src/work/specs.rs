@@ -59,6 +59,7 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
         rollback: None,
         endpoint: (!mode.is_job() && rng.random()).then(|| endpoint(rng)),
         order: None,
+        storage: None,
     }
 }
 

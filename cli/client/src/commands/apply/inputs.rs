@@ -32,6 +32,8 @@ pub struct InputFlags {
     /// Read no other files, and no variables of the environment
     #[arg(long, hide = true)]
     isolated: bool,
+    #[arg(skip)]
+    is_swarm: bool,
 }
 
 /// Limit for all files together, in bytes.
@@ -80,7 +82,7 @@ pub fn reading_error(problems: &Problems) -> anyhow::Error {
 impl InputFlags {
     /// The flags of `docker stack deploy`.
     pub fn of_stack(stack: String, file: Vec<PathBuf>) -> Self {
-        Self { file, stack: Some(stack), ..Self::default() }
+        Self { file, stack: Some(stack), is_swarm: true, ..Self::default() }
     }
 
     /// The named files, or else the Compose file in the current directory.
@@ -135,6 +137,7 @@ impl InputFlags {
                 .then(|| self.env_file.iter().map(|f| here.join(f)).collect()),
             environment: if self.isolated { BTreeMap::new() } else { environment() },
             profiles: self.profile.clone(),
+            is_swarm: self.is_swarm,
         };
         Ok(InputFiles { inputs, options, isolated: self.isolated })
     }

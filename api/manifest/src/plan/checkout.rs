@@ -1,0 +1,67 @@
+//! What the client of `skep apply` knows about the storage of a Compose file, and the manager needs to place it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use skep_proto::model::NodeId;
+
+/// The client's side of a Compose project. It is sent with each apply, and is no part of a revision.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Checkout {
+    /// The project directory on the client.
+    pub directory: String,
+    /// That directory's identity, if the client is connected through a socket of its own machine.
+    pub identity: Option<FileIdentity>,
+    /// The node that sees the same directory. The manager finds that out.
+    #[serde(skip)]
+    pub node: Option<NodeId>,
+    /// The services of the Compose files, by their names in the cluster.
+    pub services: BTreeMap<String, ServiceMounts>,
+    /// By [`RelativeMount::path`](skep_proto::model::service_storage::RelativeMount::path).
+    pub paths: BTreeMap<String, ClientPath>,
+    /// Volumes that must exist.
+    pub external_volumes: BTreeSet<String>,
+    /// Relative paths that are folders of a node, and are to become storage of the stack.
+    pub imports: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceMounts {
+    /// The relative paths of its binds, by their targets. The spec has them as absolute paths of the client.
+    pub relative: BTreeMap<String, String>,
+    /// The services whose mounts it gets, and whether it gets them read-only.
+    pub volumes_from: Vec<(String, bool)>,
+}
+
+/// A relative path as the client sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientPath {
+    pub absolute: String,
+    pub kind: PathKind,
+    /// The file has it as an absolute path inside the project directory, as after `${PWD}/data`.
+    pub is_absolute: bool,
+    /// Too much to copy to other nodes where a node has the original. Only looked at with a [`Checkout::identity`].
+    pub is_large: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PathKind {
+    #[default]
+    Missing,
+    File,
+    Directory,
+    /// A socket, a device or a pipe.
+    Special,
+}
+
+/// Equal for two processes that see the same file.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileIdentity {
+    pub device: u64,
+    pub inode: u64,
+}
