@@ -148,6 +148,10 @@ fn check_stored_by_all(spec: &ServiceSpec, state: &State) -> Result<(), ControlE
                     upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));
     }
+    if spec.storage.is_some() && state.cluster_version() < skep_proto::model::service_storage::COMPOSE_VERSION {
+        let text = "a manager runs a release that cannot record the storage of services: upgrade all managers first";
+        return Err(ControlError::FailedPrecondition(text.into()));
+    }
     Ok(())
 }
 
@@ -172,6 +176,7 @@ fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Servic
         spec.order = spec.order.or(old.spec.order.filter(|_| is_workload));
         read_settings(&mut spec, Some(&old.spec))?;
     }
+    spec.keep_storage(&old.spec);
     store_order_for_all(&mut spec, state);
     check(&spec)?;
     if spec.annotations.name != old.spec.annotations.name {

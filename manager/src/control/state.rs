@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use skep_backend::state::{Changed, ClusterState, Followed, ObjectId, StateChange, TaskCounts};
+use skep_backend::state::{Changed, ClusterState, Followed, GroupFit, ObjectId, ServiceGroup, StateChange, TaskCounts};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
     Service, ServiceId, Task, TaskId, Timestamp,
@@ -53,6 +53,10 @@ impl ClusterState for View {
     fn nodes_for(&self, service: &Service) -> u64 {
         let is_wanted = |node: &&Arc<Node>| takes_tasks(node) && suits(node, &service.spec.task);
         self.0.nodes().values().filter(is_wanted).count() as u64
+    }
+
+    fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit> {
+        crate::placement::groups::fit(&self.0, groups)
     }
 
     fn task_counts(&self, service: ServiceId) -> TaskCounts {

@@ -75,6 +75,9 @@ impl<'a> Holds<'a> {
             let is_placed = |other: &TaskRow| other.node.is_some() && must_move(state, other) != Some(MustMove::Lost);
             return slot.tasks().any(|(_, other)| other.is_live() && is_placed(other));
         }
+        if eviction::has_only_host(state, service, row) {
+            return false;
+        }
         let spec = &service.spec.task;
         match self.volumes.locate(Query { state, reference, service, spec, slot: number, now }) {
             Location::Anywhere | Location::Preferred(_) => true,

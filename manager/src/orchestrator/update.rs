@@ -278,6 +278,7 @@ fn on_failure(
         (FailureAction::Rollback, Some(previous)) if !is_rollback => {
             let mut changed = service.clone();
             changed.spec = previous.spec.clone();
+            changed.spec.keep_storage(&service.spec);
             autoscale::keep_count(&mut changed.spec, service.spec.mode);
             changed.previous = None;
             changed.update_status = Some(UpdateStatus {

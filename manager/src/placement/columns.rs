@@ -11,6 +11,7 @@ use skep_proto::model::kube::placement::Toleration;
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::Protocol;
+use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::status::{FilterCount, MissingDriver, Reason, Rejections};
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
@@ -377,6 +378,19 @@ impl Columns {
         refused.add(Filter::Plugins, alive.and(&matches.has_plugins));
         refused.add(Filter::Constraints, alive.and(&matches.satisfies));
         refused.add(Filter::Platform, alive.and(&matches.runs));
+        // The present record, which changes without new tasks.
+        if let Some(storage) = state.services().get(spec.service.id).and_then(|service| service.spec.storage.as_ref()) {
+            let node = |handle| state.nodes().at(handle);
+            if super::mounts::needs_current_agent(&spec.task, storage) {
+                let is_current =
+                    |handle| node(handle).is_some_and(|n| n.description.cluster_version >= COMPOSE_VERSION);
+                refused.add(Filter::Platform, alive.retain(is_current));
+            }
+            if !storage.nodes.is_empty() {
+                refused
+                    .add(Filter::HostPaths, alive.retain(|handle| node(handle).is_some_and(|n| storage.allows(n.id))));
+            }
+        }
         for (what, allows) in allowances(&spec.task).into_iter().zip(&matches.allows) {
             let filter = match what {
                 Allowance::Privileged => Filter::Privileged,

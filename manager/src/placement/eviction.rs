@@ -1,7 +1,7 @@
 //! Whether a task can stay on its node.
 
 use skep_proto::model::transfer::MovePhase;
-use skep_proto::model::{Availability, ClusterVolume, Node, NodeState, TaskState};
+use skep_proto::model::{Availability, ClusterVolume, Node, NodeState, Service, TaskState};
 
 use super::filter::allows_staying;
 use super::mounts;
@@ -27,6 +27,12 @@ pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
     let returns = || row.state < TaskState::Running && may_return(state, row, node);
     let is_drained = node.spec.availability == Availability::Drain && !returns();
     (is_drained || !fits() || must_stop(state, row, node)).then_some(MustMove::Unwanted)
+}
+
+/// Whether the task's node is the only one with the host paths of its service.
+pub fn has_only_host(state: &State, service: &Service, row: &TaskRow) -> bool {
+    let node = row.node.and_then(|node| state.nodes().lookup(node));
+    node.zip(service.spec.storage.as_ref()).is_some_and(|(node, storage)| storage.nodes == [node.id])
 }
 
 /// Whether the volume's tasks have to stop, for the end of a move, a restore or a failover.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::labels::RESTORE_FROM_LABEL;
+use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::status::{NodeNames, Reason, Rejections, VolumeProblem};
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 
@@ -129,6 +130,7 @@ impl Locator {
             return Location::Nowhere(moving(state, record));
         }
         match (own, records.is_empty()) {
+            (Some(own), _) if volume.is_given_up(state, service, own) => Location::Anywhere,
             (Some(own), _) => match owner(state, own) {
                 Ok(node) => Location::Required { volume, nodes: vec![node] },
                 Err(why) => Location::Nowhere(waiting(&volume, why)),
@@ -163,13 +165,13 @@ impl Locator {
             Some((before, node)) if now.since(Timestamp(before.created_ms)) < REPORTED_WITHIN => {
                 Location::Preferred(vec![node])
             }
-            Some(_) | None => Location::Anywhere,
+            Some(_) | None => home(query, &volume).map_or(Location::Anywhere, |home| Location::Preferred(vec![home])),
         }
     }
 
     fn placed(&mut self, state: &State) -> &mut BTreeMap<String, NodeRef> {
         self.placed.get_or_insert_with(|| {
-            let services = state.services().iter().filter(|(_, service)| mounts::has_any(&service.spec.task));
+            let services = state.services().iter().filter(|(_, service)| mounts::needs_any(service));
             let rows = services.flat_map(|(service, _)| state.rows_of_service(service));
             let mut placed = BTreeMap::new();
             for (_, row) in rows.filter(|(_, row)| row.occupies_node()) {
@@ -180,6 +182,22 @@ impl Locator {
             placed
         })
     }
+}
+
+/// Where the apply has found room for all users of a new volume.
+fn home(query: Query<'_>, volume: &TaskVolume) -> Option<NodeRef> {
+    let home = mounts::storage(query.service).filter(|_| volume.is_pinned)?.home?;
+    query.state.nodes().reference(home)
+}
+
+/// The nodes on which a task can join the network namespace of a task of that service.
+pub fn of_network(state: &State, service: &str) -> Vec<NodeRef> {
+    let service = state.services().named(service).and_then(|service| state.services().reference(service.id));
+    let rows = service.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
+    let is_able = |node: &NodeRef| {
+        state.nodes().lookup(*node).is_some_and(|node| node.description.cluster_version >= COMPOSE_VERSION)
+    };
+    rows.filter(|row| row.is_live() && row.occupies_node()).filter_map(|row| row.node).filter(is_able).collect()
 }
 
 /// The node of a record, or why it does not have the data.

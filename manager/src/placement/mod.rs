@@ -7,6 +7,7 @@
 //! | Which nodes have room for a task now, and which is best? | `columns`, `affinity`, `service_tasks`, [`rank`] |
 //! | Where is the data of a task? | [`location`], [`mounts`] |
 //! | Which node would take tasks that do not wait for one yet? | [`targets`], [`preferred_node`] |
+//! | Which node has room for services that share storage? | [`groups`] |
 //! | Must a task leave its node, and may it? | [`eviction`], `budget` |
 
 pub(crate) mod affinity;
@@ -15,6 +16,7 @@ pub(crate) mod columns;
 pub mod constraint;
 pub mod eviction;
 pub mod filter;
+pub mod groups;
 pub mod location;
 pub mod mounts;
 pub mod rank;

@@ -1,14 +1,16 @@
 //! The volumes of a task's spec whose data other nodes cannot access.
 //!
-//! There are two kinds. *Pinned* volumes (claims of manifests) exist once for all tasks that use them. Of the other,
-//! *local* ones, each node has its own, as in Docker, so replicas on several nodes have one each.
+//! There are two kinds. *Pinned* volumes exist once for all tasks that use them: claims of manifests, and those in a
+//! service's [`ServiceStorage`]. Of the other, *local* ones, each node has its own, as in Docker, so replicas on several
+//! nodes have one each.
 
 use std::collections::BTreeMap;
 
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::volume::{EMPTY, FOLLOW, MANY, MOVE, VolumeUser};
-use skep_proto::model::{Labels, Service, TaskSpec, TaskState, protection};
+use skep_proto::model::{ClusterVolume, Labels, NodeState, Service, ServiceMode, TaskSpec, TaskState, protection};
 use skep_proto::template::task::{TaskContext, expand_text};
 
 use crate::store::{NodeRef, State, TaskRow};
@@ -19,6 +21,8 @@ pub struct TaskVolume {
     pub name: String,
     pub is_pinned: bool,
     pub is_written: bool,
+    /// The file does not name it.
+    pub is_anonymous: bool,
     /// Those for its protection.
     pub labels: Labels,
 }
@@ -28,6 +32,24 @@ impl TaskVolume {
     /// to tasks that wait.
     pub fn binds(&self, service: &Service) -> bool {
         self.is_pinned || !may_start_empty(service)
+    }
+
+    /// Whether a slot starts again without this copy, because its node is lost. Of an anonymous volume, only what a
+    /// service's one replica has written is worth waiting for.
+    pub fn is_given_up(&self, state: &State, service: &Service, record: &ClusterVolume) -> bool {
+        if !self.is_anonymous || record.users.iter().any(|user| user.service != service.spec.annotations.name) {
+            return false;
+        }
+        let owner = state.nodes().get(record.owner);
+        let is_lost = owner.is_none_or(|node| match node.state {
+            NodeState::Down | NodeState::Disconnected => true,
+            NodeState::Ready => node.description.lacks_volume(&self.name),
+            NodeState::Unknown => false,
+        });
+        let is_one_of_many = matches!(service.spec.mode, ServiceMode::Replicated { replicas: 2.. });
+        is_lost
+            && !record.is_busy()
+            && (is_one_of_many || owner.is_some_and(|n| n.description.is_volume_empty(&self.name)))
     }
 }
 
@@ -54,9 +76,29 @@ pub fn has_any(spec: &TaskSpec) -> bool {
     on_node(spec).next().is_some()
 }
 
+/// Whether the service has, or needs to be beside, a volume that is on one node.
+pub fn needs_any(service: &Service) -> bool {
+    has_any(&service.spec.task) || storage(service).is_some_and(|storage| !storage.beside.is_empty())
+}
+
+/// `None` where its volumes have Swarm's meaning.
+pub fn storage(service: &Service) -> Option<&ServiceStorage> {
+    service.spec.storage.as_deref().filter(|_| !may_start_empty(service))
+}
+
+/// Whether an agent of an earlier release would start the task without the files of its apply.
+pub(super) fn needs_current_agent(spec: &TaskSpec, storage: &ServiceStorage) -> bool {
+    let mut mounts = spec.containers.iter().flat_map(|container| &container.mounts);
+    mounts.any(|mount| mount.host_path().is_none() && storage.relative_at(&mount.target).is_some())
+}
+
 /// The volumes for the task of a slot, by name. A name that depends on more than the slot matches no volume.
 pub fn of_slot(spec: &TaskSpec, service: &Service, slot: u32) -> Vec<TaskVolume> {
     let mut volumes: BTreeMap<String, TaskVolume> = BTreeMap::new();
+    let storage = storage(service);
+    for name in storage.iter().flat_map(|storage| &storage.beside) {
+        volumes.insert(name.clone(), TaskVolume { name: name.clone(), is_pinned: true, ..TaskVolume::default() });
+    }
     for mount in on_node(spec) {
         let context = TaskContext::of_slot(&service.spec.annotations.name, slot);
         let Ok(name) = expand_text(&mount.source, &context) else { continue };
@@ -64,14 +106,17 @@ pub fn of_slot(spec: &TaskSpec, service: &Service, slot: u32) -> Vec<TaskVolume>
         let labels = mount.volume.iter().flat_map(|options| &options.labels);
         let own = labels.filter(|(key, _)| protection::is_reserved(key));
         volume.labels.extend(own.map(|(key, value)| (key.clone(), value.clone())));
-        volume.is_pinned |= is_pinned(mount);
+        volume.is_pinned |= is_pinned(mount) || storage.is_some_and(|storage| storage.volumes.contains(&mount.source));
+        volume.is_anonymous |= storage.is_some_and(|storage| storage.anonymous.contains(&mount.target));
         volume.is_written |= !mount.read_only;
     }
     volumes.into_values().collect()
 }
 
 pub fn of_task(state: &State, row: &TaskRow) -> Vec<TaskVolume> {
-    state.spec_of(row).map(|spec| of_slot(&spec.task, &spec.service, row.slot)).unwrap_or_default()
+    // Storage is recorded without new tasks.
+    let present = row.service.and_then(|service| state.services().lookup(service));
+    state.spec_of(row).map(|spec| of_slot(&spec.task, present.unwrap_or(&spec.service), row.slot)).unwrap_or_default()
 }
 
 pub fn policy(service: &Service) -> &str {
@@ -85,6 +130,8 @@ fn may_start_empty(service: &Service) -> bool {
 /// Whether tasks of `spec` have a volume that may determine where they run.
 pub fn is_bound(spec: &TaskSpec, service: &Service) -> bool {
     on_node(spec).any(|mount| is_pinned(mount) || !may_start_empty(service))
+        || storage(service).is_some_and(|storage| !storage.beside.is_empty())
+        || spec.shared_network().is_some()
 }
 
 /// Whether `other` writes to a volume that a task of `spec` in `slot` must write to alone.
@@ -116,11 +163,15 @@ pub fn recorded(state: &State, row: &TaskRow) -> Vec<String> {
     // The task of a global service has no other place, and no record.
     let (Some(service), Some(node), 1..) = (service, node, row.slot) else { return Vec::new() };
     let is_own = |user: &VolumeUser| user.slot == row.slot && user.service == service.spec.annotations.name;
-    let has_data = |name: &String| match state.volume_on(name, node.id) {
+    let has_data = |volume: &TaskVolume| match state.volume_on(&volume.name, node.id) {
+        Some(record) if volume.is_given_up(state, service, record) => false,
         Some(record) => !record.may_be_empty,
         // The volume has left the node since the task was placed.
-        None => state.volumes_named(name).iter().any(|record| record.users.iter().any(is_own)),
+        None => state
+            .volumes_named(&volume.name)
+            .iter()
+            .any(|record| record.users.iter().any(is_own) && !volume.is_given_up(state, service, record)),
     };
     let binding = of_task(state, row).into_iter().filter(|volume| volume.binds(service));
-    binding.map(|volume| volume.name).filter(has_data).collect()
+    binding.filter(has_data).map(|volume| volume.name).collect()
 }

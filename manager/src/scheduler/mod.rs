@@ -30,6 +30,8 @@ pub use crate::placement::columns::Cache;
 
 /// How often a full window is checked.
 const WINDOW_POLL: Duration = Duration::from_millis(20);
+/// How often a task looks for the one whose network it shares.
+const OWNER_POLL: Duration = Duration::from_millis(500);
 
 /// The planner. It has one key, because all placements compete for the same resources.
 #[derive(Debug, Default)]
@@ -239,6 +241,9 @@ impl Round<'_> {
             Location::Preferred(nodes) => (nodes, None),
             Location::Required { volume, nodes } => (nodes, Some(volume)),
         };
+        if let Some(owner) = spec.task.shared_network() {
+            return self.place_beside(owner, required.map(|_| nodes), (handle, row), spec, query);
+        }
         // The end of that task triggers another plan.
         if nodes.iter().any(|node| has_stopping_writer(query, *node)) {
             return self.explain_task(handle, row, None);
@@ -261,6 +266,29 @@ impl Round<'_> {
                 self.explain_task(handle, row, Some(reason));
             }
         }
+    }
+
+    /// Places a task on a node of the service whose network namespace it joins. `data` are the nodes of its volumes.
+    fn place_beside(
+        &mut self,
+        owner: &str,
+        data: Option<Vec<NodeRef>>,
+        (handle, row): (u32, &TaskRow),
+        spec: &SharedSpec,
+        query: Query<'_>,
+    ) {
+        let mut within = Bits::default();
+        let nodes = location::of_network(self.state, owner).into_iter();
+        let nodes = nodes.filter(|node| data.as_ref().is_none_or(|data| data.contains(node)));
+        nodes.filter(|node| !has_stopping_writer(query, *node)).for_each(|node| within.set(node.handle(), true));
+        let mut refused = Refused::default();
+        if let Some(node) = self.place_within(Some(&within), handle, row, spec, &mut refused) {
+            return self.volumes.record_placement(query, node);
+        }
+        let waits = || Reason::other(format!("waits for a task of {owner}, whose network it shares"));
+        self.explain_task(handle, row, Some(if within.is_empty() { waits() } else { refused.explain(&spec.task) }));
+        // The placement of another task triggers no plan.
+        self.plan.recheck(self.now.after(OWNER_POLL));
     }
 
     /// Says why one task waits; `None` deletes that.

@@ -27,7 +27,7 @@ pub struct SharedSpec {
 }
 
 impl SharedSpec {
-    pub(super) fn of(service: &Arc<Service>) -> Self {
+    pub(crate) fn of(service: &Arc<Service>) -> Self {
         let reservations = service.spec.task.resources.reservations.as_ref();
         Self {
             task: Arc::new(service.spec.task.clone()),
@@ -58,7 +58,9 @@ pub fn host_ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortConfig> + '_ 
 /// (Engine API, `JobStatus.JobIteration`).
 pub fn same_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     if new.mode.is_job() {
-        return old == new;
+        // The record of its storage says where it runs, not what it does.
+        return old == new
+            || (old.storage != new.storage && *old == ServiceSpec { storage: old.storage.clone(), ..new.clone() });
     }
     old.task == new.task && host_ports(old).eq(host_ports(new))
 }

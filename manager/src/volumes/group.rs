@@ -52,6 +52,16 @@ impl User<'_> {
         };
         (is_refused && !node.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL))
             || !allows_staying(node, &self.service.spec.task)
+            || self.destination(state, node.id).is_some()
+    }
+
+    /// The node to which its volumes on `owner` must go before it can run: that of its host paths, or that of its other
+    /// volumes.
+    fn destination(&self, state: &State, owner: NodeId) -> Option<NodeId> {
+        let storage = mounts::storage(self.service)?;
+        let home = storage.home.filter(|home| *home != owner)?;
+        let is_elsewhere = |name: String| matches!(&state.volumes_named(&name)[..], [only] if only.owner != owner);
+        (!storage.allows(owner) || self.volumes().any(is_elsewhere)).then_some(home)
     }
 
     /// Whether the slot has a task, but none on a node.
@@ -176,7 +186,8 @@ impl<'a> VolumeGroup<'a> {
         nodes: impl Iterator<Item = &'a Node>,
     ) -> Result<NodeId, MoveError> {
         let (mut able, mut refusal) = (Vec::new(), None);
-        for node in nodes {
+        let destination = self.users().find_map(|user| user.destination(self.state, self.owner()));
+        for node in nodes.filter(|node| destination.is_none_or(|destination| destination == node.id)) {
             match self.check_target(node) {
                 Ok(()) => able.push(node.id),
                 Err(error) => refusal = refusal.or(Some(error)),

@@ -15,6 +15,8 @@ pub mod orders;
 pub mod protection;
 pub mod recorder;
 #[cfg(test)]
+mod shared_tests;
+#[cfg(test)]
 mod tests;
 
 pub use recorder::Recorder;

@@ -24,7 +24,7 @@ impl Planner for Recorder {
     const NAME: &'static str = "volumes";
 
     fn keys(&self, state: &State) -> Vec<u32> {
-        let with_volumes = state.services().iter().filter(|(_, service)| mounts::has_any(&service.spec.task));
+        let with_volumes = state.services().iter().filter(|(_, service)| mounts::needs_any(service));
         with_volumes.map(|(reference, _)| reference.handle()).collect()
     }
 
@@ -33,7 +33,7 @@ impl Planner for Recorder {
         if touched.objects.iter().any(|object| matches!(object.kind, Kind::Node | Kind::ClusterVolume)) {
             return self.keys(state);
         }
-        let has_volumes = |handle: &u32| state.services().at(*handle).is_some_and(|s| mounts::has_any(&s.spec.task));
+        let has_volumes = |handle: &u32| state.services().at(*handle).is_some_and(|s| mounts::needs_any(s));
         touched.tasks.iter().filter_map(|task| task.service).filter(has_volumes).collect()
     }
 
@@ -45,7 +45,7 @@ impl Planner for Recorder {
 /// Records where the tasks of the service with that handle have their volumes.
 pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     let found = state.services().at(handle).and_then(|s| Some((s, state.services().reference(s.id)?)));
-    let Some((service, reference)) = found.filter(|(s, _)| !s.pending_delete && mounts::has_any(&s.spec.task)) else {
+    let Some((service, reference)) = found.filter(|(s, _)| !s.pending_delete && mounts::needs_any(s)) else {
         return Plan::default();
     };
     let mut changed = Changed { state, records: BTreeMap::new() };
@@ -62,6 +62,9 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         if changed.records.len() >= ROUND {
             break;
         }
+    }
+    if mounts::storage(service).is_some() {
+        changed.add_waiting(service, reference);
     }
     let changes = changed.into_changes();
     let is_due = !changes.is_empty() && state.cluster_version() >= VOLUMES_VERSION;
@@ -129,7 +132,8 @@ impl Changed<'_> {
         let mut others = self.state.volumes_named(&volume.name);
         others.retain(|other| other.owner != node.id && (volume.is_pinned || other.users.contains(&user)));
         // Only an operator moves the record of a task that is bound to it.
-        if volume.binds(service) && !others.is_empty() && stored.is_none() {
+        let is_given_up = others.iter().all(|other| volume.is_given_up(self.state, service, other));
+        if volume.binds(service) && !is_given_up && stored.is_none() {
             return;
         }
         for other in others.iter().filter(|other| other.users.contains(&user)) {
@@ -143,6 +147,27 @@ impl Changed<'_> {
         own.may_be_empty = false;
         if !is_complete(own) {
             own.users.push(user);
+        }
+    }
+
+    /// A slot that waits for a node is a user of the volumes that exist once. They move if it cannot run where they are.
+    fn add_waiting(&mut self, service: &Service, reference: ServiceRef) {
+        let state = self.state;
+        let rows = state.rows_of_service(reference).map(|(_, row)| row);
+        for row in rows.filter(|row| row.is_live() && row.node.is_none() && row.slot > 0) {
+            let user = VolumeUser { service: service.spec.annotations.name.clone(), slot: row.slot };
+            for volume in mounts::of_task(state, row).iter().filter(|volume| volume.is_pinned) {
+                let records = state.volumes_named(&volume.name);
+                let [record] = &records[..] else { continue };
+                let known = self.records.get(&record.path).unwrap_or(record);
+                if !known.users.contains(&user) && known.users.len() < MAX_USERS && self.records.len() < ROUND {
+                    self.records
+                        .entry(record.path.clone())
+                        .or_insert_with(|| (**record).clone())
+                        .users
+                        .push(user.clone());
+                }
+            }
         }
     }
 

@@ -40,6 +40,7 @@ pub mod standby;
 pub mod stats;
 pub mod status;
 pub mod storage;
+pub mod survey;
 pub mod task;
 pub mod time;
 pub mod top;

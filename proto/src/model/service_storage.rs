@@ -5,7 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::NodeId;
+use super::container::{Mount, MountKind};
+use super::{NodeId, ServiceMode, ServiceSpec};
+use crate::labels::PER_NODE_LABEL;
+use crate::settings::{self, Value};
 
 /// Since this cluster version managers store [`ServiceStorage`] and the other fields for files that were written for
 /// one host, and nodes act on them.
@@ -53,6 +56,13 @@ pub struct RelativeMount {
     pub import: String,
 }
 
+impl RelativeMount {
+    /// Whether `source` is what its path means in some checkout.
+    pub fn may_be(&self, source: &str) -> bool {
+        source.ends_with(self.path.trim_start_matches(['.', '~']).trim_start_matches("/.."))
+    }
+}
+
 impl ServiceStorage {
     pub fn relative_at(&self, target: &str) -> Option<&RelativeMount> {
         self.relative.iter().find(|mount| mount.target == target)
@@ -62,4 +72,94 @@ impl ServiceStorage {
     pub fn allows(&self, node: NodeId) -> bool {
         self.nodes.is_empty() || self.nodes.contains(&node)
     }
+}
+
+impl ServiceSpec {
+    /// A spec without a record gets that of `present`, as far as it has the same mounts. So the record outlives updates
+    /// by clients that do not know it, and a rollback to a spec from before it.
+    pub fn keep_storage(&mut self, present: &Self) {
+        let (None, Some(mut storage)) = (&self.storage, present.storage.clone()) else { return };
+        let before: Vec<&Mount> = present.mounts().collect();
+        let is_same =
+            |mount: &&Mount| before.iter().any(|old| old.source == mount.source && old.target == mount.target);
+        let kept: Vec<&Mount> = self.mounts().filter(is_same).collect();
+        let has_target = |target: &str| kept.iter().any(|mount| mount.target == target);
+        storage.volumes.retain(|source| self.mounts().any(|mount| mount.source == *source));
+        storage.anonymous.retain(|target| has_target(target));
+        storage.relative.retain(|mount| has_target(&mount.target));
+        if !before.is_empty() && self.mounts().next().is_none() {
+            storage.nodes.clear();
+        }
+        self.storage = Some(storage);
+    }
+
+    pub fn mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.task.containers.iter().flat_map(|container| &container.mounts)
+    }
+}
+
+impl super::TaskSpec {
+    /// The service whose network namespace the task joins.
+    pub fn shared_network(&self) -> Option<&str> {
+        self.networks.iter().find_map(|network| network.target.strip_prefix("service:"))
+    }
+}
+
+impl Mount {
+    /// The path of the node that it mounts: directly, or as a volume with the option `bind`.
+    pub fn host_path(&self) -> Option<&str> {
+        if self.kind == MountKind::Bind {
+            return Some(&self.source);
+        }
+        let driver = self.volume.as_ref()?.driver.as_ref().filter(|driver| driver.name == "local")?;
+        let is_bind = driver.options.get("o")?.split(',').any(|option| ["bind", "rbind"].contains(&option));
+        driver.options.get("device").filter(|_| is_bind).map(String::as_str)
+    }
+
+    /// The source of a named volume whose content is on the disk of one node.
+    pub fn local_volume(&self) -> Option<&str> {
+        let is_plain = self.volume.as_ref().is_none_or(|options| {
+            let driver = options.driver.as_ref();
+            !options.scratch && driver.is_none_or(|d| d.options.is_empty() && ["", "local"].contains(&d.name.as_str()))
+        });
+        (self.kind == MountKind::Volume && !self.source.is_empty() && is_plain).then_some(&self.source)
+    }
+
+    /// Whether its volume's label asks for a copy on each node.
+    pub fn is_per_node(&self) -> bool {
+        let asks = |labels| matches!(settings::read(labels, PER_NODE_LABEL), Ok(Some(Value::Flag(true))));
+        self.volume.as_ref().is_some_and(|options| asks(&options.labels))
+    }
+}
+
+/// Whether a service's own settings demand several nodes.
+pub fn is_spread(spec: &ServiceSpec) -> bool {
+    let most = spec.task.placement.max_replicas;
+    match spec.mode {
+        ServiceMode::Global | ServiceMode::GlobalJob => true,
+        ServiceMode::Replicated { replicas: tasks } | ServiceMode::ReplicatedJob { max_concurrent: tasks, .. } => {
+            most > 0 && tasks > most
+        }
+    }
+}
+
+/// Whether a path belongs to the operating system, so that each node's is as good as another's.
+pub fn is_system_path(path: &str, is_read_only: bool) -> bool {
+    #[rustfmt::skip]
+    const PATHS: [&str; 16] = [
+        "/", "/etc", "/etc/group", "/etc/hostname", "/etc/hosts", "/etc/localtime", "/etc/machine-id", "/etc/os-release",
+        "/etc/passwd", "/etc/resolv.conf", "/etc/timezone", "/run", "/var/log", "/var/run", "/usr", "/var",
+    ];
+    #[rustfmt::skip]
+    const TREES: [&str; 18] = [
+        "/boot", "/dev", "/etc/ssl/certs", "/lib", "/proc", "/run/dbus", "/run/systemd", "/run/udev", "/sys",
+        "/tmp/.X11-unix", "/usr/bin", "/usr/lib", "/usr/share/zoneinfo", "/usr/src", "/var/lib/docker", "/var/log/journal",
+        "/var/run/dbus", "/var/lib/dbus",
+    ];
+    let path = crate::path::clean_absolute(path);
+    let is_below = |tree: &str| path.strip_prefix(tree).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    PATHS.contains(&path.as_str())
+        || TREES.into_iter().any(is_below)
+        || path.ends_with(".sock")
+        || (is_read_only && path.starts_with("/var/log/") && path.ends_with(".log"))
 }

@@ -147,6 +147,8 @@ table! {
         "The container of a pod in which they run, if not the first that mounts the volume";
 
     // Volumes
+    PER_NODE_LABEL = "skep.per-node", [Volume], Flag, "false", Stack,
+        "Under `skep apply`, each node has its own volume of this name, as in Swarm";
     BACKUP_LABEL = "skep.backup", [Volume, Claim], Schedule("never or a schedule"), "never", Stack,
         "When backups begin";
     BACKUP_ZONE_LABEL = "skep.backup.timezone", [Volume, Claim], ZONE, "", Stack,

@@ -29,6 +29,8 @@ pub enum Filter {
     PodAffinity,
     /// No pod is beside the node that the pod avoids, or that avoids the pod.
     PodAntiAffinity,
+    /// The node has the host paths that the task's group mounts.
+    HostPaths,
 }
 
 /// The numbers of nodes that the filters refused, the largest first. A node counts at the first filter that refuses it.
@@ -100,7 +102,7 @@ pub struct NodeNames {
 }
 
 impl Filter {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Ready,
         Self::Disk,
         Self::Resources,
@@ -113,6 +115,7 @@ impl Filter {
         Self::MaxReplicas,
         Self::PodAffinity,
         Self::PodAntiAffinity,
+        Self::HostPaths,
     ];
 }
 
@@ -158,6 +161,7 @@ impl fmt::Display for FilterCount {
             Filter::MaxReplicas => f.write_str("max replicas per node limit exceed"),
             Filter::PodAffinity => write!(f, "pod affinity not satisfied on {nodes}"),
             Filter::PodAntiAffinity => write!(f, "pod anti-affinity not satisfied on {nodes}"),
+            Filter::HostPaths => write!(f, "{nodes} {verb} not have its host paths"),
         }
     }
 }

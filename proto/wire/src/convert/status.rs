@@ -89,6 +89,7 @@ choice!(Filter {
     MaxReplicas,
     PodAffinity,
     PodAntiAffinity,
+    HostPaths,
 });
 record!(PodStatus { phase, containers });
 choice!(PodPhase { Ready, Initializing, Unready, BackingOff });
