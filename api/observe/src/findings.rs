@@ -10,6 +10,7 @@ mod nodes;
 mod placement;
 mod services;
 mod settings;
+mod split;
 mod standbys;
 mod volumes;
 
@@ -42,6 +43,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(gateway::find(overview));
     found.extend(documents::find(overview));
     found.extend(settings::find(overview));
+    found.extend(split::find(overview));
     found.extend(backups::of_state(overview));
     for record in &overview.volumes {
         found.extend(standbys::find(overview, record));

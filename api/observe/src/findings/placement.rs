@@ -24,6 +24,11 @@ pub fn explain(overview: &Overview, service: &ServiceOverview, reason: &Reason) 
     };
     let was_refused_by = |filter| rejections.is_some_and(|found| found.has(filter));
     let cause = format!("Scheduler: {reason}.");
+    if was_refused_by(Filter::HostPaths)
+        && let Some(reason) = super::volumes::explain_host_paths(overview, service, &cause)
+    {
+        return reason;
+    }
     if was_refused_by(Filter::Constraints)
         && let Some(reason) = missing_label(overview, service, &cause)
     {

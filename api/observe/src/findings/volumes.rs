@@ -8,7 +8,7 @@ use skep_proto::model::{Availability, ClusterVolume};
 
 use super::backups::span;
 use super::placement::Diagnosis;
-use crate::overview::{NodeOverview, Overview};
+use crate::overview::{NodeOverview, Overview, ServiceOverview};
 
 pub fn explain(overview: &Overview, volume: &str, problem: &VolumeProblem) -> Diagnosis {
     let (place, node, cause) = match problem {
@@ -52,6 +52,29 @@ pub fn explain(overview: &Overview, volume: &str, problem: &VolumeProblem) -> Di
         Advice::command("Or give up the data, and start empty", format!("skep volume use {word} NODE --empty")),
     ]);
     Diagnosis { short: format!("its volume {volume} {place}{condition}"), cause, advice }
+}
+
+/// A task waits for the one node with the host paths of its group.
+pub fn explain_host_paths(overview: &Overview, service: &ServiceOverview, cause: &str) -> Option<Diagnosis> {
+    let [node] = service.service.spec.storage.as_ref()?.nodes[..] else { return None };
+    let (place, first) = match overview.node_of(node) {
+        None => ("a node that was removed".to_owned(), None),
+        Some(node) if node.is_lost() => (format!("node {}, which is down", node.name()), Some(start_again(node))),
+        Some(node) if node.is_available() => return None,
+        Some(node) => {
+            let action = Action::SetAvailability { node: node.name().to_owned(), availability: Availability::Active };
+            (
+                format!("node {}, which takes no tasks", node.name()),
+                Some(Advice::action("Let it take the task", action)),
+            )
+        }
+    };
+    let other = "Or copy the folders to another node, add the constraint node.hostname==NODE, and apply the file";
+    Some(Diagnosis {
+        short: format!("the folders that it needs are on {place}"),
+        cause: format!("{cause} skep does not move a node's own folders, and starts no task on empty ones."),
+        advice: first.into_iter().chain([Advice::text(other)]).collect(),
+    })
 }
 
 /// A task waits for a failover or a restore.

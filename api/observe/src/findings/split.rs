@@ -1,0 +1,120 @@
+//! Findings about storage that services of one stack mount under one name, but on different nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::command_line::quote;
+use skep_proto::labels::{PER_NODE_LABEL, STACK_LABEL, VOLUME_POLICY_LABEL};
+use skep_proto::model::container::Mount;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::service_storage::{is_spread, is_system_path};
+use skep_proto::model::volume::{EMPTY, MOVE};
+use skep_proto::model::{Service, TaskState, Timestamp};
+
+use super::VOLUME_TOPIC;
+use crate::overview::Overview;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source<'a> {
+    Volume(&'a str),
+    Path(&'a str),
+}
+
+/// The running tasks that mount one source.
+#[derive(Default)]
+struct Users<'a> {
+    /// The names of services, by the name of their node.
+    nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    is_written: bool,
+    /// Some service is not bound to its node by the file.
+    is_by_chance: bool,
+    /// The file asks for a copy on each node.
+    is_wanted: bool,
+    since: Timestamp,
+}
+
+pub fn find(overview: &Overview) -> Vec<Finding> {
+    let mut all: BTreeMap<(&str, Source<'_>), Users<'_>> = BTreeMap::new();
+    for one in &overview.services {
+        let (service, spec) = (&*one.service, &one.service.spec);
+        let Some(stack) = spec.annotations.labels.get(STACK_LABEL) else { continue };
+        for mount in spec.task.containers.iter().flat_map(|container| &container.mounts) {
+            let Some(source) = source(mount) else { continue };
+            let users = all.entry((stack, source)).or_default();
+            users.is_written |= !mount.read_only;
+            users.is_by_chance |= spec.task.placement.constraints.is_empty();
+            users.is_wanted |= is_per_node(service, mount);
+            let running = overview.tasks[one.tasks.clone()].iter();
+            for task in running.filter(|task| task.status.state == TaskState::Running) {
+                let node = task.node.and_then(|node| overview.node_of(node)).filter(|node| node.is_ready());
+                let Some(node) = node.filter(|_| task.desired <= TaskState::Running) else { continue };
+                // Shared storage that was created beforehand is not reported.
+                if !matches!(source, Source::Volume(name) if node.node.description.lacks_volume(name)) {
+                    users.nodes.entry(node.name()).or_default().insert(one.name());
+                    users.since = users.since.max(task.meta.created_at);
+                }
+            }
+        }
+    }
+    all.into_iter().filter_map(|((stack, source), users)| finding(stack, source, &users)).collect()
+}
+
+fn source(mount: &Mount) -> Option<Source<'_>> {
+    match (mount.host_path(), mount.local_volume()) {
+        (Some(path), _) => (!is_system_path(path, mount.read_only)).then_some(Source::Path(path)),
+        (None, Some(name)) => (!name.contains("{{")).then_some(Source::Volume(name)),
+        (None, None) => None,
+    }
+}
+
+fn is_per_node(service: &Service, mount: &Mount) -> bool {
+    let policy = service.spec.annotations.labels.get(VOLUME_POLICY_LABEL);
+    // An apply has found that path on a network file system, or has bound its writers to a node.
+    let is_shared = mount.host_path().is_some() && service.spec.storage.iter().any(|own| own.nodes.len() != 1);
+    is_spread(&service.spec)
+        || is_shared
+        || mount.is_per_node()
+        || policy.is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
+}
+
+/// Replicas of one service with a copy each are Swarm's way, and no finding.
+fn finding(stack: &str, source: Source<'_>, users: &Users<'_>) -> Option<Finding> {
+    let services: BTreeSet<&str> = users.nodes.values().flatten().copied().collect();
+    if users.nodes.len() < 2 || services.len() < 2 || !users.is_written || users.is_wanted || !users.is_by_chance {
+        return None;
+    }
+    let place = |(node, services): (&&str, &BTreeSet<&str>)| {
+        format!("{} on {node}", Vec::from_iter(services.iter().copied()).join(" and "))
+    };
+    let places = Vec::from_iter(users.nodes.iter().map(place)).join(", ");
+    let stop = Vec::from_iter(services.iter().map(|name| format!("{}=0", quote(name)))).join(" ");
+    let mut advice = vec![
+        Advice::command("Stop the services", format!("docker service scale {stop}")),
+        Advice::text("Copy what you need into one of the copies"),
+    ];
+    let (what, name) = match source {
+        Source::Volume(name) => {
+            advice.extend([
+                Advice::command("Choose that copy", format!("skep volume use {} NODE", quote(name))),
+                Advice::command("Start them together", format!("skep apply --force --stack {}", quote(stack))),
+                Advice::text(&format!("Or, if each node is to have its own, label the volume {PER_NODE_LABEL}=true")),
+            ]);
+            ("volume", name)
+        }
+        Source::Path(path) => {
+            advice.push(Advice::text("Give the services the constraint node.hostname==NODE, and apply the file"));
+            ("path", path)
+        }
+    };
+    Some(Finding {
+        outcome: Outcome::Warning,
+        topic: format!("{VOLUME_TOPIC}{name}:split"),
+        problem: format!("The {what} {name} of the stack {stack} is split: {places}"),
+        cause: "Each node has its own copy, so these services do not see each other's files. skep never merges or \
+                chooses copies."
+            .into(),
+        advice,
+        since: users.since,
+        ..Finding::default()
+    })
+}
