@@ -35,6 +35,7 @@ use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 
 use super::{NodeEngine, errors};
@@ -78,6 +79,14 @@ impl Engine for NodeEngine {
 
     async fn storage(&self) -> Result<StorageReport, EngineError> {
         self.storage().await
+    }
+
+    async fn survey(&self, query: SurveyQuery) -> Result<Survey, EngineError> {
+        self.survey(query).await
+    }
+
+    async fn declared_volumes(&self, image: &str, auth: Option<RegistryAuth>) -> Result<Vec<String>, EngineError> {
+        self.runner.images.declared_volumes(image, auth.as_ref()).await.map_err(skep_runner::engine_error::image)
     }
 
     fn incoming_volumes(&self) -> BTreeMap<String, MoveProgress> {

@@ -24,6 +24,7 @@ mod root_binds;
 mod snapshots;
 mod storage;
 mod streams;
+mod survey;
 mod top;
 mod volumes;
 

@@ -24,6 +24,7 @@ use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, Labels, Network};
 
@@ -50,6 +51,16 @@ pub trait Engine: Send + Sync + 'static {
     /// Images and volumes of this node with their sizes. Takes a few seconds.
     async fn storage(&self) -> Result<StorageReport, EngineError> {
         Err(EngineError::Unsupported("storage is not measured by this engine".into()))
+    }
+
+    /// What this node has of these paths and volumes.
+    async fn survey(&self, _query: SurveyQuery) -> Result<Survey, EngineError> {
+        Err(EngineError::Unsupported("this engine has no paths".into()))
+    }
+
+    /// The `VOLUME`s of an image in its registry.
+    async fn declared_volumes(&self, _image: &str, _auth: Option<RegistryAuth>) -> Result<Vec<String>, EngineError> {
+        Err(EngineError::Unsupported("this engine reads no registry".into()))
     }
 
     /// How far moves to this node, its backups and its restores are, by volume.

@@ -14,6 +14,7 @@ use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 
@@ -99,6 +100,9 @@ pub trait RemoteEngines: RemoteImages {
 
     /// Images and volumes of a node with their sizes.
     async fn storage(&self, node: NodeId) -> Result<StorageReport, RemoteError>;
+
+    /// What a node has of these paths and volumes.
+    async fn survey(&self, node: NodeId, query: &SurveyQuery) -> Result<Survey, RemoteError>;
 
     /// How far moves to a node, its backups and its restores are, by volume.
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError>;

@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
+use skep_proto::model::status::Rejections;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
-    Service, ServiceId, Task, TaskId, Timestamp,
+    Service, ServiceId, ServiceSpec, Task, TaskId, Timestamp,
 };
 
 /// One version of the state: immutable, cheap to keep for a while, read without locks. Objects that are being removed
@@ -27,6 +28,10 @@ pub trait ClusterState: Send + Sync + 'static {
     /// The number of nodes that would get a task of a global service now; 0 if that is not known.
     fn nodes_for(&self, _: &Service) -> u64 {
         0
+    }
+    /// A node for each group, as the scheduler sees it; fewer answers if that is not known.
+    fn fit(&self, _: &[ServiceGroup]) -> Vec<GroupFit> {
+        Vec::new()
     }
     /// Running and desired tasks of a service.
     fn task_counts(&self, service: ServiceId) -> TaskCounts;
@@ -67,6 +72,23 @@ pub trait ClusterState: Send + Sync + 'static {
     }
     /// Documents whose path starts with `prefix` (`pods/shop/`), sorted by path.
     fn documents(&self, prefix: &str) -> Vec<Arc<Document>>;
+}
+
+/// Services that have to run on one node, with the specs that they are about to get.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceGroup {
+    pub services: Vec<ServiceSpec>,
+    /// Empty for any.
+    pub nodes: Vec<NodeId>,
+    pub preferred: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GroupFit {
+    Node(NodeId),
+    /// No node of the cluster would take a task of this member, even alone.
+    NoNodeFor(String, Rejections),
+    NotTogether(Rejections),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

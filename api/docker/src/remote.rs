@@ -28,6 +28,7 @@ use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::storage::StorageReport;
+use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 use skep_proto::percent;
@@ -236,6 +237,10 @@ impl RemoteEngines for HttpEngines {
 
     async fn storage(&self, node: NodeId) -> Result<StorageReport, RemoteError> {
         self.ask(node, "/skep/storage/node", &(), "the dashboard").await
+    }
+
+    async fn survey(&self, node: NodeId, query: &SurveyQuery) -> Result<Survey, RemoteError> {
+        self.ask(node, "/skep/survey/node", query, "the storage of Compose files").await
     }
 
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError> {

@@ -13,7 +13,7 @@ pub mod export;
 pub mod fake;
 pub mod fuzz;
 pub mod kube;
-mod placement;
+pub mod placement;
 pub mod plan;
 pub mod problem;
 pub mod reader;

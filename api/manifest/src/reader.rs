@@ -235,6 +235,7 @@ impl Opened<'_> {
         }
         Ok(Stack {
             name: self.name,
+            checkout: parts.checkout.take(),
             parts,
             followers: of_kube.followers,
             objects: of_kube.objects,
@@ -242,7 +243,6 @@ impl Opened<'_> {
             scope,
             warnings: self.problems.warnings(),
             sources: self.problems,
-            checkout: None,
         })
     }
 }

@@ -90,6 +90,8 @@ pub struct Parts {
     /// Volumes that services mount. Nodes create them on first use.
     pub volumes: Vec<DeclaredVolume>,
     pub services: Vec<StackService>,
+    /// It becomes [`Stack::checkout`].
+    pub checkout: Option<Checkout>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

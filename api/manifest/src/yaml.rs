@@ -32,6 +32,8 @@ pub struct Node {
     pub value: Value,
     /// How merging files treats the value.
     pub tag: Option<Tag>,
+    /// Of a path that was relative in the file, and has been made absolute.
+    pub path_start: Option<PathStart>,
     size: Size,
 }
 
@@ -57,6 +59,13 @@ impl Size {
     fn of_one(bytes: usize) -> Self {
         Self { values: 1, bytes, depth: 0 }
     }
+}
+
+/// Where a relative path starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathStart {
+    Project,
+    Home,
 }
 
 /// How merging files treats a value (Compose Specification, "Merge").
@@ -101,7 +110,7 @@ impl Node {
                 entries.iter().map(|entry| entry.value.size).fold(Size::of_one(keys), Size::and)
             }
         };
-        Self { location, value, tag, size: Size { depth: size.depth + 1, ..size } }
+        Self { location, value, tag, path_start: None, size: Size { depth: size.depth + 1, ..size } }
     }
 
     /// The cost of a copy of the tree, in values; a long text counts as several. Values behind an alias count each time.

@@ -25,16 +25,16 @@ const PARALLEL: usize = 64;
 /// For all nodes together. One that takes longer has no say in what a name stands for.
 const NODES: Duration = Duration::from_secs(3);
 /// For the registry while a request that creates or changes a service waits.
-const REGISTRY: Duration = Duration::from_secs(15);
+pub(crate) const REGISTRY: Duration = Duration::from_secs(15);
 /// Media types of the OCI image-spec, for documents that do not name theirs.
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 
 /// What a node has under a name.
-struct Copy {
-    shared: SharedManifest,
-    /// It is on the node that received the request.
-    is_here: bool,
+pub(crate) struct Copy {
+    pub shared: SharedManifest,
+    /// `None` for the node that received the request.
+    pub node: Option<NodeId>,
 }
 
 impl Backend {
@@ -133,15 +133,16 @@ impl Backend {
     }
 
     /// The images that nodes have under this name. A manager asks all nodes, or in a large cluster all managers.
-    async fn copies(&self, reference: &str) -> Vec<Copy> {
+    pub(crate) async fn copies(&self, reference: &str) -> Vec<Copy> {
         let own = self.engine.image_manifest(reference, None).await;
-        let mut copies: Vec<Copy> = own.into_iter().map(|shared| Copy { shared, is_here: true }).collect();
+        let mut copies: Vec<Copy> = own.into_iter().map(|shared| Copy { shared, node: None }).collect();
         let others = self.other_nodes().await.unwrap_or_default();
-        let asking = others.into_iter().map(|node| self.remote.image(node, reference, None));
+        let asking =
+            others.into_iter().map(|node| async move { (node, self.remote.image(node, reference, None).await) });
         let answers = futures_util::stream::iter(asking).buffer_unordered(PARALLEL);
         let mut answers = std::pin::pin!(answers.take_until(tokio::time::sleep(NODES)));
-        while let Some(answer) = answers.next().await {
-            copies.extend(answer.ok().and_then(|image| image.manifest).map(|shared| Copy { shared, is_here: false }));
+        while let Some((node, answer)) = answers.next().await {
+            copies.extend(answer.ok().and_then(|image| image.manifest).map(|shared| Copy { shared, node: Some(node) }));
         }
         copies
     }
@@ -164,13 +165,13 @@ pub fn can_be_pinned(container: &ContainerSpec) -> bool {
 
 /// The image that no registry has, if it got the name after what this node has from a registry. Other nodes get images of
 /// registries for their tasks, which says nothing of what the user wants.
-fn newest_local(copies: &[Copy]) -> Option<&SharedManifest> {
-    let candidates = copies.iter().filter(|copy| copy.is_here || copy.shared.is_local).map(|copy| &copy.shared);
+pub(crate) fn newest_local(copies: &[Copy]) -> Option<&SharedManifest> {
+    let candidates = copies.iter().filter(|copy| copy.node.is_none() || copy.shared.is_local).map(|copy| &copy.shared);
     candidates.max_by(|a, b| by_age(a, b)).filter(|shared| shared.is_local)
 }
 
 /// Later names are greater. The manifest decides between equal times, so that all managers choose the same one.
-fn by_age(a: &SharedManifest, b: &SharedManifest) -> Ordering {
+pub(crate) fn by_age(a: &SharedManifest, b: &SharedManifest) -> Ordering {
     (a.tagged_at, &a.manifest).cmp(&(b.tagged_at, &b.manifest))
 }
 
@@ -226,7 +227,10 @@ mod tests {
     use super::*;
 
     fn copy(name: &'static str, tagged_at: u64, is_local: bool, is_here: bool) -> Copy {
-        Copy { shared: SharedManifest { manifest: name.into(), tagged_at, is_local, ..Default::default() }, is_here }
+        Copy {
+            shared: SharedManifest { manifest: name.into(), tagged_at, is_local, ..Default::default() },
+            node: (!is_here).then_some(NodeId(1)),
+        }
     }
 
     fn chosen(copies: &[Copy]) -> Option<&[u8]> {

@@ -12,6 +12,7 @@ mod image_places;
 pub mod locate;
 pub mod logs;
 mod snapshots;
+mod survey;
 pub mod volumes;
 
 use std::sync::Arc;

@@ -30,6 +30,13 @@ pub struct Decision {
     pub targets: Vec<Target>,
 }
 
+/// What the steps before the plan have to say.
+#[derive(Debug, Default)]
+pub struct Remarks {
+    pub notes: Vec<String>,
+    pub refusals: Vec<Refusal>,
+}
+
 /// Checks what the readers of files guarantee, since any program may send a request.
 pub fn check(request: &Request) -> Result<(), StackError> {
     let Wanted { name, services, followers, .. } = &request.wanted;
@@ -52,11 +59,18 @@ pub fn check(request: &Request) -> Result<(), StackError> {
     Ok(())
 }
 
-pub fn decide(request: &Request, state: &dyn ClusterState, now: Timestamp) -> Result<Decision, StackError> {
+pub fn decide(
+    request: &Request,
+    remarks: Remarks,
+    state: &dyn ClusterState,
+    now: Timestamp,
+) -> Result<Decision, StackError> {
     let wanted = &request.wanted;
     let mut history = History::of(state, &wanted.name)?;
     let mut observed = observe::observe(state, wanted, &request.contents, &history);
-    let plan = plan(wanted, &observed, request.how);
+    let mut plan = plan(wanted, &observed, request.how);
+    plan.notes.extend(remarks.notes);
+    plan.refusals.extend(remarks.refusals);
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
     answer.refusals = [observe::missing(state, wanted), plan.refusals.clone(), conflicts::find(state, &plan)].concat();

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use skep_backend::ControlError;
 use skep_backend::stacks::{Action, Failure, StackPlanner, Step};
-use skep_backend::state::{ClusterState, TaskCounts};
+use skep_backend::state::{ClusterState, GroupFit, ServiceGroup, TaskCounts};
 use skep_manifest::plan::{How, Prune};
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_proto::model::service::Endpoint;
 use skep_proto::model::{
-    Cluster, Config, ConfigId, Document, DocumentId, Meta, Network, NetworkId, Node, NodeId, Secret, SecretId, Service,
-    ServiceId, ServiceSpec, Task, TaskId, Timestamp, Version,
+    Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Meta, Network, NetworkId, Node, NodeId, Secret,
+    SecretId, Service, ServiceId, ServiceSpec, Task, TaskId, Timestamp, Version,
 };
 
 use crate::decide::{Decision, decide};
@@ -33,6 +33,9 @@ pub struct Fake {
     configs: Vec<Arc<Config>>,
     /// Names of services that cannot be written.
     pub refused: Vec<&'static str>,
+    pub nodes: Vec<Node>,
+    pub tasks: Vec<Task>,
+    pub volumes: Vec<Arc<ClusterVolume>>,
 }
 
 impl Fake {
@@ -63,7 +66,7 @@ impl Fake {
     }
 
     fn store_request(&mut self, request: Request, stage: Stage) -> Answer {
-        let Decision { answer, targets } = decide(&request, self, self.now).unwrap();
+        let Decision { answer, targets } = decide(&request, Default::default(), self, self.now).unwrap();
         if !targets.is_empty() {
             let services = request.wanted.services.into_keys().collect();
             let record = Record { stage, targets: targets.len(), services, ..Record::default() };
@@ -184,10 +187,18 @@ impl ClusterState for Fake {
         None
     }
     fn nodes(&self) -> Vec<Arc<Node>> {
-        Vec::new()
+        self.nodes.iter().cloned().map(Arc::new).collect()
     }
-    fn node(&self, _: NodeId) -> Option<Arc<Node>> {
-        None
+    fn node(&self, id: NodeId) -> Option<Arc<Node>> {
+        self.nodes().into_iter().find(|node| node.id == id)
+    }
+    fn volumes(&self) -> Vec<Arc<ClusterVolume>> {
+        self.volumes.clone()
+    }
+    /// The last node that is allowed. The manager's tests cover the real choice.
+    fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit> {
+        let last = |group: &ServiceGroup| group.nodes.last().copied().or(self.nodes.last().map(|node| node.id));
+        groups.iter().filter_map(last).map(GroupFit::Node).collect()
     }
     fn services(&self) -> Vec<Arc<Service>> {
         self.services.values().cloned().collect()
@@ -204,8 +215,8 @@ impl ClusterState for Fake {
     fn tasks(&self) -> Vec<Task> {
         Vec::new()
     }
-    fn tasks_of(&self, _: ServiceId) -> Vec<Task> {
-        Vec::new()
+    fn tasks_of(&self, service: ServiceId) -> Vec<Task> {
+        self.tasks.iter().filter(|task| task.service == Some(service)).cloned().collect()
     }
     fn tasks_on(&self, _: NodeId) -> Vec<Task> {
         Vec::new()

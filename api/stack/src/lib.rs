@@ -17,6 +17,7 @@ mod planner;
 mod record;
 mod revisions;
 mod stacks;
+mod storage;
 #[cfg(test)]
 mod tests;
 

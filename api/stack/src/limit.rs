@@ -12,6 +12,7 @@ use skep_docker_json::requests::{read_network, read_service_spec};
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
 use skep_proto::model::protection::is_name;
+use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
 use skep_proto::settings::{self, Setting, mistakes};
 
@@ -49,6 +50,10 @@ impl StackLimit {
     pub fn owns_image(&self, name: &str, state: &dyn ClusterState) -> bool {
         let owns = |stack: &String| Scope::new(stack, state).is_prefixed(name, &['-', '_']);
         !name.contains('/') && self.0.iter().any(owns)
+    }
+
+    pub(crate) fn check_stack(&self, stack: &str) -> Result<(), StackError> {
+        unless(self.has(stack), || format!("the stack {stack}")).map_err(|what| forbidden(&what))
     }
 
     /// All of it is stored as a revision, to which an admin may return.
@@ -170,7 +175,7 @@ impl<'a> Scope<'a> {
         // The leader does the same, and only then can all routes be read.
         let mut spec = spec.clone();
         settings::normalise_service(&mut spec);
-        let ServiceSpec { annotations, task, endpoint, mode: _, update: _, rollback: _, order: _, storage: _ } = &spec;
+        let ServiceSpec { annotations, task, endpoint, mode: _, update: _, rollback: _, order: _, storage } = &spec;
         let Annotations { name, labels } = annotations;
         self.name("service", name, false)?;
         let check = || {
@@ -183,9 +188,23 @@ impl<'a> Scope<'a> {
                     format!("the port {port}: take a route, or a port from {PORTS:?}")
                 })
             })?;
+            storage.iter().try_for_each(|storage| self.storage(storage))?;
             self.task(task)
         };
         check().map_err(|what| format!("{what} (service {name})"))
+    }
+
+    fn storage(&self, storage: &ServiceStorage) -> Verdict {
+        // The others only say where the service runs, and what its mounts are.
+        let ServiceStorage { beside, relative, volumes: _, anonymous: _, nodes: _, home: _ } = storage;
+        beside.iter().try_for_each(|name| self.volume_name(name, false))?;
+        let services = self.state.services();
+        let own = services.iter().filter(|service| observe::is_of(&service.spec.annotations, self.stack));
+        let known: Vec<_> = own.flat_map(|service| &service.spec.storage).flat_map(|own| &own.relative).collect();
+        relative.iter().try_for_each(|mount| {
+            let is_known = known.iter().any(|known| known.import == mount.import && known.path == mount.path);
+            unless(mount.import.is_empty() || is_known, || format!("the import of {}", mount.import))
+        })
     }
 
     /// A longer path, or a name below a wildcard, would take requests from another route.
@@ -270,12 +289,16 @@ impl<'a> Scope<'a> {
         if name.is_empty() {
             return Ok(());
         }
+        self.volume_name(&name, self.has(mount))
+    }
+
+    fn volume_name(&self, name: &str, is_mounted: bool) -> Verdict {
         // The services of a removed stack are still named in the record. But `shop_old_web` may be one of `shop_old`.
         let is_own_user = |service: &str| {
-            self.is_prefixed(service, &['_']) && (!service[self.stack.len() + 1..].contains('_') || self.has(mount))
+            self.is_prefixed(service, &['_']) && (!service[self.stack.len() + 1..].contains('_') || is_mounted)
         };
         let mut records = self.state.volumes().into_iter().filter(|record| record.name() == name);
         let is_foreign = records.any(|record| record.users.iter().any(|user| !is_own_user(&user.service)));
-        self.name("volume", &name, is_foreign || !is_name(&name))
+        self.name("volume", name, is_foreign || !is_name(name))
     }
 }

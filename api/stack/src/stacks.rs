@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::Value;
 use skep_backend::control::Resolve;
 use skep_backend::stacks::APPLIES_VERSION;
 use skep_backend::state::{ClusterState, Followed};
@@ -20,6 +21,7 @@ use crate::decide::{self, Decision};
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::revisions::{self, History};
+use crate::storage::Resolver;
 use crate::{
     Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, observe,
 };
@@ -74,7 +76,7 @@ impl Stacks {
         let (mut request, open) = self
             .compute(move |state| {
                 decide::check(&request)?;
-                limit.iter().try_for_each(|limit| limit.check_request(&request, state))?;
+                limit.iter().try_for_each(|limit| limit.check_stack(&request.wanted.name))?;
                 let open = OpenImages::of(&request.wanted, state);
                 Ok((request, open))
             })
@@ -84,6 +86,10 @@ impl Stacks {
         if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
             open.pin(backend, &mut request.wanted, resolve).await;
         }
+        let state = self.control.current_state().await?;
+        let resolver =
+            Resolver { state, backend: self.backend.as_ref(), limit: self.limit.as_ref(), workers: self.workers };
+        let (request, remarks) = resolver.run(request).await?;
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_limited = self.limit.is_some();
         let (Decision { mut answer, mut targets }, index) = self
@@ -91,7 +97,7 @@ impl Stacks {
                 if !request.dry_run {
                     next_number(state, &request.wanted.name, state.index())?;
                 }
-                let decision = decide::decide(&request, state, now)?;
+                let decision = decide::decide(&request, remarks, state, now)?;
                 if is_limited {
                     StackLimit::check_targets(&request.wanted.name, &decision.targets, state)?;
                 }
@@ -210,6 +216,10 @@ impl Stacks {
                     compose::export::export(&from).map(|text| Exported { text, warnings: Vec::new() })
                 }
                 ExportFormat::Kube => {
+                    from.services
+                        .values_mut()
+                        .filter_map(Value::as_object_mut)
+                        .for_each(|spec| drop(spec.remove("Storage")));
                     from.files = observe::exported_files(state, stack);
                     kube::export::export(&from)
                 }
@@ -278,6 +288,6 @@ fn check_managers(state: &dyn ClusterState, own: Option<NodeId>) -> Result<(), S
     if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }
 }
 
-fn internal(error: impl std::error::Error + Send + Sync + 'static) -> ControlError {
+pub(crate) fn internal(error: impl std::error::Error + Send + Sync + 'static) -> ControlError {
     ControlError::Internal { context: "the stack cannot be planned: see the daemon's log".into(), source: error.into() }
 }

@@ -162,7 +162,7 @@ fn files_that_were_read_before_the_last_revision_are_refused() {
     let mut fake = Fake::default();
     let early = fake.request(&file(&["a"], "x:1", "one"));
     fake.apply(&file(&["b"], "x:1", "one"));
-    assert!(matches!(decide(&early, &fake, fake.now), Err(StackError::Conflict(_))));
+    assert!(matches!(decide(&early, Default::default(), &fake, fake.now), Err(StackError::Conflict(_))));
 }
 
 #[test]

@@ -270,6 +270,19 @@ impl Images {
         }
         self.0.registries.ask(&reference, auth, |session| async move { session.distribution().await }).await
     }
+
+    /// The `VOLUME`s of an image in its registry, without a pull of its layers.
+    ///
+    /// # Errors
+    /// Those of the registry.
+    pub async fn declared_volumes(
+        &self,
+        reference: &str,
+        auth: Option<&RegistryAuth>,
+    ) -> Result<Vec<String>, ImageError> {
+        let ask = |session: registry::Session| async move { Ok(session.document().await?.config.volumes) };
+        self.0.registries.ask(&reference.parse()?, auth, ask).await
+    }
 }
 
 /// Reads a name that an image is to get.

@@ -9,11 +9,12 @@ use axum::routing::{get, post};
 use http::StatusCode;
 use skep_proto::model::Labels;
 use skep_proto::model::recovery::RecoveryRequest;
+use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::{MoveProgress, MoveRequest, MoveRoute};
 use skep_proto::model::volume::{VolumeChoice, VolumeCopy};
 
 use crate::error::ApiError;
-use crate::extract::Json;
+use crate::extract::{AnyJson, Json};
 use crate::state::{App, Local};
 
 pub(crate) fn routes() -> Router<App> {
@@ -27,7 +28,10 @@ pub(crate) fn routes() -> Router<App> {
 }
 
 pub(crate) fn node_routes() -> Router<Local> {
-    Router::new().route("/skep/moves/node", post(incoming)).route("/skep/standbys/node", post(standbys))
+    Router::new()
+        .route("/skep/moves/node", post(incoming))
+        .route("/skep/standbys/node", post(standbys))
+        .route("/skep/survey/node", post(survey))
 }
 
 /// `GET /skep/volumes`: the copies of volumes that the cluster knows, with their nodes.
@@ -70,6 +74,14 @@ async fn recover(
 ) -> Result<StatusCode, ApiError> {
     app.control()?.protect()?.recover_volume(&name, request).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/survey/node`: between nodes: what this node has of the paths and volumes that a stack is to mount.
+async fn survey(
+    State(local): State<Local>,
+    AnyJson(query): AnyJson<SurveyQuery>,
+) -> Result<axum::Json<Survey>, ApiError> {
+    Ok(axum::Json(local.engine.survey(query).await?))
 }
 
 /// `POST /skep/standbys/node`: between nodes: how old this node's standby copies are.

@@ -120,7 +120,7 @@ fn cpus(value: &Value) -> Value {
 
 impl Writer<'_> {
     fn service(&mut self, name: &str, spec: &Value) -> Value {
-        let mut spec = canonical(spec);
+        let mut spec = canonical(&crate::plan::without_storage(spec));
         let mut out = json!({});
         drop(take(&mut spec, "Name"));
         self.labels(&mut spec, &mut out);

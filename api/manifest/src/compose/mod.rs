@@ -3,7 +3,8 @@
 //! Keys that skep does not support are problems with their location. Objects are named `STACK_NAME` like by `docker
 //! stack deploy`, so that both commands manage the same stack.
 
-pub(crate) mod dotenv;
+pub(crate) mod checkout;
+pub mod dotenv;
 pub mod export;
 mod files;
 pub mod interpolate;
@@ -66,13 +67,17 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     let mut services: Vec<StackService> =
         top.services.iter().map(|entry| service::read(entry, &names, &mut networks, &mut files, problems)).collect();
     service::read_links(top.services, &mut services, problems);
+    let volumes = network::declared(names.volumes, &services);
+    let checkout = (!scope.options.is_swarm)
+        .then(|| checkout::read(top.services, &mut services, &volumes, scope.options, problems));
     service::check_dependencies(&mut services, problems);
     Parts {
         networks: networks.specs(),
         external_networks: networks.external(),
         files: files.used(scope, problems),
-        volumes: network::declared(names.volumes, &services),
+        volumes,
         services,
+        checkout,
     }
 }
 

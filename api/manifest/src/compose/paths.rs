@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
 use crate::stack::is_remote_context;
-use crate::yaml::{Entry, Node, Value};
+use crate::yaml::{Entry, Node, PathStart, Value};
 
 /// The directories for relative paths.
 pub struct Base<'a> {
@@ -62,7 +62,7 @@ fn of_mount(node: &Rc<Node>, base: &Base<'_>) -> Rc<Node> {
         return fields(node, |field| (is_bind && field.key == "source").then(|| whole(&field.value, base)));
     };
     match text.split_once(':') {
-        Some((source, rest)) if is_path(source) => with_text(node, format!("{}:{rest}", join(source, base))),
+        Some((source, rest)) if is_path(source) => with_path(node, format!("{}:{rest}", join(source, base))),
         _ => node.clone(),
     }
 }
@@ -86,7 +86,7 @@ fn is_path(text: &str) -> bool {
 
 fn whole(node: &Rc<Node>, base: &Base<'_>) -> Rc<Node> {
     match node.as_text() {
-        Some(text) if !text.starts_with('/') => with_text(node, join(text, base)),
+        Some(text) if !text.starts_with('/') => with_path(node, join(text, base)),
         _ => node.clone(),
     }
 }
@@ -109,8 +109,11 @@ pub fn join(path: &str, base: &Base<'_>) -> String {
     clean.to_string_lossy().into_owned()
 }
 
-fn with_text(node: &Rc<Node>, text: String) -> Rc<Node> {
-    Rc::new(Node::new(node.location, Value::Scalar { text, quoted: true }, node.tag))
+fn with_path(node: &Rc<Node>, text: String) -> Rc<Node> {
+    let mut absolute = Node::new(node.location, Value::Scalar { text, quoted: true }, node.tag);
+    let is_home = node.as_text().is_some_and(|text| text.starts_with('~'));
+    absolute.path_start = Some(if is_home { PathStart::Home } else { PathStart::Project });
+    Rc::new(absolute)
 }
 
 fn fields(node: &Rc<Node>, change: impl Fn(&Entry) -> Option<Rc<Node>>) -> Rc<Node> {

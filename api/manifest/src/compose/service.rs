@@ -152,6 +152,8 @@ impl<'a> Reader<'a> {
                 _ if value.is_null() => {}
                 _ => container.mounts.push(mounts::tmpfs(value, problems)),
             },
+            // `checkout` needs all services.
+            "volumes_from" if !self.names.scope.options.is_swarm => {}
             "shm_size" => container.mounts.push(mounts::shared_memory(value, problems)),
             "x-autoscale" | "x-canary" => problems.add(value.location, "this key belongs under deploy"),
             "x-route" => self.labels.extend(routes::routes(value, files, problems)),

@@ -137,6 +137,7 @@ pub fn read(documents: &[Rc<Node>], earlier: &[Object], scope: &Scope<'_>, probl
     let secrets = declared_secrets(&given, &objects, &kept, scope.stack, problems);
     files.extend(secrets.into_iter().map(|file| ((file.kind, file.name.clone()), file)));
     let parts = Parts {
+        checkout: None,
         networks: whole.networks.iter().filter(|n| networks.contains(n.annotations.name.as_str())).cloned().collect(),
         external_networks: whole.external_networks.clone(),
         files: files.into_values().collect(),

@@ -51,7 +51,7 @@ pub fn lines(spec: &Value, nodes: &[String]) -> Vec<String> {
         lines.push(format!("{published} of {of} -> {}/{protocol}", port["TargetPort"]));
     }
     for mount in task["ContainerSpec"]["Mounts"].as_array().into_iter().flatten() {
-        lines.push(of_mount(mount, nodes));
+        lines.push(of_mount(mount, spec, nodes));
     }
     let constraints = task["Placement"]["Constraints"].as_array().map(Vec::as_slice).unwrap_or_default();
     if !constraints.is_empty() {
@@ -72,7 +72,7 @@ fn tasks(mode: &Value) -> String {
     }
 }
 
-fn of_mount(mount: &Value, nodes: &[String]) -> String {
+fn of_mount(mount: &Value, spec: &Value, nodes: &[String]) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (source, target) = (text(&mount["Source"]), text(&mount["Target"]));
     let options = &mount["VolumeOptions"];
@@ -87,6 +87,7 @@ fn of_mount(mount: &Value, nodes: &[String]) -> String {
         _ if source.is_empty() => "a new volume for each task".to_owned(),
         _ => format!("volume {source}{}", super::volumes::protection(mount)),
     };
+    let what = super::volumes::origin(mount, spec).unwrap_or(what);
     format!("mount {target}: {what}{}", if mount["ReadOnly"] == true { ", read-only" } else { "" })
 }
 
@@ -96,6 +97,7 @@ pub fn fields(spec: &Value) -> Vec<Field> {
     let mut shown = json!({});
     for path in [
         &["Mode"][..],
+        &["Storage"],
         &["TaskTemplate", "ContainerSpec", "Image"],
         &["TaskTemplate", "ContainerSpec", "Mounts"],
         &["TaskTemplate", "Placement"],

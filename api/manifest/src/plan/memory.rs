@@ -14,6 +14,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
         followers: BTreeMap::new(),
         other_names: BTreeMap::new(),
         unsettled: BTreeMap::new(),
+        checkout: None,
         ..wanted.resolved(&plan.names)
     };
     let is_removed = |kind: &str, name: &str| {

@@ -32,11 +32,13 @@ use serde_json::Value;
 use skep_docker_json::requests::each_reference;
 
 pub use canonical::{canonical, full_image, plain};
+pub use describe::listed;
 pub use diff::{Field, at, diff, shown, value_shown};
 pub use images::each_image;
 pub use memory::{attempted, remembered};
 pub use observed::{FileSeen, NetworkSeen, Observed, PortSeen, ServiceSeen, VolumeSeen};
 pub use text::{Change, Report};
+pub use volumes::{is_protection, without_storage};
 pub use wanted::{FileWanted, Wanted};
 
 use owner::Ownership;
@@ -274,7 +276,10 @@ impl Plan {
         for field in diff::diff(&old, &new) {
             let has_it = |spec: &Value| diff::at(spec, &field.path) == field.new.as_ref();
             let is_unsettled = observed.last.as_ref().is_some_and(|last| last.is_unsettled(name, &field.path));
-            let was_wanted = !is_unsettled && last.as_ref().is_some_and(has_it) && released.iter().all(has_it);
+            let was_wanted = !is_unsettled
+                && !volumes::is_record(&field)
+                && last.as_ref().is_some_and(has_it)
+                && released.iter().all(has_it);
             let is_minor = !how.force && (was_wanted || !is_known) && !observed.lacks_folder.contains(name);
             if is_minor && follow::is_minor(&field, other_names) {
                 minor.push(field);
@@ -306,9 +311,15 @@ impl Plan {
             self.refusals.push(Refusal { about: name.to_owned(), message });
             return;
         }
-        // Minor changes are applied together with others.
-        changes.extend(minor);
-        preserve_values(&mut spec, &seen.spec, names_platforms);
+        if changes.iter().all(volumes::is_record) {
+            // Nothing else may change, or tasks would be replaced.
+            spec = seen.spec.clone();
+            spec["Storage"] = wanted.get("Storage").cloned().unwrap_or_else(|| Value::Object(Default::default()));
+        } else {
+            // Minor changes are applied together with others.
+            changes.extend(minor);
+            preserve_values(&mut spec, &seen.spec, names_platforms);
+        }
         let (id, version) = (seen.id.clone(), seen.version);
         self.steps.push(Step::ChangeService { name: name.to_owned(), id, version, spec, fields: changes });
     }

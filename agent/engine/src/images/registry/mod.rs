@@ -187,6 +187,22 @@ impl Registries {
 }
 
 impl Session {
+    /// The configuration of the image for this node's platform, or else for the first one.
+    pub async fn document(&self) -> Result<ImageDocument, ImageError> {
+        let mut document = Document::parse(&self.manifest(&self.reference).await?.bytes)?;
+        if let Document::Index(index) = &document {
+            let platforms = index.manifests.iter().map(|entry| (&entry.digest, entry.platform.as_ref()));
+            let chosen = super::platform::choose(platforms, &super::platform::Platform::host());
+            if let Some(digest) = chosen.or_else(|| index.manifests.first().map(|entry| entry.digest)) {
+                document = Document::parse(&self.manifest(&self.reference.with_digest(digest)).await?.bytes)?;
+            }
+        }
+        match document {
+            Document::Manifest(manifest) => ImageDocument::parse(&self.small_blob(&manifest.config).await?),
+            Document::Index(_) => Err(ImageError::NoManifest(format!("{} has no image", self.reference.familiar()))),
+        }
+    }
+
     pub async fn distribution(&self) -> Result<Distribution, ImageError> {
         let found = self.manifest(&self.reference).await?;
         let document = Document::parse(&found.bytes)?;

@@ -29,6 +29,9 @@ pub struct InputFlags {
     /// Include services of this profile; may be repeated, '*' for all
     #[arg(long)]
     profile: Vec<String>,
+    /// Turn this relative path from a folder of a node into storage of the stack, with its content; may be repeated
+    #[arg(long, value_name = "PATH")]
+    pub(super) import: Vec<String>,
     /// Read no other files, and no variables of the environment
     #[arg(long, hide = true)]
     isolated: bool,

@@ -3,6 +3,7 @@
 //! `inputs` reads the files into a stack, and `builds` makes its images. `cluster` sends it to a manager, which plans and
 //! stores it, and follows the leader's progress. `wait` waits for the services. `watch` repeats all of it.
 mod builds;
+mod checkout;
 pub mod cluster;
 pub mod export;
 mod inputs;
@@ -189,7 +190,8 @@ async fn read(
     let objects =
         last.iter().flatten().next().filter(|_| how.prune != Prune::Labelled).map(|last| &last.wanted.objects[..]);
     // Problems in the files are reported before those of reaching the cluster.
-    let stack = opened.read(objects.unwrap_or_default()).map_err(|problems| reading_error(&problems))?;
+    let mut stack = opened.read(objects.unwrap_or_default()).map_err(|problems| reading_error(&problems))?;
+    checkout::inspect(&mut stack, client, &inputs.import)?;
     stack.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     Ok((stack, last?))
 }

@@ -1,0 +1,50 @@
+//! Looks for the paths and volumes that a stack is to mount.
+
+use std::os::unix::fs::MetadataExt;
+
+use skep_backend::EngineError;
+use skep_proto::model::survey::{FoundPath, FoundVolume, Survey, SurveyQuery};
+
+use crate::NodeEngine;
+
+/// `f_type` of NFS, SMB, CIFS, SMB2, Ceph, 9p, AFS, Lustre, GFS2 and OCFS2 (statfs(2)). FUSE may be anything, and counts
+/// as local.
+const NETWORK_FILE_SYSTEMS: [u32; 10] = [
+    0x6969,
+    0x517b,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x00c3_6400,
+    0x0102_1997,
+    0x5346_414f,
+    0x0bd0_0bd0,
+    0x0116_1970,
+    0x7461_636f,
+];
+
+impl NodeEngine {
+    pub(super) async fn survey(&self, query: SurveyQuery) -> Result<Survey, EngineError> {
+        let SurveyQuery { paths, volumes } = query;
+        let volume = |name: String| {
+            let found = self.runner.volumes.get(&name).ok()?;
+            Some((name, FoundVolume { driver: found.driver, options: found.options }))
+        };
+        let volumes = volumes.into_iter().filter_map(volume).collect();
+        let paths = move || paths.into_iter().filter_map(|path| find(&path).map(|found| (path, found))).collect();
+        let paths = tokio::task::spawn_blocking(paths).await;
+        Ok(Survey { paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?, volumes })
+    }
+}
+
+/// Follows links, as a bind mount does.
+fn find(path: &str) -> Option<FoundPath> {
+    let metadata = std::fs::metadata(path).ok()?;
+    let kind = rustix::fs::statfs(path).ok().and_then(|found| u32::try_from(found.f_type).ok());
+    Some(FoundPath {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+        is_empty: std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()),
+        is_special: !metadata.is_dir() && !metadata.is_file(),
+        is_shared: kind.is_some_and(|kind| NETWORK_FILE_SYSTEMS.contains(&kind)),
+    })
+}

@@ -1,0 +1,171 @@
+//! Host paths. They are a node's own, so skep never moves them: their users go to them, and stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::model::service_storage::{is_spread, is_system_path};
+use skep_proto::model::survey::FoundPath;
+use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
+use skep_proto::path::clean_absolute;
+
+use super::{Project, Tie, below, overlap};
+
+/// A host path, with the mounted paths in it.
+#[derive(Default, Clone)]
+struct Use {
+    paths: BTreeSet<String>,
+    users: BTreeSet<usize>,
+    is_written: bool,
+}
+
+impl Project<'_> {
+    pub(super) fn tie_paths(&mut self, force: bool) -> Vec<Tie> {
+        let mut mounted: BTreeSet<(String, usize, bool)> = BTreeSet::new();
+        for (position, member) in self.members.iter().enumerate() {
+            let imports = member.storage.relative.iter().filter(|own| !own.import.is_empty()).filter(|own| {
+                member.spec.mounts().any(|mount| mount.target == own.target && !self.copies.contains_key(&mount.source))
+            });
+            let imports = imports.map(|own| (own.import.clone(), true));
+            mounted.extend(host_paths(&member.spec).chain(imports).map(|(path, writes)| (path, position, writes)));
+        }
+        self.result.query.paths.extend(mounted.iter().map(|(path, ..)| path.clone()));
+        let mut uses: BTreeMap<String, Use> = BTreeMap::new();
+        for (path, user, is_written) in mounted {
+            if self.facts.surveys.values().any(|survey| survey.paths.get(&path).is_some_and(|found| found.is_special)) {
+                continue;
+            }
+            let root = uses.keys().find(|root| below(root, &path).is_some()).unwrap_or(&path).clone();
+            let one = uses.entry(root).or_default();
+            one.paths.insert(path);
+            one.users.insert(user);
+            one.is_written |= is_written;
+        }
+        uses.iter().flat_map(|(root, one)| self.tie_path(root, one, force)).collect()
+    }
+
+    /// The nodes on which services of the stack, or the one with that name, have been using the path.
+    pub(super) fn recorded_nodes(&self, path: &str, service: Option<&str>) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
+        for one in self.existing.iter().filter(|one| service.is_none_or(|name| name == one.spec.annotations.name)) {
+            let record = one.spec.storage.as_deref();
+            let imports = record.iter().flat_map(|record| &record.relative).map(|own| own.import.clone());
+            let mut paths = host_paths(&one.spec).map(|(path, _)| path).chain(imports);
+            if is_spread(&one.spec) || !paths.any(|own| !own.is_empty() && overlap(&own, path)) {
+                continue;
+            }
+            match record.map(|record| &record.nodes[..]) {
+                Some([only]) => nodes.extend([*only]),
+                _ => nodes.extend(self.nodes_of(one)),
+            }
+        }
+        nodes
+    }
+
+    fn tie_path(&mut self, root: &str, one: &Use, force: bool) -> Vec<Tie> {
+        let (having, filled) = (self.having(one, |_| true), self.having(one, |found| !found.is_empty));
+        let is_own = self.folders.iter().any(|folder| overlap(folder, root));
+        let is_shared = !having.is_empty() && self.having(one, |found| !found.is_shared).is_empty();
+        if is_shared || !(one.is_written || is_own) {
+            self.restrict_to_copies(&one.users, if filled.is_empty() || is_shared { &having } else { &filled });
+            return Vec::new();
+        }
+        let needs_several = |user: &usize| is_spread(&self.members[*user].spec);
+        let recorded = self.recorded_nodes(root, None);
+        let is_apart = one.users.iter().any(needs_several)
+            || recorded.len() > 1
+            || (recorded.is_empty() && self.exclude_each_other(&one.users));
+        if !is_apart {
+            return Vec::from_iter(self.tie_to_node(root, one, recorded.first().copied(), force));
+        }
+        let users: Vec<usize> = one.users.iter().copied().filter(|user| !needs_several(user)).collect();
+        let is_known = |spec: &ServiceSpec| spec.storage.is_some() || is_spread(spec);
+        if self.is_news(&one.users, is_known) {
+            let names = self.service_names(&one.users);
+            self.result.notes.push(format!("each node has its own {root}, because it is used on several by {names}"));
+        }
+        let mut ties = Vec::new();
+        for user in users {
+            let own = self.recorded_nodes(root, Some(self.members[user].name()));
+            match own.len() {
+                0 | 1 => {
+                    let alone = Use { users: [user].into(), ..one.clone() };
+                    ties.extend(self.tie_to_node(root, &alone, own.first().copied(), force));
+                }
+                _ => self.members[user].restrict(&own),
+            }
+        }
+        ties
+    }
+
+    /// Narrows the nodes to those with the data. The group chooses one of them.
+    fn tie_to_node(&mut self, root: &str, one: &Use, recorded: Option<NodeId>, force: bool) -> Option<Tie> {
+        let suitable = |mut nodes: BTreeSet<NodeId>| {
+            nodes.retain(|node| self.suits(&one.users, *node));
+            Some(nodes).filter(|nodes| !nodes.is_empty())
+        };
+        let (filled, having) = (self.having(one, |found| !found.is_empty), self.having(one, |_| true));
+        let own = self.checkout.node.filter(|_| self.folders.iter().any(|folder| overlap(folder, root)));
+        let nodes = suitable(recorded.or(own).into_iter().collect()).or_else(|| suitable(filled.clone()));
+        let is_known_empty = |node: &NodeId| self.facts.surveys.contains_key(node) && !filled.contains(node);
+        if let (None, Some(node)) = (&nodes, recorded.filter(|node| !force && !is_known_empty(node))) {
+            let text = format!(
+                "{root} is on {}, where {} can no longer run: copy it to another node first, or add --force to start \
+                 without it",
+                self.node_names([&node]),
+                self.service_names(&one.users)
+            );
+            self.refuse(*one.users.first()?, text);
+            return None;
+        }
+        let nodes = nodes.or_else(|| suitable(having));
+        if recorded.or(own).is_none() {
+            let silent = self.nodes.iter().map(|node| &node.id).filter(|node| !self.facts.surveys.contains_key(node));
+            let silent: Vec<&NodeId> = silent.collect();
+            let is_open = filled.len() > 1 || filled.iter().any(|node| !self.suits(&one.users, *node));
+            let several = is_open.then(|| format!("{root} has content on {}", self.node_names(&filled)));
+            let unknown = (!silent.is_empty())
+                .then(|| format!("{} did not answer, and may have {root}", self.node_names(silent)));
+            self.result.notes.extend(several.into_iter().chain(unknown));
+        }
+        if let Some(nodes) = nodes {
+            one.users.iter().for_each(|user| self.members[*user].restrict(&nodes));
+        }
+        Some(Tie { what: format!("the path {root}"), users: one.users.clone(), volume: None })
+    }
+
+    /// Keeps users off the nodes that lack what they read. That ties them neither to one node nor to each other.
+    pub(super) fn restrict_to_copies(&mut self, users: &BTreeSet<usize>, having: &BTreeSet<NodeId>) {
+        for user in users {
+            let member = &self.members[*user];
+            let is_global = matches!(member.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob);
+            if is_global || !having.iter().any(|node| self.suits(&[*user].into(), *node)) {
+                continue;
+            }
+            // No running task loses its node, and a node that does not answer keeps its part.
+            let mut nodes = having.clone();
+            nodes.extend(member.present.iter().flat_map(|present| self.nodes_of(present)));
+            let silent = self.nodes.iter().map(|node| node.id).filter(|node| !self.facts.surveys.contains_key(node));
+            nodes.extend(
+                silent.filter(|node| member.present.is_some() && member.record().is_none_or(|own| own.allows(*node))),
+            );
+            if self.nodes.iter().any(|node| !nodes.contains(&node.id)) {
+                self.members[*user].restrict(&nodes);
+            }
+        }
+    }
+
+    fn having(&self, one: &Use, holds: fn(&FoundPath) -> bool) -> BTreeSet<NodeId> {
+        let surveys = self.facts.surveys.iter();
+        let having =
+            surveys.filter(|(_, survey)| one.paths.iter().any(|path| survey.paths.get(path).is_some_and(holds)));
+        having.map(|(node, _)| *node).collect()
+    }
+}
+
+/// The paths that differ between nodes, and whether the service writes to them.
+fn host_paths(spec: &ServiceSpec) -> impl Iterator<Item = (String, bool)> + '_ {
+    let paths = spec.mounts().filter_map(|mount| Some((mount.host_path()?, mount.read_only)));
+    let own = paths.filter(|(path, is_read_only)| {
+        path.starts_with('/') && !path.contains("{{") && !is_system_path(path, *is_read_only)
+    });
+    own.map(|(path, is_read_only)| (clean_absolute(path), !is_read_only))
+}
