@@ -167,6 +167,14 @@ pub trait Executor: Send + Sync + 'static {
     /// Safe.
     async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError>;
 
+    /// Whether the task accepts connections on a port of the address that routes lead to.
+    ///
+    /// # Cancel safety
+    /// Safe.
+    async fn accepts(&self, _task: TaskId, _port: u16) -> bool {
+        true
+    }
+
     /// Stops the containers: stop signal, grace, SIGKILL. Returns when they have ended.
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError>;
 

@@ -231,7 +231,7 @@ impl Manager {
             .with(RelayService(Arc::clone(&dispatcher)).into_server())
             .with(AttachmentService::server(Arc::clone(&control)))
             .with(VolumeService::server(Arc::clone(&control)))
-            .with(ImageService::server(Arc::clone(&control)))
+            .with(ImageService::server(Arc::clone(&control), stacks.planners.clone()))
             .with(raft.service())
             .with(MembershipService::server(Arc::clone(&membership)));
         let roles = Arc::new(StoreRoles { store: Arc::clone(&store), leader: raft.leader() });

@@ -156,6 +156,7 @@ impl World {
             runs: None,
             canary: None,
             decision: None,
+            release: None,
         };
         self.apply(Change::create(&service));
         service.id

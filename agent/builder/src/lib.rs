@@ -83,6 +83,17 @@ impl Builds {
         let inner = Inner { root, cache, clock, known, steps, mounts };
         Ok(Self(Arc::new(inner)))
     }
+
+    /// Removes the records of these unpacked layers, unless an image has them. Blocks.
+    ///
+    /// # Errors
+    /// When a file cannot be removed.
+    pub fn forget_layers(&self, layers: &std::collections::BTreeSet<skep_proto::digest::Digest>) -> io::Result<()> {
+        let entries = self.0.cache.list().into_iter().map(|(entry, ..)| entry);
+        let of_layers = entries.filter(|entry| entry.layer.as_ref().is_some_and(|own| layers.contains(&own.diff_id)));
+        let ids = Vec::from_iter(of_layers.map(|entry| entry.id));
+        if ids.is_empty() { Ok(()) } else { self.0.cache.prune(&Prune { ids, ..Prune::default() }).map(drop) }
+    }
 }
 
 /// Builds images on this node.

@@ -384,6 +384,16 @@ impl Engine for NodeEngine {
         Ok(())
     }
 
+    async fn needed_images(&self) -> std::collections::BTreeSet<String> {
+        self.runner.images.hold_needed(&*self.inner.peers).await.into_iter().map(|image| image.id).collect()
+    }
+
+    async fn mark_stack_images(&self, references: Vec<String>) {
+        if let Err(error) = self.runner.images.mark_used(references, true).await {
+            tracing::warn!(error = %skep_proto::chain(&error), "cannot record the use of a stack's images");
+        }
+    }
+
     async fn remove_image(
         &self,
         reference: &Reference,

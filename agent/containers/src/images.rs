@@ -58,6 +58,21 @@ impl NodeEngine {
         Ok((untagged, deleted))
     }
 
+    /// Removes the images that stacks have left behind, and what the build cache has of them alone.
+    pub(super) async fn retire_images(&self) -> Result<(), EngineError> {
+        let (ids, layers) = self.runner.images.retire(&*self.inner.peers).await.map_err(errors::image)?;
+        if ids.is_empty() {
+            return Ok(());
+        }
+        ids.iter().for_each(|id| self.publish_image("delete", &id.to_string()));
+        let builds = self.inner.builds.clone();
+        tokio::task::spawn_blocking(move || builds.forget_layers(&layers))
+            .await
+            .unwrap_or_else(|e| Err(std::io::Error::other(e)))
+            .map_err(|e| errors::internal("pruning the build cache", e))?;
+        self.runner.images.free_unused().await.map(drop).map_err(errors::image)
+    }
+
     pub(super) async fn distribution(
         &self,
         reference: &str,

@@ -21,6 +21,8 @@ use skep_runner::{Owner, is_live};
 const SWEEP: Duration = Duration::from_secs(60);
 /// Pause between two attempts to start the containers that should run since the daemon's start.
 const RETRY: Duration = Duration::from_secs(2);
+/// Between two looks for the images of old releases.
+const RETIRE: Duration = Duration::from_secs(120);
 /// Containers that are released or started at a time.
 const PARALLEL: usize = 8;
 
@@ -75,9 +77,19 @@ impl NodeEngine {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = self.measure_load() => {}
+                () = self.retire_periodically() => {}
             }
         };
         tokio::join!(self.follow_ends(stop.clone()), self.record_events(stop.clone()), measuring);
+    }
+
+    async fn retire_periodically(&self) {
+        loop {
+            tokio::time::sleep(RETIRE).await;
+            if let Err(error) = self.retire_images().await {
+                tracing::warn!(error = %chain(&error), "cannot remove the images of old releases");
+            }
+        }
     }
 
     async fn measure_load(&self) {

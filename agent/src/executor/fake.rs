@@ -40,6 +40,7 @@ struct Inner {
     log: Vec<(TaskId, Op)>,
     busy: BTreeSet<TaskId>,
     overlaps: u32,
+    closed: BTreeSet<(TaskId, u16)>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -85,6 +86,12 @@ impl FakeNode {
             running.health = Some(health);
         }
         self.changed.send_modify(|n| *n += 1);
+    }
+
+    /// All ports accept connections until they are closed.
+    pub fn set_closed(&self, task: TaskId, port: u16, is_closed: bool) {
+        let closed = &mut self.inner().closed;
+        _ = if is_closed { closed.insert((task, port)) } else { closed.remove(&(task, port)) };
     }
 
     /// Another client removes all containers of the task.
@@ -218,6 +225,10 @@ impl Executor for FakeNode {
             }
             changes.changed().await.expect("self holds the sender");
         }
+    }
+
+    async fn accepts(&self, task: TaskId, port: u16) -> bool {
+        !self.inner().closed.contains(&(task, port))
     }
 
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {

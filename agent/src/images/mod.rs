@@ -52,6 +52,14 @@ impl ImagePeers for Managers {
         Ok(PeerImage { manifest: manifest.into_bytes(), index, nodes, ticket })
     }
 
+    async fn needed(&self, keys: &[String]) -> Option<Vec<String>> {
+        let answer = self.request(|manager| async move {
+            ImagesClient::new(manager).needed(wire::ImageKeys { keys: keys.to_vec() }).await
+        });
+        // Outside of a cluster nothing is needed.
+        Some(answer.await.ok()?.map(|answer| answer.into_inner().keys).unwrap_or_default())
+    }
+
     async fn blob(&self, reference: &str, digest: &Digest, offset: u64) -> Result<Download, ImageError> {
         let request = wire::BlobRequest { reference: reference.to_owned(), digest: digest.to_string(), offset };
         let answer = self.request(|manager| {

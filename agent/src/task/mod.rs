@@ -11,6 +11,7 @@
 //! restarts meanwhile. The state `starting` is on disk before the containers are started. A task that reached it and
 //! has no containers is therefore lost, not new.
 
+mod ports;
 pub mod set;
 pub mod step;
 pub mod worker;

@@ -11,6 +11,8 @@
 //! | ready, running | running, unhealthy | live | stop |
 //! | ready, running | running, more to start | live | prepare, wait |
 //! | ready, running | running, health not known yet | below running | wait |
+//! | ready, running | running, no health check, a port is awaited | below running | probe |
+//! | ready, running | running, the time for a port is over | below running | stop |
 //! | ready, running | running | below running | report running |
 //! | ready, running | running | running | wait |
 //! | ready, running | absent | starting, running | report failed: they are gone |
@@ -65,6 +67,18 @@ pub struct Situation {
     pub prepared: bool,
     /// This process has released what only a running task needs.
     pub released: bool,
+    pub ports: Ports,
+}
+
+/// What is known of the ports that the task's routes lead to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ports {
+    /// They accept connections, or there are none.
+    Open,
+    /// This one is the first that is not known to.
+    Awaited(u16),
+    /// The task fails for this reason.
+    Closed(Reason),
 }
 
 /// The next step.
@@ -80,6 +94,8 @@ pub enum Step {
     Start,
     /// [`crate::executor::Executor::wait`].
     Wait,
+    /// Wait until the ports are open, their time is over, or the containers change.
+    Probe,
     /// [`crate::executor::Executor::stop`].
     Stop,
     /// [`crate::executor::Executor::release`].
@@ -138,7 +154,14 @@ fn bring_up(situation: &Situation) -> Step {
     let Situation { goal, reached, ref containers, prepared, .. } = *situation;
     match containers {
         Containers::Ended(exit) => {
-            let reason = failure(exit);
+            let reason = match situation.ports {
+                Ports::Closed(ref reason) => Some(reason.clone()),
+                // A server that exits with 0 before it listens has not done its work.
+                Ports::Awaited(port) if reached < TaskState::Running => {
+                    failure(exit).or(Some(Reason::NotListening { port, seconds: 0, has_ended: true }))
+                }
+                Ports::Awaited(_) | Ports::Open => failure(exit),
+            };
             let state = if reason.is_none() { TaskState::Complete } else { TaskState::Failed };
             Step::Report(Outcome { state, exit_code: Some(exit.code), reason })
         }
@@ -149,6 +172,10 @@ fn bring_up(situation: &Situation) -> Step {
         Containers::Running(running) if reached < TaskState::Running => match running.health {
             Some(HealthStatus::Starting) if reached < TaskState::Starting => Outcome::of(TaskState::Starting),
             Some(HealthStatus::Starting) => Step::Wait,
+            // It is reported as failed after its end, so that no replacement shares its volumes.
+            None if matches!(situation.ports, Ports::Closed(_)) => Step::Stop,
+            None if situation.ports != Ports::Open && reached < TaskState::Starting => Outcome::of(TaskState::Starting),
+            None if situation.ports != Ports::Open => Step::Probe,
             Some(HealthStatus::Healthy | HealthStatus::Unhealthy) | None => Outcome::of(TaskState::Running),
         },
         Containers::Running(_) => Step::Wait,
@@ -215,7 +242,7 @@ mod tests {
     }
 
     fn at(goal: Goal, containers: Containers, reached: TaskState) -> Situation {
-        Situation { goal, reached, containers, prepared: true, released: false }
+        Situation { goal, reached, containers, prepared: true, released: false, ports: Ports::Open }
     }
 
     fn report(state: TaskState) -> Step {
@@ -297,6 +324,23 @@ mod tests {
     }
 
     #[test]
+    fn a_routed_task_without_a_health_check_is_running_once_it_listens() {
+        let next = |ports, containers, reached| step(&Situation { ports, ..at(Goal::Running, containers, reached) });
+        assert_eq!(next(Ports::Awaited(80), running(), Starting), Step::Probe);
+        assert_eq!(next(Ports::Open, running(), Starting), report(Running));
+        assert_eq!(next(Ports::Awaited(80), with_health(HealthStatus::Healthy), Starting), report(Running));
+        // After a restart of the daemon.
+        assert_eq!(next(Ports::Awaited(80), running(), Running), Step::Wait);
+        assert_eq!(next(Ports::Awaited(80), ended(0), Running), report_exit(Complete, 0, None));
+        let late = Reason::NotListening { port: 80, seconds: 180, has_ended: false };
+        assert_eq!(next(Ports::Closed(late.clone()), running(), Starting), Step::Stop);
+        assert_eq!(next(Ports::Closed(late.clone()), ended(0), Starting), report_exit(Failed, 0, Some(late)));
+        let early = Reason::NotListening { port: 80, seconds: 0, has_ended: true };
+        assert_eq!(next(Ports::Awaited(80), ended(0), Starting), report_exit(Failed, 0, Some(early)));
+        assert_eq!(next(Ports::Awaited(80), ended(3), Starting), report_exit(Failed, 3, exited(3)));
+    }
+
+    #[test]
     fn after_a_restart_of_the_agent_containers_that_start_later_are_prepared_again() {
         let running =
             crate::executor::Running { health: Some(HealthStatus::Starting), unfinished: true, ..Default::default() };
@@ -328,6 +372,7 @@ mod tests {
                 containers,
                 prepared,
                 released,
+                ports: Ports::Open,
             },
         )
     }
@@ -359,6 +404,7 @@ mod tests {
                     Step::Prepare => now.prepared = true,
                     Step::Create => now.containers = Containers::Created,
                     Step::Start => now.containers = running(),
+                    Step::Probe => now.ports = Ports::Open,
                     Step::Stop => now.containers = ended(137),
                     Step::Release => now.released = true,
                     Step::Wait | Step::Idle | Step::Remove => return Ok(()),

@@ -82,6 +82,27 @@ async fn an_unhealthy_task_is_stopped_and_has_failed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_routed_task_runs_once_all_its_ports_accept_and_fails_if_they_never_do() {
+    let world = World::new(Duration::from_millis(10));
+    let assign = |id, ports: &[u16]| {
+        let mut routed = task(id, TaskState::Running);
+        routed.awaited = Some(skep_proto::model::release::AwaitedPorts { ports: ports.to_vec(), timeout: 2 * SLOW });
+        world.managers.assign(routed);
+    };
+    (1..=3).for_each(|id| world.node.set_closed(TaskId(id), 81, true));
+    (1..=3).for_each(|id| assign(id, &[80, 81]));
+    tokio::time::sleep(SLOW + SLOW / 2).await;
+    assert_eq!([1, 2, 3].map(|id| world.managers.observed(id)), [Some(TaskState::Starting); 3]);
+    world.node.set_closed(TaskId(1), 81, false);
+    // The route is corrected.
+    assign(2, &[80]);
+    tokio::time::sleep(SLOW).await;
+    let expected = [TaskState::Running, TaskState::Running, TaskState::Failed].map(Some);
+    assert_eq!(([1, 2, 3].map(|id| world.managers.observed(id)), world.node.is_running(3)), (expected, false));
+    assert!(world.managers.inner().last[&TaskId(3)].error().starts_with("nothing listened on port 81 within 60 s"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_preparation_is_rejected_and_a_failed_start_has_failed() {
     let world = World::new(Duration::from_millis(10));
     for (id, op, state) in

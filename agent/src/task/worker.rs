@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use super::step::{self, Goal, Outcome, Situation, Step};
+use super::ports;
+use super::step::{self, Goal, Outcome, Ports, Situation, Step};
 use crate::executor::Running;
 use crate::executor::{Containers, Executor, ExecutorError, Exit, Seen, TaskUnit};
 use crate::reports::Reports;
@@ -79,6 +80,13 @@ impl Worker {
             containers: Containers::Absent,
             prepared: false,
             released: false,
+            ports: unit
+                .task
+                .awaited
+                .iter()
+                .flat_map(|all| &all.ports)
+                .next()
+                .map_or(Ports::Open, |p| Ports::Awaited(*p)),
         };
         Self { deps, unit, goal, situation, status, retry: Retry::default() }
     }
@@ -105,6 +113,7 @@ impl Worker {
                 Step::Create => self.create().await,
                 Step::Start => self.start().await,
                 Step::Wait => self.wait().await,
+                Step::Probe => self.probe().await,
                 Step::Stop => self.stop().await,
                 Step::Release => self.release().await,
                 Step::Remove => {
@@ -203,6 +212,16 @@ impl Worker {
                 self.observe().await;
             }
         }
+    }
+
+    /// The time counts from the state `starting`, which is on disk.
+    async fn probe(&mut self) {
+        let (deps, task, started_at) = (Arc::clone(&self.deps), self.unit.task.id, self.status.at);
+        let ports = tokio::select! {
+            ports = ports::probe(&deps, task, started_at) => ports,
+            () = self.wait() => return,
+        };
+        self.situation.ports = ports;
     }
 
     async fn stop(&mut self) {

@@ -103,6 +103,7 @@ fn unit(commands: &[&str]) -> TaskUnit {
             attachments: Vec::new(),
             pod: None,
             recorded_volumes: Vec::new(),
+            awaited: None,
         },
         spec: Arc::new(AssignedSpec {
             key,

@@ -223,6 +223,12 @@ pub trait Engine: Send + Sync + 'static {
     ) -> Result<Vec<FoundRepository>, EngineError> {
         Err(EngineError::Unsupported("searching a registry".into()))
     }
+    /// The ids of this node's images that a prune must keep: services or revisions of stacks name them.
+    async fn needed_images(&self) -> std::collections::BTreeSet<String> {
+        std::collections::BTreeSet::new()
+    }
+    /// Records that a stack uses these images, so that they are removed once it has left them behind.
+    async fn mark_stack_images(&self, _references: Vec<String>) {}
     async fn tag(&self, reference: &Reference, name: &str) -> Result<(), EngineError>;
     /// Removes a name, and the image with its last name. Returns (untagged names, deleted ids).
     async fn remove_image(&self, reference: &Reference, force: bool)

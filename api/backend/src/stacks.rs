@@ -3,7 +3,7 @@
 //! An API stores what its client wants as documents. The store does not interpret them, so each format comes with a
 //! [`StackPlanner`], which compares the documents of a stack with its services, networks, secrets and configs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +38,11 @@ pub trait StackPlanner: Send + Sync + 'static {
 
     /// The changes that show users why the stack makes no progress.
     fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action>;
+
+    /// The images that a stack can be returned to. They depend on the configs of the state alone.
+    fn kept_images(&self, _state: &dyn ClusterState) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
 }
 
 /// Adds digests to the images of services. That takes requests to nodes and registries, so no planner can do it.
@@ -85,6 +90,14 @@ pub enum Step {
     CreateConfig(ConfigSpec),
     CreateService(ServiceSpec),
     UpdateService(ServiceId, Version, ServiceSpec),
+    /// Writes a service as an earlier revision had it, without pre-deploy steps and without a canary.
+    RestoreService {
+        /// `None` to create it.
+        present: Option<(ServiceId, Version)>,
+        spec: ServiceSpec,
+        /// It is a one-off that had completed, and does not run again.
+        has_completed: bool,
+    },
     RemoveService(ServiceId),
     RemoveNetwork(NetworkId),
     RemoveSecret(SecretId),

@@ -136,6 +136,7 @@ impl Fake {
             }
             Step::RemoveNetwork(id) => self.networks.retain(|network| network.id != id),
             Step::RemoveSecret(id) => self.secrets.retain(|secret| secret.id != id),
+            Step::RestoreService { .. } => unreachable!("only applies restore services"),
             Step::RemoveConfig(id) => self.configs.retain(|config| config.id != id),
         }
     }
@@ -159,6 +160,7 @@ impl Fake {
             runs: None,
             canary: None,
             decision: None,
+            release: None,
         };
         self.services.insert(service.spec.annotations.name.clone(), Arc::new(service));
     }

@@ -311,6 +311,7 @@ fn condition(service: &Service, counts: TaskCounts, slots: &[Slot]) -> Condition
     let is_job = matches!(service.spec.mode, ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob);
     match worst {
         _ if is_stuck => Condition::Failing,
+        _ if service.release.is_some_and(|release| release.has_completed) => Condition::Completed,
         _ if !is_job && counts.desired == 0 && worst.is_none_or(|worst| worst > Condition::Waiting) => Condition::Off,
         Some(Condition::Running) if !is_job && (counts.running < counts.desired || is_updating) => Condition::Starting,
         Some(worst) => worst,

@@ -67,6 +67,19 @@ impl Backend {
         join_all(searches).await.into_iter().flatten().collect()
     }
 
+    /// Why the registry does not provide an image that no node has; `None` if tasks may find it.
+    pub async fn lacks_image(&self, reference: &str, auth: Option<RegistryAuth>) -> Option<String> {
+        // In a large cluster only the managers are asked.
+        let is_small = self.control().ok()?.state().nodes().len() <= FULL_MESH;
+        if is_builtin(reference) || !is_small || !self.copies(reference).await.is_empty() {
+            return None;
+        }
+        match tokio::time::timeout(REGISTRY, self.engine.distribution(reference, auth)).await {
+            Ok(found) => found.err().map(|error| error.to_string()),
+            Err(_) => Some("its registry does not answer".into()),
+        }
+    }
+
     /// Adds digests to the images of a service, so that all its tasks run the same ones, and the platforms that the first
     /// one has. `service` is the service to be changed. Returns a warning for each image that cannot be found.
     ///

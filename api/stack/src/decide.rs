@@ -19,7 +19,7 @@ use crate::StackError;
 use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
 use crate::record::{Object, Spec, Target, digest};
 use crate::revisions::{self, History, Revision};
-use crate::{conflicts, observe};
+use crate::{conflicts, observe, releases};
 
 /// Services in one apply: their names must fit into its record.
 const MAX_SERVICES: usize = 10_000;
@@ -71,6 +71,7 @@ pub fn decide(
     let mut plan = plan(wanted, &observed, request.how);
     plan.notes.extend(remarks.notes);
     plan.refusals.extend(remarks.refusals);
+    releases::complete(&mut plan, wanted, &observed, state);
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
     answer.refusals = [observe::missing(state, wanted), plan.refusals.clone(), conflicts::find(state, &plan)].concat();
@@ -98,11 +99,14 @@ pub fn decide(
         targets.remove_configs(std::mem::replace(&mut obsolete, own));
     }
     changes.into_iter().for_each(|(name, object)| targets.push(name, object));
+    let completed = releases::restored_one_offs(wanted, &history.revisions);
+    releases::prepare(&mut targets.all, wanted.is_return, &completed);
     let whole = remembered(wanted, &plan, &observed);
     // The same files again succeed only when their release does. Retries share a revision, or they would displace the
     // good ones.
     let last = history.last().filter(|last| revisions::are_same(&last.wanted, &whole));
     let mut accepted = awaited(wanted, &plan, last, state);
+    accepted.awaited.retain(|name| releases::gets_tasks(name, &plan, &completed, state));
     match last.filter(|last| plan.is_empty() || last.failed) {
         Some(same) => {
             accepted.revision = same.number;
@@ -113,6 +117,7 @@ pub fn decide(
             let (at, source, summary) = (rfc3339(now), request.source.clone(), plan.summary());
             let revision =
                 Revision { number: accepted.revision, at, source, summary, wanted: whole, ..Revision::default() };
+            let revision = Revision { completed_before: releases::completed(history.last(), state), ..revision };
             targets.add_configs(revisions::pack(&revision));
             targets.remove_configs(obsolete);
             targets.make_room(revision, &mut history, &mut observed, request);
@@ -197,7 +202,7 @@ impl Targets {
         if self.all.last().is_some_and(|last| discriminant(&last.wanted) != discriminant(&wanted)) {
             self.phase += 1;
         }
-        self.all.push(Target { phase: self.phase, name: name.to_owned(), wanted });
+        self.all.push(Target { phase: self.phase, name: name.to_owned(), wanted, restore: None });
     }
 
     /// Creates configs in a phase of their own.

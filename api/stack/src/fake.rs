@@ -149,6 +149,13 @@ impl Fake {
             Step::CreateConfig(spec) => self.configs.push(Arc::new(Config { id: ConfigId(id), meta, spec })),
             Step::CreateService(spec) => self.put_service(ServiceId(id), meta, spec),
             Step::UpdateService(id, _, spec) => self.put_service(id, meta, spec),
+            Step::RestoreService { present, spec, has_completed } => {
+                let id = present.map_or(ServiceId(id), |(id, _)| id);
+                self.put_service(id, meta, spec);
+                let release = skep_proto::model::release::Release { is_cleared: true, pre_deploy: None, has_completed };
+                let restored = self.services.values_mut().filter(|service| service.id == id);
+                restored.for_each(|service| Arc::make_mut(service).release = Some(release));
+            }
             Step::RemoveDocument(id, _) => self.documents.retain(|_, found| found.id != id),
             Step::RemoveService(id) => self.services.retain(|_, found| found.id != id),
             Step::RemoveNetwork(id) => self.networks.retain(|found| found.id != id),
@@ -171,6 +178,7 @@ impl Fake {
             runs: None,
             canary: None,
             decision: None,
+            release: None,
         };
         self.services.insert(service.spec.annotations.name.clone(), Arc::new(service));
     }

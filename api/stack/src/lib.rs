@@ -9,12 +9,14 @@ mod conflicts;
 mod decide;
 #[cfg(test)]
 mod fake;
+mod kept_images;
 mod limit;
 mod messages;
 mod observe;
 mod pins;
 mod planner;
 mod record;
+mod releases;
 mod revisions;
 mod stacks;
 mod storage;

@@ -217,7 +217,17 @@ impl<'a> Scope<'a> {
     }
 
     fn task(&self, task: &TaskSpec) -> Verdict {
-        let TaskSpec { containers, resources, networks, log_driver, restart: _, placement: _, force_update: _ } = task;
+        let TaskSpec {
+            containers,
+            resources,
+            networks,
+            log_driver,
+            pre_deploy,
+            restart: _,
+            placement: _,
+            force_update: _,
+        } = task;
+        unless(pre_deploy.iter().all(|step| !step.privileged), || "a privileged step".into())?;
         unless(!networks.is_empty(), || "the nodes' default bridge".into())?;
         for network in networks.iter().filter(|network| network.target != "none") {
             self.network_name(&network.target)?;

@@ -76,7 +76,7 @@ impl Request {
             files: used.into_iter().map(file).collect(),
             is_return: true,
             scope: revision.wanted.origins.values().flatten().cloned().collect(),
-            ..revision.wanted.clone()
+            ..revision.pinned()
         };
         Self { wanted, source: format!("revision {}", revision.number), last_revision: last.number, ..Self::default() }
     }

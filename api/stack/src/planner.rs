@@ -15,8 +15,9 @@ use skep_proto::model::{
     Annotations, ConfigId, ConfigSpec, Document, DocumentId, FileKind, SecretId, SecretSpec, ServiceSpec, Timestamp,
 };
 
-use crate::observe;
 use crate::record::{self, Apply, Object, Stage, Target};
+use crate::releases::{self, Restore};
+use crate::{kept_images, observe};
 
 /// Targets in one plan.
 const BATCH: usize = 64;
@@ -61,6 +62,10 @@ impl StackPlanner for Applies {
         plan
     }
 
+    fn kept_images(&self, state: &dyn ClusterState) -> BTreeSet<String> {
+        kept_images::of_revisions(state)
+    }
+
     fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action> {
         let Some(apply) = Apply::all(&**state, stack).into_iter().find(Apply::is_open) else { return Vec::new() };
         if let Some(defect) = failures.iter().find(|failure| failure.concerns.is_none()) {
@@ -95,13 +100,20 @@ fn advance(state: &dyn ClusterState, apply: Apply) -> Vec<Action> {
     let files: Files =
         observe::files(state).into_iter().map(|file| ((file.kind, file.annotations.name), file.id.0)).collect();
     let (mut actions, mut failed, mut phase) = (Vec::new(), Vec::new(), apply.record.failed_phase);
+    let mut earlier = BTreeSet::new();
     for document in documents.iter().take(BATCH) {
         let target = match document.read::<Target>() {
             Ok(target) if target.phase == *phase.get_or_insert(target.phase) => target,
             Ok(_) => break,
             Err(error) => return end(apply, Some(&record::cannot_be_read(&error))),
         };
-        match step(state, &target, &files) {
+        // The steps of one plan run at the same time.
+        let waits = releases::dependencies(&target).iter().any(|name| earlier.contains(name));
+        earlier.insert(target.name.clone());
+        if waits {
+            continue;
+        }
+        match step(state, &target, &files).map(|step| step.map(|step| restoring(step, target.restore))) {
             Ok(Some(step)) => actions.push(Action { step, concerns: vec![document.id], consumes: vec![document.id] }),
             Ok(None) => actions.push(remove(document)),
             Err(why) => failed.push((document.id, target, why)),
@@ -113,6 +125,15 @@ fn advance(state: &dyn ClusterState, apply: Apply) -> Vec<Action> {
     }
     actions.extend(give_up(apply, failed));
     actions
+}
+
+fn restoring(step: Step, restore: Option<Restore>) -> Step {
+    let Some(Restore { has_completed }) = restore else { return step };
+    match step {
+        Step::CreateService(spec) => Step::RestoreService { present: None, spec, has_completed },
+        Step::UpdateService(id, at, spec) => Step::RestoreService { present: Some((id, at)), spec, has_completed },
+        other => other,
+    }
 }
 
 /// Ids of secrets and configs by name.

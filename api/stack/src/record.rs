@@ -128,6 +128,9 @@ pub struct Target {
     pub phase: usize,
     pub name: String,
     pub wanted: Object,
+    /// For the services of a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<crate::releases::Restore>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

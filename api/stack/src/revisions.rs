@@ -8,7 +8,7 @@
 //! releases ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::sync::Arc;
 
 use flate2::Compression;
@@ -21,11 +21,12 @@ use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::plan::{Wanted, canonical};
 use skep_manifest::stack::{STACK_LABEL, origin_key};
 use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
-use skep_proto::model::Config;
+use skep_proto::model::{Config, FileKind};
 
 use crate::StackError;
 use crate::messages::{Base64, FileContent};
 use crate::observe::is_of;
+use crate::record::{Object, Target};
 
 /// Older revisions are deleted.
 const MAX_REVISIONS: usize = 10;
@@ -55,6 +56,12 @@ pub struct Revision {
     pub is_partly_replaced: bool,
     /// The desired stack, with secrets and configs by their names in the cluster.
     pub wanted: Wanted,
+    /// By service: its images with the digests that the cluster has added.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, Vec<String>>,
+    /// The one-offs of the revision before it that had completed by then; `None` if that is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub completed_before: Option<BTreeSet<String>>,
 }
 
 impl Revision {
@@ -185,6 +192,26 @@ pub fn pack(revision: &Revision) -> Vec<(String, FileContent)> {
     pack_as(revision, &revision.number.to_string())
 }
 
+/// Changes the revision that `targets` store, if they store one.
+pub fn change_stored(targets: &mut Vec<Target>, change: impl FnOnce(&mut Revision)) {
+    fn part(target: &Target) -> Option<&[u8]> {
+        let Object::File(_, content) = &target.wanted else { return None };
+        content.labels.get(REVISION_LABEL)?.parse::<u64>().ok().map(|_| &content.data.0[..])
+    }
+    // They follow each other, after the files of the user.
+    let Some(last) = targets.iter().rposition(|target| part(target).is_some()) else { return };
+    let phase = targets[last].phase;
+    let first = targets.partition_point(|target| target.phase < phase);
+    let packed = Vec::from_iter(targets[first..=last].iter().filter_map(part)).concat();
+    let Ok(mut revision) = serde_json::from_reader(BufReader::new(GzDecoder::new(&packed[..]).take(MAX_BYTES))) else {
+        return;
+    };
+    change(&mut revision);
+    let target =
+        |(name, content)| Target { phase, name, wanted: Object::File(FileKind::Config, content), restore: None };
+    targets.splice(first..=last, pack(&revision).into_iter().map(target));
+}
+
 fn pack_as(revision: &Revision, number: &str) -> Vec<(String, FileContent)> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let plain = serde_json::to_vec(revision).expect("a revision has no key that is not text");
@@ -241,7 +268,7 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
 mod tests {
     use serde_json::json;
     use skep_manifest::plan::FileWanted;
-    use skep_proto::model::{Annotations, ConfigId, ConfigSpec, FileKind, Meta};
+    use skep_proto::model::{Annotations, ConfigId, ConfigSpec, Meta};
 
     use super::*;
 

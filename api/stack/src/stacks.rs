@@ -23,7 +23,8 @@ use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::revisions::{self, History};
 use crate::storage::Resolver;
 use crate::{
-    Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, observe,
+    Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, kept_images,
+    observe,
 };
 
 /// Services whose images are looked up at a time.
@@ -89,7 +90,9 @@ impl Stacks {
         let state = self.control.current_state().await?;
         let resolver =
             Resolver { state, backend: self.backend.as_ref(), limit: self.limit.as_ref(), workers: self.workers };
-        let (request, remarks) = resolver.run(request).await?;
+        let (mut request, remarks) = resolver.run(request).await?;
+        let missing = self.check_images(&request).await;
+        request.dry_run |= !missing.is_empty();
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_limited = self.limit.is_some();
         let (Decision { mut answer, mut targets }, index) = self
@@ -104,6 +107,7 @@ impl Stacks {
                 Ok((decision, state.index()))
             })
             .await?;
+        answer.refusals.extend(missing);
         if targets.is_empty() {
             return Ok(answer);
         }
@@ -111,6 +115,11 @@ impl Stacks {
         if resolve != ResolveImage::Never {
             answer.warnings = self.pin(&mut targets).await;
         }
+        let recorded = self.compute(move |state| {
+            kept_images::record(&mut targets, state);
+            Ok(targets)
+        });
+        let targets = recorded.await?;
         answer.warnings.extend(targets.iter().find_map(|target| {
             let Object::Service { spec, .. } = &target.wanted else { return None };
             skep_backend::gateway::terms(&spec.0, &*self.control)
@@ -121,6 +130,20 @@ impl Stacks {
         let number = storing.await.map_err(internal)??;
         answer.accepted.iter_mut().for_each(|accepted| accepted.apply = Some(number));
         Ok(answer)
+    }
+
+    /// Refuses a rollback whose images are gone. This node may be the only one that has those of an apply, and never
+    /// run a task with them, so it learns here that a stack uses them.
+    async fn check_images(&self, request: &Request) -> Vec<skep_manifest::plan::Refusal> {
+        let Some(backend) = &self.backend else { return Vec::new() };
+        // A limited token may name any image, but must not have those of others removed.
+        let state = self.control.state();
+        let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &*state));
+        if !request.dry_run {
+            let images = kept_images::of_stack(&request.wanted).into_iter().filter(is_own).collect();
+            backend.engine.mark_stack_images(images).await;
+        }
+        if request.wanted.is_return { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
     }
 
     /// Pins the images of new and changed services, here and not on the leader: what a name stands for depends on the

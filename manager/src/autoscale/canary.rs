@@ -1,31 +1,54 @@
 //! Judges a canary release. Pure. The orchestrator starts its tasks, and the gateway splits the requests.
 
+use std::time::Duration;
+
 use skep_proto::model::canary::{Canary, CanaryRules, share};
-use skep_proto::model::service::{Decision, PreviousSpec, UpdateState, UpdateStatus};
+use skep_proto::model::service::{Decision, FailureAction, PreviousSpec};
+use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::traffic::Tally;
-use skep_proto::model::{Service, ServiceSpec, TaskState, Timestamp, autoscale};
+use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskState, Timestamp};
 
 use super::Input;
-use crate::store::State;
+use crate::orchestrator::{self, release};
+use crate::store::{State, TaskRow};
 
 /// A step with fewer requests proves nothing.
 const ENOUGH: u64 = 20;
 /// How many intervals a step waits for enough requests.
 const MAX_INTERVALS: u32 = 5;
+/// A stable task that makes no progress for this time, or was restarted this often, is what the update must repair.
+const STABLE_WAIT: Duration = Duration::from_secs(60);
+const STABLE_RESTARTS: usize = 2;
 
 /// Gives a service that gets `spec` its canary, and its previous spec for a rollback.
 pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, state: &State) {
-    let (is_running, is_new) = (share(service).is_some(), service.spec.task != spec.task);
+    let is_new = service.spec.task != spec.task;
+    let running = |version: u64| {
+        let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
+        rows.filter(|(_, row)| row.is_running() && row.spec_version == version).count()
+    };
+    let (present, earlier) =
+        (running(service.spec_version), service.previous.as_ref().map(|p| running(p.spec_version)));
+    let rules = CanaryRules::of(spec);
+    let undoes_failures = service.spec.update.as_ref().is_some_and(|u| u.failure_action == FailureAction::Rollback);
     // The target of a rollback stays the spec that has proved itself.
-    if is_rollback || !is_running {
+    let is_unproved = share(service).is_some()
+        || (state.cluster_version() >= COMPOSE_VERSION && release::is_held(state, service))
+        || earlier.is_some_and(|earlier| earlier > present && (rules.is_some() || (undoes_failures && present == 0)));
+    if is_rollback {
+        // Only a return to the stable spec has tasks to keep requests on.
+        let is_undone = !is_new || service.previous.as_ref().is_some_and(|previous| previous.spec.task == spec.task);
+        service.canary =
+            service.canary.filter(|canary| is_undone && (!is_new || canary.stable != service.spec_version));
+    }
+    if is_rollback || !is_unproved {
         service.previous =
             Some(Box::new(PreviousSpec { spec: service.spec.clone(), spec_version: service.spec_version }));
     }
-    let rows = state.services().reference(service.id).into_iter().flat_map(|service| state.rows_of_service(service));
-    let is_uniform = rows.filter(|(_, row)| row.is_live()).all(|(_, row)| row.spec_version == service.spec_version);
-    if is_new && !is_rollback && (is_uniform || service.canary.is_some()) {
-        let (stable, now) = (service.canary.map_or(service.spec_version, |canary| canary.stable), state.now());
-        service.canary = CanaryRules::of(spec).map(|_| Canary { stable, began: now, step: 0, since: now });
+    if is_new && !is_rollback {
+        let previous = service.previous.as_ref().map(|previous| previous.spec_version);
+        let (stable, now) = (service.canary.map(|canary| canary.stable).or(previous), state.now());
+        service.canary = rules.and(stable).map(|stable| Canary { stable, began: now, step: 0, since: now });
     }
 }
 
@@ -41,10 +64,11 @@ pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
         return (!(is_undoing && has_stable)).then(|| Service { canary: None, ..service.clone() });
     };
     if !has_stable {
-        return decided(None, "the canary is left out: no task of the earlier spec runs".into());
+        let text = "the canary is left out: no task of the earlier spec runs";
+        return if is_stable_lost(input, canary) { decided(None, text.into()) } else { None };
     }
-    let is_new = |row: &&crate::store::TaskRow| row.spec_version == service.spec_version;
-    let has_failed = |row: &&crate::store::TaskRow| {
+    let is_new = |row: &&TaskRow| row.spec_version == service.spec_version;
+    let has_failed = |row: &&TaskRow| {
         row.created_ms >= canary.began.0
             && matches!(row.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
     };
@@ -72,14 +96,23 @@ pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
     }
 }
 
+/// Whether the stable spec, of which no task runs, cannot be expected to. A sleeping service starts it when it wakes.
+fn is_stable_lost(input: &Input<'_>, canary: Canary) -> bool {
+    let rows = input.state.rows_of_service(input.reference);
+    let stable = rows.filter(|(_, row)| row.spec_version == canary.stable && row.desired != TaskState::Remove);
+    let is_failing = |(handle, row): (u32, &TaskRow)| {
+        let is_stuck = row.state != TaskState::Starting && input.now.since(Timestamp(row.updated_ms)) >= STABLE_WAIT;
+        is_stuck || input.state.extra(handle).is_some_and(|extra| extra.restarts.len() >= STABLE_RESTARTS)
+    };
+    let is_awake = input.service.spec.mode != ServiceMode::Replicated { replicas: 0 };
+    input.state.spec(input.reference, canary.stable).is_none()
+        || (is_awake && stable.max_by_key(|(_, row)| row.created_index).is_some_and(is_failing))
+}
+
 /// The old tasks have never stopped, so this one write ends the canary's traffic.
 fn roll_back(service: &Service, text: String, now: Timestamp) -> Option<Service> {
-    let mut spec = service.previous.as_ref()?.spec.clone();
-    autoscale::keep_count(&mut spec, service.spec.mode);
-    let message = format!("update rolled back: {text}");
-    let status = UpdateStatus { state: UpdateState::RollbackStarted, started_at: now, completed_at: None, message };
-    let decision = Some(Decision { at: now, text });
-    Some(Service { spec, previous: None, update_status: Some(status), decision, ..service.clone() })
+    let changed = orchestrator::roll_back(service, format!("update rolled back: {text}"), now)?;
+    Some(Service { decision: Some(Decision { at: now, text }), ..changed })
 }
 
 /// Whether the new version fails clearly more often. A plain threshold would roll back good releases while a database

@@ -106,7 +106,7 @@ impl Planner for Autoscaler {
 
 impl<'a> Input<'a> {
     fn rows(&self) -> impl Iterator<Item = &'a TaskRow> + use<'a> {
-        self.state.rows_of_service(self.reference).map(|(_, row)| row)
+        self.state.rows_of_service(self.reference).map(|(_, row)| row).filter(|row| !row.is_step())
     }
 
     fn live(&self) -> impl Iterator<Item = &'a TaskRow> + use<'a> {

@@ -13,7 +13,7 @@ use super::measurements::{LONG, SHORT};
 
 /// A load within this share of the target changes nothing, as in Kubernetes.
 const TOLERANCE: f64 = 0.1;
-/// The CPU that a task uses to start says nothing about its load.
+/// The CPU that a task uses to start says nothing about its load. This time begins when the task is ready.
 const WARM_UP: Duration = Duration::from_secs(10);
 /// A service grows at most tenfold in this time.
 const GROWTH: Duration = Duration::from_secs(15);

@@ -209,6 +209,62 @@ fn a_canary_without_requests_passes_late_or_waits() {
     }
 }
 
+#[test]
+fn an_update_of_a_sleeping_service_is_judged_when_it_wakes() {
+    let mut site = Site::new(1, "autoscale.min=0 autoscale.max=3 autoscale.idle=60s canary.steps=10");
+    assert_eq!(site.run(70, |_| {}), [1, 0]);
+    site.update("new");
+    assert_eq!(site.run(600, |_| {}), [0]);
+    site.run(4, requests(1.0));
+    assert_eq!(site.images(), ["image", "new"]);
+    site.report(1.0, tally(225, 0), tally(25, 25));
+    site.run(30, |_| {});
+    assert_eq!(site.images(), ["image"]);
+}
+
+#[test]
+fn tasks_that_start_during_a_canary_have_the_stable_spec() {
+    let mut site = Site::new(2, "canary.steps=10 canary.no-traffic=pause");
+    site.update("new");
+    for _ in 0..2 {
+        let stable = site.running().into_iter().filter(|task| task.spec.containers[0].image == "image");
+        let oldest = stable.min_by_key(|task| task.meta.created_at).unwrap();
+        site.world.end(&oldest, TaskState::Failed, "exit 1");
+        site.run(20, |_| {});
+        assert_eq!(site.images(), ["image", "image", "new"]);
+    }
+    site.world.update_service(site.id, |service| service.spec.mode = ServiceMode::Replicated { replicas: 3 });
+    site.plan();
+    assert_eq!(site.images(), ["image", "image", "image", "new"]);
+}
+
+#[test]
+fn the_canary_is_left_out_when_the_stable_spec_keeps_failing() {
+    let mut site = Site::new(1, "canary.steps=10 canary.no-traffic=pause");
+    site.update("new");
+    for _ in 0..2 {
+        let stable = site.running().into_iter().find(|task| task.spec.containers[0].image == "image").unwrap();
+        site.world.end(&stable, TaskState::Failed, "exit 1");
+        site.run(20, |_| {});
+    }
+    assert_eq!((site.images(), site.service().canary), (vec!["new".to_owned()], None));
+}
+
+#[test]
+fn a_rollback_to_any_spec_takes_no_steps() {
+    let mut site = Site::new(1, "canary.steps=10 canary.no-traffic=pause");
+    site.update("new");
+    let state = site.world.view();
+    site.world.update_service(site.id, |service| {
+        let mut spec = service.spec.clone();
+        spec.task.containers[0].image = "older".into();
+        canary::on_update(service, &spec, true, &state);
+        service.spec = spec;
+    });
+    site.run(20, |_| {});
+    assert_eq!(site.images(), ["older"]);
+}
+
 /// Each run is judged after every request of the canary, which has a tenth of 20,000.
 #[test]
 fn chance_alone_rarely_rolls_back() {

@@ -77,6 +77,8 @@ pub use attachments::{AttachError, AttachRequest, Attachment};
 pub use cluster::{check_settings, new_unlock_key};
 pub use images::ImageService;
 pub use refusal::from_proposal;
+#[cfg(test)]
+pub(crate) use services::changed_for;
 pub use state::View;
 pub use volumes::VolumeService;
 

@@ -2,11 +2,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ObjectFilter, ServiceStatus, ServiceUpdate};
-use skep_proto::labels::{DEPENDS_ON_LABEL, OBJECT_LABEL, REBALANCE_LABEL, SCHEDULE_LABEL};
+use skep_proto::labels::{DEPENDS_ON_LABEL, OBJECT_LABEL, REBALANCE_LABEL, RUN_OF_LABEL, SCHEDULE_LABEL};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::kube::order;
+use skep_proto::model::release::{MAX_STEPS, PreDeployRun};
 use skep_proto::model::schedule::Concurrency;
 use skep_proto::model::service::{Endpoint, EndpointMode, UpdateState, UpdateStatus};
+use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, autoscale, dependency};
 use skep_proto::settings::{self, mistakes};
 use skep_wire::convert::encode;
@@ -14,6 +16,7 @@ use skep_wire::convert::encode;
 use super::{Control, files, lookup, names, networks, pods};
 use crate::cron;
 use crate::orchestrator::rebalance;
+use crate::orchestrator::release::{self, Cause};
 use crate::placement::constraint;
 use crate::placement::eviction::{MustMove, must_move};
 use crate::store::{Change, Group, ORDER_VERSION, State, VOLUMES_VERSION};
@@ -41,7 +44,19 @@ impl Control {
         Ok(status_of(&service, &state))
     }
 
-    pub(super) async fn create_service(&self, mut spec: ServiceSpec) -> Result<ServiceId, ControlError> {
+    pub(super) async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, ControlError> {
+        self.create_service_for(Cause::Change, spec).await
+    }
+
+    pub(super) async fn create_service_for(
+        &self,
+        cause: Cause,
+        mut spec: ServiceSpec,
+    ) -> Result<ServiceId, ControlError> {
+        // `service run` makes a job of a service's spec.
+        if spec.annotations.labels.contains_key(RUN_OF_LABEL) {
+            spec.task.pre_deploy.clear();
+        }
         read_settings(&mut spec, None)?;
         check(&spec)?;
         let id = ServiceId::random(&mut rand::rng());
@@ -57,6 +72,7 @@ impl Control {
             Ok(Change::create(&Service {
                 id,
                 meta: Meta::default(),
+                release: release::on_write(None, &spec, cause, state),
                 spec,
                 spec_version: 0,
                 previous: None,
@@ -73,12 +89,22 @@ impl Control {
     }
 
     pub(super) async fn update_service(&self, reference: &str, update: ServiceUpdate) -> Result<(), ControlError> {
+        self.update_service_for(None, reference, update).await
+    }
+
+    /// `applied` is `None` for a client, which may not know all fields of the spec.
+    pub(super) async fn update_service_for(
+        &self,
+        applied: Option<Cause>,
+        reference: &str,
+        update: ServiceUpdate,
+    ) -> Result<(), ControlError> {
         self.change_latest(|state| {
             let old = find(state, reference)?;
             if !self.readings.services.is_in_force(&old, update.at) {
                 return Err(ControlError::OutOfSequence);
             }
-            Ok(Some(Change::update(&changed(&old, update.clone(), state)?)))
+            Ok(Some(Change::update(&changed_for(applied, &old, update.clone(), state)?)))
         })
         .await
     }
@@ -148,15 +174,29 @@ fn check_stored_by_all(spec: &ServiceSpec, state: &State) -> Result<(), ControlE
                     upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));
     }
-    if spec.storage.is_some() && state.cluster_version() < skep_proto::model::service_storage::COMPOSE_VERSION {
+    if spec.storage.is_some() && state.cluster_version() < COMPOSE_VERSION {
         let text = "a manager runs a release that cannot record the storage of services: upgrade all managers first";
+        return Err(ControlError::FailedPrecondition(text.into()));
+    }
+    if state.cluster_version() < COMPOSE_VERSION && !spec.task.pre_deploy.is_empty() {
+        let text = "a manager runs a release without pre-deploy steps: upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));
     }
     Ok(())
 }
 
-/// The service after the update.
+/// The service after a client's update.
+#[cfg(test)]
 fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Service, ControlError> {
+    changed_for(None, old, update, state)
+}
+
+pub(crate) fn changed_for(
+    applied: Option<Cause>,
+    old: &Service,
+    update: ServiceUpdate,
+    state: &State,
+) -> Result<Service, ControlError> {
     let mut service = old.clone();
     let mut spec = if update.rollback {
         let previous = old.previous.as_ref().ok_or_else(|| {
@@ -171,6 +211,9 @@ fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Servic
     };
     if !update.rollback {
         pods::preserve(&mut spec, &old.spec);
+        if applied.is_none() && spec.task.pre_deploy.is_empty() {
+            spec.task.pre_deploy.clone_from(&old.spec.task.pre_deploy);
+        }
         // Docker's clients do not know it. It ends when the service stops being a workload of Kubernetes.
         let is_workload = spec.annotations.labels.contains_key(OBJECT_LABEL);
         spec.order = spec.order.or(old.spec.order.filter(|_| is_workload));
@@ -198,7 +241,14 @@ fn changed(old: &Service, update: ServiceUpdate, state: &State) -> Result<Servic
         completed_at: None,
         message: "manually requested rollback".into(),
     });
-    crate::autoscale::canary::on_update(&mut service, &spec, update.rollback, state);
+    let cause =
+        if update.rollback { Cause::Rollback { has_completed: false } } else { applied.unwrap_or(Cause::Change) };
+    crate::autoscale::canary::on_update(&mut service, &spec, cause != Cause::Change, state);
+    service.release = release::on_write(Some(old), &spec, cause, state);
+    // A step that has failed stays the reason why nothing happens.
+    if service.release.and_then(|release| release.pre_deploy).is_some_and(|run| run != PreDeployRun::default()) {
+        service.update_status.clone_from(&old.update_status);
+    }
     service.spec = spec;
     Ok(service)
 }
@@ -258,11 +308,15 @@ pub(super) fn status_of(service: &Arc<Service>, state: &State) -> ServiceStatus 
     let rows = state.services().reference(service.id).filter(|_| has_standby).into_iter();
     let rows = rows.flat_map(|service| state.rows_of_service(service));
     let lost = rows.filter(|(_, row)| row.is_running() && must_move(state, row) == Some(MustMove::Lost)).count();
+    let is_restored = service.release.is_some_and(|release| release.has_completed);
     ServiceStatus {
         service: with_next_run(service, state),
         running: u64::from(count.running) - lost as u64,
         desired,
-        completed: reference.map_or(0, completed),
+        completed: match service.spec.mode {
+            ServiceMode::ReplicatedJob { total_completions, .. } if is_restored => total_completions,
+            _ => reference.map_or(0, completed),
+        },
         // The spec is kept as it was when it came into force.
         executed_at: spec.map(|spec| spec.service.meta.updated_at),
     }
@@ -313,6 +367,9 @@ fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     // swarmkit's text. Like an update, a rollback does not apply to jobs.
     if spec.mode.is_job() && (spec.update.is_some() || spec.rollback.is_some()) {
         return invalid("Jobs may not have an update config".into());
+    }
+    if spec.task.pre_deploy.len() > if spec.mode.is_job() { 0 } else { MAX_STEPS } {
+        return invalid(format!("a service has at most {MAX_STEPS} pre-deploy steps, and a job has none"));
     }
     pods::check(&spec.task)?;
     check_resources(spec)?;

@@ -8,6 +8,7 @@ use skep_backend::stacks::{Action, Step};
 use skep_proto::model::DocumentId;
 
 use super::Control;
+use crate::orchestrator::release::Cause;
 use crate::store::{Change, Group, Kind, Outcome, Propose, ProposeError};
 
 impl Control {
@@ -23,7 +24,14 @@ impl Control {
             Step::CreateService(spec) => control.create_service(spec).await.map(drop),
             Step::UpdateService(id, at, spec) => {
                 let update = ServiceUpdate { at, spec, rollback: false, auth_from_previous: false };
-                control.update_service(&id.to_string(), update).await
+                control.update_service_for(Some(Cause::Change), &id.to_string(), update).await
+            }
+            Step::RestoreService { present: None, spec, has_completed } => {
+                control.create_service_for(Cause::Rollback { has_completed }, spec).await.map(drop)
+            }
+            Step::RestoreService { present: Some((id, at)), spec, has_completed } => {
+                let update = ServiceUpdate { at, spec, rollback: false, auth_from_previous: false };
+                control.update_service_for(Some(Cause::Rollback { has_completed }), &id.to_string(), update).await
             }
             Step::RemoveService(id) => control.remove_service(&id.to_string()).await,
             Step::RemoveNetwork(id) => control.remove_network(&id.to_string()).await,

@@ -137,7 +137,8 @@ impl ClusterView for State {
         let current = services.get(key.service)?;
         let mut service_labels = shared.service.spec.annotations.labels.clone();
         // A route, which needs the task link, may have been added without a new spec.
-        if route::has_any(&current.spec.annotations.labels) && !route::has_any(&service_labels) {
+        let is_step = skep_proto::model::release::is_step(key.version);
+        if route::has_any(&current.spec.annotations.labels) && !route::has_any(&service_labels) && !is_step {
             service_labels.insert(skep_proto::labels::ROUTE_LABEL.into(), String::new());
         }
         Some(Arc::new(AssignedSpec {
@@ -145,7 +146,7 @@ impl ClusterView for State {
             service_name: shared.service.spec.annotations.name.clone(),
             service_labels,
             task: (*shared.task).clone(),
-            ports: current.endpoint.ports.clone(),
+            ports: if is_step { Vec::new() } else { current.endpoint.ports.clone() },
         }))
     }
 

@@ -1,12 +1,15 @@
 //! What a node is sent for its gateway. Pure.
 
+use std::collections::BTreeMap;
+
 use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::certificate::CertificateRecord;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
 use skep_proto::model::repository::Confidential;
-use skep_proto::model::{Availability, Document, Node, Service, canary, route};
+use skep_proto::model::service::{UpdateState, UpdateStatus};
+use skep_proto::model::{Availability, Document, Node, Service, ServiceSpec, canary, route};
 
 use crate::placement::constraint;
 use crate::store::{GATEWAY_VERSION, State};
@@ -46,7 +49,22 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
             .collect(),
         canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
+        earlier_ports: earlier_ports(service),
     })
+}
+
+/// Old tasks serve until they are replaced, on the ports that the routes had before the update.
+fn earlier_ports(service: &Service) -> BTreeMap<String, u16> {
+    let is_over =
+        |status: &UpdateStatus| matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
+    let is_updating = service.update_status.as_ref().is_some_and(|status| !is_over(status));
+    let Some(previous) = service.previous.as_ref().filter(|_| is_updating) else { return BTreeMap::new() };
+    let ports = |spec: &ServiceSpec| {
+        BTreeMap::from_iter(route::of(&spec.annotations.labels).iter().map(|route| (route.address(), route.port)))
+    };
+    let (mut earlier, present) = (ports(&previous.spec), ports(&service.spec));
+    earlier.retain(|address, port| present.get(address).is_some_and(|now| now != port));
+    earlier
 }
 
 pub fn certificate(document: &Document) -> Result<HostCertificate, Unreadable> {

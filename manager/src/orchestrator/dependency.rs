@@ -1,46 +1,101 @@
-//! Dependencies between services: the tasks of a service are created and prepared at once, but start only when its
-//! conditions are met.
+//! Dependencies between services.
 //!
-//! The conditions are in a label ([`skep_proto::labels::DEPENDS_ON_LABEL`]), so they apply however the service was created, and at every
-//! start of a task, including those after a failure or an outage of all nodes. A running task is never stopped because
-//! a condition is no longer met.
+//! The conditions are in a label ([`skep_proto::labels::DEPENDS_ON_LABEL`]), so they apply however the service was
+//! created. A new spec waits until all of them hold ([`super::release`]). Later starts of its tasks, as after a failure
+//! or an outage of all nodes, wait a short time, and only for services that are about to run. A running task is never
+//! stopped because a condition is no longer met.
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use skep_proto::model::dependency::{self, Condition};
+use skep_proto::model::dependency::{self, Condition, Dependency};
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::{Service, ServiceMode, TaskState};
+use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 
+use super::restart::Decision;
+use super::slot;
 use crate::store::{State, TaskRow};
 
-/// Whether the tasks of a service must not start yet.
+/// How long a restart waits for its dependencies.
+pub(super) const RESTART_WAIT: Duration = Duration::from_secs(60);
+/// Consecutive failures of a slot after which a service that is started again and again counts as failed.
+const FAILURES: usize = 3;
+
+/// Whether a condition of the service is not met.
 pub fn waits(state: &State, service: &Service) -> bool {
+    unmet(state, service).next().is_some()
+}
+
+/// Whether a spec that has been started before should wait for a service that is about to run.
+pub(super) fn delays_restart(state: &State, service: &Service, now: Timestamp) -> bool {
+    let is_coming = |other: &Service| {
+        let mut rows = rows(state, other).map(|(_, row)| row);
+        !rows.any(|row| row.is_running() || row.has_completed()) && !has_failed(state, other, now)
+    };
+    unmet(state, service).any(|(dependency, other)| {
+        dependency.condition != Condition::CompletedSuccessfully && other.is_none_or(is_coming)
+    })
+}
+
+/// The name of a service whose condition is not met, and will not be without a change.
+pub(super) fn failed(state: &State, service: &Service, now: Timestamp) -> Option<String> {
+    let mut all = unmet(state, service);
+    all.find(|(_, other)| other.is_some_and(|other| has_failed(state, other, now))).map(|(found, _)| found.service)
+}
+
+fn unmet<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = (Dependency, Option<&'a Service>)> + use<'a> {
     // An invalid label was refused when the service was created.
     let dependencies = dependency::read(&service.spec.annotations.labels).unwrap_or_default();
-    dependencies.iter().any(|dependency| {
-        let found = state.services().named(&dependency.service).filter(|s| !s.pending_delete);
-        match found {
-            Some(other) => !is_met(state, other, dependency.condition),
-            None => dependency.is_required,
+    dependencies.into_iter().filter_map(|dependency| {
+        let found = state.services().named(&dependency.service).filter(|s| !s.pending_delete).map(|s| &**s);
+        let is_unmet = found.map_or(dependency.is_required, |other| !is_met(state, other, dependency.condition));
+        is_unmet.then_some((dependency, found))
+    })
+}
+
+fn rows<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = (u32, &'a TaskRow)> + use<'a> {
+    let all = state.services().reference(service.id).into_iter().flat_map(|service| state.rows_of_service(service));
+    all.filter(|(_, row)| !row.is_step())
+}
+
+fn is_paused(service: &Service) -> bool {
+    let state = service.update_status.as_ref().map(|status| status.state);
+    matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
+}
+
+fn has_failed(state: &State, service: &Service, now: Timestamp) -> bool {
+    if is_paused(service) && service.release.is_some_and(|release| !release.is_cleared) {
+        return true;
+    }
+    let mut newest: BTreeMap<u32, (u32, &TaskRow)> = BTreeMap::new();
+    for (handle, row) in rows(state, service).filter(|(_, row)| row.spec_version == service.iteration()) {
+        if newest.get(&row.slot_key()).is_none_or(|(_, known)| known.created_index < row.created_index) {
+            newest.insert(row.slot_key(), (handle, row));
         }
+    }
+    newest.into_values().any(|(handle, row)| {
+        let has_ended_badly = matches!(row.state, TaskState::Failed | TaskState::Rejected);
+        let restarts = state.extra(handle).map_or(0, |extra| extra.restarts.len());
+        // An attempt that runs may still succeed.
+        let keeps_failing = row.desired != TaskState::Running && restarts >= FAILURES;
+        (row.is_live() && keeps_failing)
+            || (has_ended_badly && (restarts >= FAILURES || slot::decide(state, handle, row, now) == Decision::Leave))
     })
 }
 
 fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
-    let Some(reference) = state.services().reference(service.id) else { return false };
+    if service.release.is_some_and(|release| release.has_completed) {
+        return true;
+    }
     // While an update is paused, tasks of the old spec count too: no others will start.
-    let is_stopped = service
-        .update_status
-        .as_ref()
-        .is_some_and(|status| matches!(status.state, UpdateState::Paused | UpdateState::RollbackPaused));
+    let is_stopped = is_paused(service);
     let in_force = |row: &TaskRow| row.spec_version == service.iteration();
-    let mut rows = state.rows_of_service(reference).map(|(_, row)| row);
+    let mut rows = rows(state, service).map(|(_, row)| row);
     match condition {
-        // A task with a health check only reaches the state running when it is healthy. A completed job has been
-        // started.
+        // A task only reaches the state running when it is ready. A completed job has been started.
         Condition::Started | Condition::Healthy => rows.any(|row| {
             let is_up = row.state == TaskState::Running && row.desired <= TaskState::Running;
             (is_up && (is_stopped || in_force(row))) || (in_force(row) && row.has_completed())

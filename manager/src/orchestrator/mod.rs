@@ -10,6 +10,7 @@ pub mod irreplaceable;
 pub mod job;
 mod members;
 pub mod rebalance;
+pub mod release;
 mod replicated;
 pub mod restart;
 pub mod slot;
@@ -22,8 +23,10 @@ use std::sync::Arc;
 
 use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{UpdateOrder, UpdateState};
-use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 use slot::Slot;
+pub(crate) use update::roll_back;
 
 use crate::placement::eviction::{MustMove, must_move};
 use crate::placement::filter::takes_tasks;
@@ -108,21 +111,49 @@ pub(crate) struct Input<'a> {
     pub service: &'a Service,
     /// Its tasks must not start yet, because it waits for another service.
     pub waits: bool,
+    /// `service` has the previous spec, because the one in force is held. It must not be written, or updated to.
+    pub is_previous: bool,
 }
 
 /// Plans the service with that handle.
 pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     let found = state.services().at(handle).and_then(|s| Some((s, state.services().reference(s.id)?)));
     let Some((service, reference)) = found else { return Plan::default() };
-    let input = Input { state, reference, service, waits: dependency::waits(state, service) };
+    let mut input = Input { state, reference, service, waits: false, is_previous: false };
     if service.pending_delete {
         return remove_all(&input);
     }
-    match service.spec.mode {
+    if service.release.is_some_and(|release| release.has_completed) {
+        let rows = state.rows_of_service(reference);
+        let groups = rows.filter_map(|(handle, row)| remove(handle, row)).map(Group::of).collect();
+        return Plan { groups, recheck_at: None };
+    }
+    let is_held = release::is_held(state, service);
+    let mut plan = release::plan(&input, is_held, env);
+    if !plan.groups.is_empty() {
+        return plan;
+    }
+    let previous = service.previous.as_ref().filter(|_| is_held && service.release.is_some());
+    let previous = previous.filter(|_| !service.spec.mode.is_job());
+    match previous.and_then(|previous| state.spec(reference, previous.spec_version)) {
+        // A one-off that a rollback has restored must not run now.
+        Some(previous) if previous.tasks == 0 && !is_always_restarted(&previous.task) => return plan,
+        Some(previous) => input = Input { service: &previous.service, is_previous: true, ..input },
+        None if service.release.is_some_and(|release| release.pre_deploy.is_some()) => return plan,
+        None => {}
+    }
+    input.waits = (is_held && !input.is_previous) || input.delays_restart(env.now, &mut plan);
+    let of_tasks = match service.spec.mode {
         ServiceMode::Replicated { replicas } => replicated::plan(&input, replicas, env),
         ServiceMode::Global => global::plan(&input, env),
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job::plan(&input, env),
-    }
+    };
+    of_tasks.recheck_at.into_iter().for_each(|at| plan.recheck(at));
+    Plan { groups: of_tasks.groups, ..plan }
+}
+
+fn is_always_restarted(task: &TaskSpec) -> bool {
+    task.restart.as_ref().is_none_or(|policy| policy.condition == RestartCondition::Any)
 }
 
 /// Removes the tasks of a removed service, then its record.
@@ -185,7 +216,33 @@ impl Creation {
 }
 
 impl Input<'_> {
+    /// Whether tasks of a cleared spec still wait for dependencies.
+    fn delays_restart(&self, now: Timestamp, plan: &mut Plan) -> bool {
+        if !dependency::delays_restart(self.state, self.service, now) {
+            return false;
+        }
+        let rows = self.state.rows_of_service(self.reference).map(|(_, row)| row);
+        let since = rows.filter(|row| row.is_live() && row.desired == TaskState::Ready).map(|row| row.created_ms).min();
+        let until = since.map(|since| Timestamp(since).after(dependency::RESTART_WAIT));
+        until.into_iter().filter(|until| *until > now).for_each(|until| plan.recheck(until));
+        until.is_none_or(|until| until > now)
+    }
+
     pub(crate) fn create(&self, creation: Creation, env: &mut Env<'_>) -> Change {
+        self.create_of(self.service.spec_version, creation, env)
+    }
+
+    /// Creates a task that gets the ordinary requests: during a canary release, one of the stable spec.
+    pub(crate) fn create_serving(&self, creation: Creation, env: &mut Env<'_>) -> Change {
+        self.create_of(self.stable_version().unwrap_or(self.service.spec_version), creation, env)
+    }
+
+    fn stable_version(&self) -> Option<u64> {
+        let stable = self.service.canary.filter(|_| !self.is_previous)?.stable;
+        self.state.spec(self.reference, stable).map(|_| stable)
+    }
+
+    fn create_of(&self, spec_version: u64, creation: Creation, env: &mut Env<'_>) -> Change {
         let Creation { slot, node, start, restarts } = creation;
         let (desired, start_ms) = match start {
             // Any time that has passed: the task starts when the dependencies hold.
@@ -197,7 +254,7 @@ impl Input<'_> {
         Change::CreateTask {
             id: env.task_id(),
             service: self.reference,
-            spec_version: self.service.spec_version,
+            spec_version,
             slot,
             node,
             desired,

@@ -62,7 +62,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     };
     for number in missing {
         let creation = Creation::in_slot(number, start(number, Start::Now), Vec::new());
-        plan.groups.push(Group::of(input.create(creation, env)));
+        plan.groups.push(Group::of(input.create_serving(creation, env)));
     }
 
     let (mut occupied, mut replaced) = (Vec::new(), 0);
@@ -80,7 +80,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
             Verdict::Replace { at, restarts } => {
                 replaced += 1;
                 let creation = Creation::in_slot(number, start(number, Start::not_before(at, env.now)), restarts);
-                plan.groups.push(slot.replace(input.create(creation, env)));
+                plan.groups.push(slot.replace(input.create_serving(creation, env)));
             }
             Verdict::Occupied(occupant) => occupied.push(OccupiedSlot { number, occupant, slot }),
             Verdict::Finished | Verdict::Wait { .. } if slot.is_outdated(input.service) => {
@@ -96,7 +96,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
         }
     }
     update::plan(input, &occupied, replaced, env, &mut plan);
-    if plan.groups.is_empty() && replaced == 0 && occupied.len() == wanted {
+    if plan.groups.is_empty() && replaced == 0 && occupied.len() == wanted && !input.is_previous {
         rebalance::plan(input, &occupied, env, &mut plan);
     }
     plan
@@ -121,7 +121,7 @@ fn start_elsewhere(input: &Input<'_>, number: u32, slot: &Slot<'_>, env: &mut En
         Some(Decision::Wait { until }) => return plan.recheck(until),
         Some(Decision::Replace { at, restarts }) => (Start::not_before(Some(at), env.now), restarts),
     };
-    let creation = input.create(Creation::in_slot(number, start, restarts), env);
+    let creation = input.create_serving(Creation::in_slot(number, start, restarts), env);
     let dead = slot.tasks().filter(|(_, row)| row.is_dead());
     let stops = dead.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
     plan.groups.push(stops.chain([creation]).collect::<Vec<_>>().into());

@@ -58,7 +58,7 @@ impl<'a> Slot<'a> {
     /// All slots of a service that have tasks, by [`TaskRow::slot_key`].
     pub fn all(state: &'a State, service: ServiceRef) -> BTreeMap<u32, Self> {
         let mut slots: BTreeMap<u32, Self> = BTreeMap::new();
-        for (handle, row) in state.rows_of_service(service) {
+        for (handle, row) in state.rows_of_service(service).filter(|(_, row)| !row.is_step()) {
             slots.entry(row.slot_key()).or_default().push(handle, row);
         }
         slots

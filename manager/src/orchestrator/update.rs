@@ -12,12 +12,13 @@
 use std::time::Duration;
 
 use skep_proto::model::kube::order::Order;
+use skep_proto::model::release::Release;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary};
 
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
-use super::{Creation, Input, Start, desire};
+use super::{Creation, Input, Start, desire, must_move};
 use crate::placement;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, TaskRow};
@@ -57,6 +58,9 @@ impl<'a> OccupiedSlot<'a> {
 /// Plans the update of the slots with live tasks. `replaced` further slots get a new task in the same plan, so they
 /// count as being updated.
 pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize, env: &mut Env<'_>, plan: &mut Plan) {
+    if input.is_previous {
+        return stop_older(input, slots, plan);
+    }
     let service = input.service;
     let status = service.update_status.as_ref();
     let is_rollback = status.is_some_and(|s| s.state == UpdateState::RollbackStarted);
@@ -122,9 +126,10 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
 fn start_canaries(input: &Input<'_>, slots: &[OccupiedSlot<'_>], percent: u8, env: &mut Env<'_>, plan: &mut Plan) {
     let (outdated, new): (Vec<_>, Vec<_>) = slots.iter().partition(|slot| slot.is_outdated(input.service));
     let missing = (slots.len() * usize::from(percent)).div_ceil(100).saturating_sub(new.len());
-    for slot in outdated.into_iter().take(missing) {
+    for slot in outdated.into_iter().filter(|slot| slot.occupant.is_running).take(missing) {
         replace(input, slot, UpdateOrder::StartFirst, env, plan);
     }
+    new.into_iter().for_each(|slot| restore_stable(input, slot, env, plan));
     // The tasks of a canary that another update has overtaken.
     let is_current = |row: &TaskRow| {
         row.spec_version == input.service.spec_version
@@ -132,6 +137,23 @@ fn start_canaries(input: &Input<'_>, slots: &[OccupiedSlot<'_>], percent: u8, en
     };
     let overtaken = slots.iter().flat_map(OccupiedSlot::tasks).filter(|(_, row)| row.is_live() && !is_current(row));
     plan.groups.extend(overtaken.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown)).map(Group::of));
+}
+
+/// A slot whose canary has lost the stable task beside it begins again, or the canary would get all requests.
+fn restore_stable(input: &Input<'_>, slot: &OccupiedSlot<'_>, env: &mut Env<'_>, plan: &mut Plan) {
+    let Some(version) = input.stable_version() else { return };
+    let stable = || slot.tasks().filter(|(_, row)| row.spec_version == version);
+    if stable().any(|(_, row)| row.is_live() && must_move(input.state, row).is_none()) {
+        return;
+    }
+    let last = stable().max_by_key(|(_, row)| row.created_index).filter(|(_, row)| row.is_dead());
+    let (start, restarts) = match last.map(|(handle, row)| slot::decide(input.state, handle, row, env.now)) {
+        None => (Start::Now, Vec::new()),
+        Some(Decision::Leave) => return,
+        Some(Decision::Wait { until }) => return plan.recheck(until),
+        Some(Decision::Replace { at, restarts }) => (Start::not_before(Some(at), env.now), restarts),
+    };
+    plan.groups.push(slot.slot.replace(input.create_serving(Creation::in_slot(slot.number, start, restarts), env)));
 }
 
 fn config_of(service: &Service, is_rollback: bool) -> UpdateConfig {
@@ -272,23 +294,23 @@ fn on_failure(
             if is_rollback { (UpdateState::RollbackPaused, "rollback") } else { (UpdateState::Paused, "update") };
         set_status(service, state, &format!("{what} paused {because}"), began, None)
     };
-    match (action, &service.previous) {
-        (FailureAction::Continue, _) => None,
+    match action {
+        FailureAction::Continue => None,
         // A rollback is never rolled back.
-        (FailureAction::Rollback, Some(previous)) if !is_rollback => {
-            let mut changed = service.clone();
-            changed.spec = previous.spec.clone();
-            changed.spec.keep_storage(&service.spec);
-            autoscale::keep_count(&mut changed.spec, service.spec.mode);
-            changed.previous = None;
-            changed.update_status = Some(UpdateStatus {
-                state: UpdateState::RollbackStarted,
-                started_at: now,
-                completed_at: None,
-                message: format!("update rolled back {because}"),
-            });
-            Some(Group::of(Change::update(&changed)))
+        FailureAction::Rollback if !is_rollback => {
+            let changed = roll_back(service, format!("update rolled back {because}"), now);
+            Some(changed.map_or_else(pause, |changed| Group::of(Change::update(&changed))))
         }
-        (FailureAction::Pause | FailureAction::Rollback, _) => Some(pause()),
+        FailureAction::Pause | FailureAction::Rollback => Some(pause()),
     }
+}
+
+/// The service with its previous spec; `None` without one.
+pub(crate) fn roll_back(service: &Service, message: String, now: Timestamp) -> Option<Service> {
+    let mut spec = service.previous.as_ref()?.spec.clone();
+    spec.keep_storage(&service.spec);
+    autoscale::keep_count(&mut spec, service.spec.mode);
+    let status = UpdateStatus { state: UpdateState::RollbackStarted, started_at: now, completed_at: None, message };
+    let release = service.release.map(|_| Release::CLEARED);
+    Some(Service { spec, previous: None, update_status: Some(status), release, ..service.clone() })
 }

@@ -197,7 +197,10 @@ pub fn of_network(state: &State, service: &str) -> Vec<NodeRef> {
     let is_able = |node: &NodeRef| {
         state.nodes().lookup(*node).is_some_and(|node| node.description.cluster_version >= COMPOSE_VERSION)
     };
-    rows.filter(|row| row.is_live() && row.occupies_node()).filter_map(|row| row.node).filter(is_able).collect()
+    rows.filter(|row| row.is_live() && row.occupies_node() && !row.is_step())
+        .filter_map(|row| row.node)
+        .filter(is_able)
+        .collect()
 }
 
 /// The node of a record, or why it does not have the data.

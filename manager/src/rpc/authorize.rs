@@ -47,6 +47,7 @@ pub const RULES: &[(&str, Access)] = &[
     ("/skep.dispatch.Relay/Vitals", Access::Manager),
     ("/skep.images.Images/Find", Access::Node),
     ("/skep.images.Images/Blob", Access::Node),
+    ("/skep.images.Images/Needed", Access::Node),
     ("/skep.membership.Membership/Join", Access::Manager),
     ("/skep.membership.Membership/Remove", Access::Manager),
     ("/skep.membership.Membership/Members", Access::Manager),

@@ -254,7 +254,8 @@ impl Shell {
 /// Whether two neighbouring steps may run at the same time. A network's subnets are checked against those that earlier
 /// ones were given.
 fn are_independent(a: &Step, b: &Step) -> bool {
-    let is_service = |step: &Step| matches!(step, Step::CreateService(_) | Step::UpdateService(..));
+    let is_service =
+        |step: &Step| matches!(step, Step::CreateService(_) | Step::UpdateService(..) | Step::RestoreService { .. });
     (is_service(a) && is_service(b)) || (discriminant(a) == discriminant(b) && !matches!(a, Step::CreateNetwork(_)))
 }
 

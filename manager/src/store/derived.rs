@@ -187,7 +187,7 @@ impl Derived {
         }
         let count = |row: &TaskRow| {
             row.service.map(|s| {
-                let one = |is: bool| u32::from(is);
+                let one = |is: bool| u32::from(is && !row.is_step());
                 let completed = one(row.state == TaskState::Complete);
                 (s.handle(), [1, one(row.is_live()), one(row.is_running()), completed])
             })

@@ -5,12 +5,12 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
-use skep_proto::model::route;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
     Version, schedule,
 };
+use skep_proto::model::{release, route};
 
 use super::apply::Context;
 use super::digest::{self, Domain};
@@ -248,6 +248,12 @@ impl State {
         let object = self.services.lookup(reference).expect("just put").clone();
         self.derived.routes.extend(super::routes::keys(&object, reference.handle()));
         self.specs.entry((reference.handle(), version)).or_insert_with(|| SharedSpec::of(&object));
+        for (step, position) in object.spec.task.pre_deploy.iter().take(release::MAX_STEPS).zip(0..) {
+            let spec_version = release::step_version(version, position);
+            let of_step =
+                || Service { spec: step.spec(&object.spec), spec_version, previous: None, ..(*object).clone() };
+            self.specs.entry((reference.handle(), spec_version)).or_insert_with(|| SharedSpec::of(&of_step().into()));
+        }
         self.delete_unused_specs(reference.handle());
         context.touch(Kind::Service, id.0, reference.handle());
         Ok(())
@@ -341,7 +347,7 @@ impl State {
         let object = self.services.at(service);
         let kept = |version: u64| {
             object.is_some_and(|s| {
-                s.spec_version == version
+                s.spec_version == release::without_step(version)
                     || s.iteration() == version
                     || s.previous.as_ref().is_some_and(|p| p.spec_version == version)
             })

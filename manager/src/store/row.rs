@@ -95,6 +95,11 @@ impl TaskRow {
         self.state == TaskState::Complete && self.desired <= TaskState::Running
     }
 
+    /// Whether it runs a pre-deploy step. It is in a slot only to be placed like that slot's task.
+    pub fn is_step(&self) -> bool {
+        skep_proto::model::release::is_step(self.spec_version)
+    }
+
     /// Identifies the slot among those of its service: its number, or the node's handle for a global service.
     pub fn slot_key(&self) -> u32 {
         match (self.slot, self.node) {

@@ -397,7 +397,7 @@ impl State {
             desired: row.desired,
             status: self.status(handle, row),
             attachments: self.attachments(handle, row),
-            ports: service.map(|s| s.endpoint.ports.clone()).unwrap_or_default(),
+            ports: service.filter(|_| !row.is_step()).map(|s| s.endpoint.ports.clone()).unwrap_or_default(),
             restart: self.pod_restart(handle, row),
         }
     }

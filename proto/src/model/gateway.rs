@@ -57,6 +57,8 @@ pub struct RoutedService {
     pub canary: Option<CanaryShare>,
     /// The requests in flight for which a task is meant; 0 if unknown.
     pub concurrency: u32,
+    /// During an update that changes the port of a route: the port of the old tasks, by the route's address.
+    pub earlier_ports: BTreeMap<String, u16>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

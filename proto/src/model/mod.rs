@@ -28,6 +28,7 @@ pub mod node;
 pub mod pod;
 pub mod protection;
 pub mod recovery;
+pub mod release;
 pub mod repository;
 pub mod role;
 pub mod route;

@@ -174,6 +174,8 @@ pub struct Service {
     /// Stored since cluster version 8, like the next field.
     pub canary: Option<super::canary::Canary>,
     pub decision: Option<Decision>,
+    /// `None` for a service that has never had to wait for anything.
+    pub release: Option<super::release::Release>,
 }
 
 /// The latest step of autoscaling or of a canary release. It becomes an event.

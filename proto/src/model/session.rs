@@ -265,6 +265,8 @@ pub struct AssignedTask {
     pub pod: Option<TaskId>,
     /// Its volumes whose data this node has by the cluster's records. The node must not create them empty.
     pub recorded_volumes: Vec<String>,
+    /// From the present routes of its service, until it runs.
+    pub awaited: Option<super::release::AwaitedPorts>,
 }
 
 /// Asks the agent to connect to a manager and serve its engine API on that connection.

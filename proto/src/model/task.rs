@@ -29,6 +29,8 @@ pub struct TaskSpec {
     pub log_driver: Option<Driver>,
     /// Incremented to replace all tasks without another change.
     pub force_update: u64,
+    /// They run once, in order, before the first task of a new spec. Stored since cluster version 11.
+    pub pre_deploy: Vec<super::release::PreDeployStep>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -144,7 +146,7 @@ pub enum TaskState {
     /// Prepared, and waits for the desired state `Running`.
     Ready,
     Starting,
-    /// Running, and healthy if it has a health check.
+    /// Running, and ready: healthy if it has a health check, or else listening if it has a route.
     Running,
     /// Ended by itself with exit code 0.
     Complete,

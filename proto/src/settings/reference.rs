@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 
 use super::{Object, Setting, TABLE, Type, Writer, find};
-use crate::labels::{ROUTE_KEY, ROUTE_LABEL};
+use crate::labels::{PRE_DEPLOY_KEY, ROUTE_KEY, ROUTE_LABEL};
 
 const RECORD: &str = "SKEP_RECORD=1 cargo test -p skep-proto --lib settings";
 
@@ -173,10 +173,22 @@ fn extension(setting: &Setting) -> Value {
     let fields = Map::from_iter(setting.fields().into_iter().map(field));
     let one =
         json!({"type": ["object", "string", "number", "boolean"], "properties": fields, "additionalProperties": false});
-    let mut schema =
-        if setting.key == ROUTE_KEY { json!({"anyOf": [one, {"type": "array", "items": one}]}) } else { one };
+    let mut schema = match setting.key {
+        ROUTE_KEY => json!({"anyOf": [one, {"type": "array", "items": one}]}),
+        PRE_DEPLOY_KEY => pre_deploy(),
+        _ => one,
+    };
     schema["description"] = json!(format!("{}. Value: {}.", setting.description, setting.kind));
     schema
+}
+
+fn pre_deploy() -> Value {
+    let (text, words) = (json!({"type": ["string", "number"]}), json!({"type": ["string", "array"]}));
+    let fields = json!({
+        "command": words, "entrypoint": words, "image": text, "user": text, "working_dir": text,
+        "environment": {"type": ["object", "array"]}, "privileged": {"type": ["boolean", "string"]},
+    });
+    json!({"type": "object", "properties": fields, "additionalProperties": false})
 }
 
 /// Any value may be a string, since it may have a variable.

@@ -129,6 +129,8 @@ table! {
     // Other settings of services
     DEPENDS_ON_LABEL = "skep.depends-on", [Service], Text("a list of SERVICE:CONDITION"), "", Stack,
         "What the tasks wait for; `depends_on` of a Compose file sets it";
+    START_TIMEOUT_LABEL = "skep.start-timeout", [Service], seconds(0, DAY), "3m", Stack,
+        "The time in which a routed task without a health check must listen; with `0s` it is ready at its start";
     REBALANCE_LABEL = "skep.rebalance", [Service], Choice(&["auto", "once"]), "", Stack,
         "Moves running tasks so that they are spread over the nodes";
     VOLUME_POLICY_LABEL = "skep.volume-policy", [Service], Choice(&POLICIES), "follow", Stack,
@@ -200,6 +202,8 @@ table! {
         Mapping { short: "a route or false, also in a list", family: ROUTE_LABEL,
             renamed: &[("host", ROUTE_LABEL), ("path", ROUTE_LABEL)] },
         "", Stack, "Sets `skep.route` and its options; `host` and `path` may be lists";
+    PRE_DEPLOY_KEY = "x-pre-deploy", [ComposeService], Text("a mapping with command, like a step of pre_start"), "",
+        Stack, "Runs once for a new or changed service, before any task is replaced";
     AUTOSCALE_KEY = "x-autoscale", [ComposeDeploy],
         Mapping { short: "MIN-MAX or false", family: crate::labels::AUTOSCALE_LABEL, renamed: &[] },
         "", Stack, "Sets `skep.autoscale.*`";

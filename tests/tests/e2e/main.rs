@@ -67,6 +67,7 @@ mod prometheus;
 mod publish;
 mod quiet;
 mod registry;
+mod releases;
 mod remote;
 mod resources;
 mod routes;

@@ -50,6 +50,9 @@ pub struct ImageRecord {
     /// The images that it was committed or built from here, its parent first. They may have been removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<Digest>,
+    /// `None` unless a task or an apply has used it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_use: Option<super::retire::ClusterUse>,
 }
 
 /// An image with its parsed configuration.

@@ -76,7 +76,18 @@ impl Images {
             let manifest =
                 inner.content.put(&serde_json::to_vec(&manifest).expect("a manifest is JSON"), hold.lease())?;
             let (size, used_at, removed) = (0, (inner.clock)().0, false);
-            let record = ImageRecord { id, manifest, index: None, blobs, size, document, used_at, removed, ancestors };
+            let record = ImageRecord {
+                id,
+                manifest,
+                index: None,
+                blobs,
+                size,
+                document,
+                used_at,
+                removed,
+                ancestors,
+                cluster_use: None,
+            };
             Ok(Arc::new(StoredImage::new(record)?))
         })
         .await

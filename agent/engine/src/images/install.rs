@@ -107,6 +107,7 @@ impl Images {
             document.layers.iter().zip(&pending.blobs).map(|(diff_id, blob)| self.unpack(lease, *diff_id, *blob, None));
         let layers = futures_util::future::try_join_all(unpacks).await?;
         let record = ImageRecord {
+            cluster_use: None,
             id: pending.id,
             manifest: pending.manifest,
             index: pending.index,

@@ -30,6 +30,7 @@ mod platform;
 mod registry;
 mod remove;
 mod resolve;
+mod retire;
 mod save;
 
 use std::path::PathBuf;

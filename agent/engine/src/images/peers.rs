@@ -67,6 +67,10 @@ pub trait ImagePeers: Send + Sync + 'static {
     fn open(&self, offered: OfferedImage) -> Result<PeerImage, ImageError>;
     /// A blob of that image from `offset` on, which a manager forwards.
     async fn blob(&self, reference: &str, digest: &Digest, offset: u64) -> Result<Download, ImageError>;
+    /// Those of these digests, tags and repositories that services or kept revisions name; `None` if no manager says.
+    async fn needed(&self, _keys: &[String]) -> Option<Vec<String>> {
+        None
+    }
 }
 
 /// Another node that sends content directly.

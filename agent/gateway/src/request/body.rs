@@ -148,6 +148,7 @@ impl Body for Answer {
             match &polled {
                 Poll::Ready(Some(Ok(frame))) => {
                     exchange.client.activity.progress.fetch_add(1, Relaxed);
+                    frame.trailers_ref().into_iter().for_each(|trailers| exchange.read_grpc_status(trailers));
                     exchange.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
                 }
                 Poll::Ready(Some(Err(_))) => exchange.has_failed = true,
@@ -174,7 +175,9 @@ impl Body for Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        if let Some(exchange) = &self.exchange {
+        if let Some(exchange) = &mut self.exchange {
+            // The client has left while the task was waited for.
+            exchange.has_failed |= !self.is_stalled;
             exchange.client.activity.set_stalled(&mut self.is_stalled, false);
         }
     }

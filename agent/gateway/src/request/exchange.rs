@@ -6,13 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use hyper::StatusCode;
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 use skep_proto::model::traffic::Tally;
 
 use crate::connection::Client;
 use crate::table::Target;
+
+/// The codes of gRPC that OpenTelemetry's conventions count as errors of the server: UNKNOWN, DEADLINE_EXCEEDED,
+/// UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
+const GRPC_FAILURES: [&str; 6] = ["2", "4", "12", "13", "14", "15"];
 
 pub struct Exchange {
     pub client: Arc<Client>,
@@ -23,6 +27,9 @@ pub struct Exchange {
     pub is_canary: bool,
     /// Also if another attempt has succeeded.
     pub has_failed: bool,
+    has_grpc_error: bool,
+    /// It is counted for its version already.
+    is_tallied: bool,
     pub retries: u64,
     pub bytes: u64,
     /// And the time until then.
@@ -45,7 +52,21 @@ impl Exchange {
         client.activity.progress.fetch_add(1, Relaxed);
         let (target, is_canary, has_failed, retries, bytes, status, line) = Default::default();
         let (client, began, stage) = (Arc::clone(client), Instant::now(), Stage::Local);
-        Self { client, began, target, stage, is_canary, has_failed, retries, bytes, status, line }
+        let (has_grpc_error, is_tallied) = (false, false);
+        Self {
+            client,
+            began,
+            target,
+            stage,
+            is_canary,
+            has_failed,
+            has_grpc_error,
+            is_tallied,
+            retries,
+            bytes,
+            status,
+            line,
+        }
     }
 
     /// Without the query, which may have tokens.
@@ -75,22 +96,43 @@ impl Exchange {
         }
     }
 
+    /// gRPC answers 200, and has its result in the trailers, or in the head of a response without a body.
+    pub fn read_grpc_status(&mut self, fields: &HeaderMap) {
+        self.has_grpc_error |=
+            fields.get("grpc-status").is_some_and(|code| GRPC_FAILURES.iter().any(|bad| code == bad));
+    }
+
+    /// Counts it as a failure of its version now: a canary must not pass while its requests wait for their timeout.
+    pub fn hangs(&mut self) {
+        self.tally(true);
+    }
+
+    fn tally(&mut self, has_failed: bool) {
+        let Some(target) = self.target.as_ref().filter(|_| !self.is_tallied) else { return };
+        self.is_tallied = true;
+        let mut values = target.counters.values();
+        let tally = Tally { requests: 1, failures: has_failed.into() };
+        if self.is_canary { &mut values.canary } else { &mut values.stable }.add(tally);
+        if self.is_canary && has_failed {
+            self.client.gateway.urgent.notify_one();
+        }
+    }
+
     fn count(&mut self, streams: i32) {
+        if self.stage == Stage::Forwarded {
+            // Without a status, its client has given up.
+            self.tally(self.has_failed || self.has_grpc_error || self.status.is_none());
+        }
         let Some(target) = &self.target else { return };
         let mut values = target.counters.values();
         values.streams = values.streams.saturating_add_signed(streams);
         values.counts.bytes += self.bytes;
         if let Some((status, latency)) = self.status.filter(|_| self.stage != Stage::Stream) {
-            values.counts.count(status.as_u16(), latency);
+            values.counts.count(if self.has_grpc_error { 500 } else { status.as_u16() }, latency);
             values.counts.retries += self.retries;
         }
         if self.stage == Stage::Forwarded {
             values.change_in_flight(-1, Instant::now());
-            let tally = Tally { requests: 1, failures: self.has_failed.into() };
-            if self.is_canary { &mut values.canary } else { &mut values.stable }.add(tally);
-            if self.is_canary && self.has_failed {
-                self.client.gateway.urgent.notify_one();
-            }
         }
     }
 }

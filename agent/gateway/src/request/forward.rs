@@ -22,6 +22,8 @@ const MAX_HELD: u32 = 1000;
 const MAX_SENDS: u64 = 3;
 /// A task gets this many times its share of the held requests at once, so that later tasks get some too.
 const RELEASE: u32 = 4;
+/// A request without an answer for this time counts against its version. Long polls count against both alike.
+const HANGS_AFTER: Duration = Duration::from_secs(10);
 
 struct Held<'a>(&'a Counters);
 
@@ -43,15 +45,24 @@ pub async fn send(
         let sent = {
             let (mut sent, mut seen) =
                 (std::pin::pin!(lease.send(request)), exchange.client.activity.progress.load(Relaxed));
+            let mut silent = Duration::ZERO;
             loop {
-                if let Ok(sent) = timeout(options.timeout, &mut sent).await {
+                let period = options.timeout.saturating_sub(silent);
+                let period = if silent.is_zero() { period.min(HANGS_AFTER) } else { period };
+                if let Ok(sent) = timeout(period, &mut sent).await {
                     break sent;
                 }
                 // An upload may take any time.
                 let progress = exchange.client.activity.progress.load(Relaxed);
-                if std::mem::replace(&mut seen, progress) == progress || !has_body {
+                if std::mem::replace(&mut seen, progress) != progress && has_body {
+                    silent = Duration::ZERO;
+                    continue;
+                }
+                silent += period;
+                if silent >= options.timeout {
                     return Err(LocalResponse::Timeout);
                 }
+                exchange.hangs();
             }
         };
         let mut error = match sent {
@@ -98,8 +109,8 @@ async fn acquire(
             if !exchange.has_failed {
                 exchange.is_canary = *is_canary;
             }
-            if let Some(lease) =
-                Arc::clone(task).lease((target.route.port, target.route.protocol), is_repeatable, now).await
+            let (port, earlier) = ((target.route.port, target.route.protocol), target.earlier_port);
+            if let Some(lease) = Arc::clone(task).lease(port, earlier.filter(|_| !is_canary), is_repeatable, now).await
             {
                 return Ok(lease);
             }

@@ -69,6 +69,7 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
         .then(|| headers::cookie(target, &lease.task, &origin));
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let is_stream = is_upgrade || headers::is_event_stream(response.headers());
+    exchange.read_grpc_status(response.headers());
     headers::to_client(&mut response, cookie);
     if is_upgrade && upgrade.is_none() {
         return LocalResponse::Failed.into_response(exchange);

@@ -157,6 +157,7 @@ impl Builder {
         {
             let (address, host) = (route.address(), route.host.clone());
             let target = Arc::new(Target {
+                earlier_port: orders.as_ref().and_then(|orders| orders.earlier_ports.get(&address).copied()),
                 backend: Arc::clone(&service.backend),
                 counters: before.get(&address).map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
                 passwords: (!route.basic_auth.is_empty()).then(|| Passwords::new(secret(&route.basic_auth))),

@@ -46,6 +46,8 @@ pub struct Rule {
 /// A route of one service.
 pub struct Target {
     pub route: Route,
+    /// During an update that changes the route's port: the port of the old tasks.
+    pub earlier_port: Option<u16>,
     pub backend: Arc<Backend>,
     pub counters: Arc<Counters>,
     pub passwords: Option<Passwords>,

@@ -28,7 +28,7 @@ const AVOID_SILENT: Duration = Duration::from_secs(5);
 const FRESH: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(30);
 const MAX_IDLE: usize = 512;
-/// A task without a health check is offered before it listens.
+/// A pod without a readiness probe is offered before it listens, and so is a task on a node of an earlier release.
 const STARTING: Duration = Duration::from_secs(10);
 
 /// A port of a task, and what it speaks.
@@ -69,8 +69,15 @@ impl Task {
         Arc::new(Self { id, address, offered_at: Instant::now(), in_flight, withdrawn, pool, urgent })
     }
 
-    /// `None` if the task was withdrawn or accepts no connection. Nothing was sent then.
-    pub async fn lease(self: Arc<Self>, port: Port, is_repeatable: bool, now: Instant) -> Option<Lease> {
+    /// `None` if the task was withdrawn or accepts no connection. Nothing was sent then. If it refuses `port`, it may
+    /// be an old task that listens on `earlier`.
+    pub async fn lease(
+        self: Arc<Self>,
+        port: Port,
+        earlier: Option<u16>,
+        is_repeatable: bool,
+        now: Instant,
+    ) -> Option<Lease> {
         // Count, then check. The control thread withdraws, then reads the count: one of the two sees the other.
         self.in_flight.fetch_add(1, SeqCst);
         let mut lease = Lease { task: self, port, sender: None };
@@ -79,7 +86,7 @@ impl Task {
         }
         lease.sender = lease.task.take_idle(port, is_repeatable, now);
         if lease.sender.is_none() {
-            lease.sender = Some(Box::pin(lease.task.connect_or_avoid(port)).await?);
+            lease.sender = Some(Box::pin(lease.task.connect_or_avoid(port, earlier)).await?);
         }
         Some(lease)
     }
@@ -145,8 +152,8 @@ impl Task {
         }
     }
 
-    async fn connect_or_avoid(&self, port: Port) -> Option<Sender> {
-        let avoid = match tokio::time::timeout(CONNECT_TIMEOUT, self.connect(port)).await {
+    async fn connect_or_avoid(&self, port: Port, earlier: Option<u16>) -> Option<Sender> {
+        let avoid = match tokio::time::timeout(CONNECT_TIMEOUT, self.connect(port, earlier)).await {
             Ok(Ok(sender)) => return Some(sender),
             Ok(Err(_)) => AVOID_REFUSING,
             Err(_) => AVOID_SILENT,
@@ -157,8 +164,15 @@ impl Task {
         None
     }
 
-    async fn connect(&self, (number, protocol): Port) -> Result<Sender, Box<dyn std::error::Error + Send + Sync>> {
-        let stream = TcpStream::connect((self.address, number)).await?;
+    async fn connect(
+        &self,
+        (number, protocol): Port,
+        earlier: Option<u16>,
+    ) -> Result<Sender, Box<dyn std::error::Error + Send + Sync>> {
+        let stream = match (TcpStream::connect((self.address, number)).await, earlier) {
+            (Err(_), Some(earlier)) => TcpStream::connect((self.address, earlier)).await?,
+            (stream, _) => stream?,
+        };
         stream.set_nodelay(true)?;
         keep_alive(&stream)?;
         let mut http1 = http1::Builder::new();

@@ -1,5 +1,6 @@
 //! The gateway between real sockets on the loopback interface, driven by its client. Its "processes" are tasks.
 
+mod canary;
 mod continuity;
 mod rules;
 
@@ -74,8 +75,15 @@ impl Node {
         let labels = labels.chain([("skep.route".into(), route.into())]).collect();
         skep_proto::model::route::read(&labels).unwrap();
         let id = ServiceId(id.into());
-        let service =
-            RoutedService { id, name: "web".into(), labels, secrets: [].into(), canary: None, concurrency: 0 };
+        let service = RoutedService {
+            id,
+            name: "web".into(),
+            labels,
+            secrets: [].into(),
+            canary: None,
+            concurrency: 0,
+            earlier_ports: [].into(),
+        };
         self.orders.apply(GatewayChange::PutService(Arc::new(service)));
         Arc::make_mut(&mut self.orders.services[&id])
     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::NodeExecutor;
-use crate::executor::ExecutorError;
+use crate::executor::{ExecutorError, TaskUnit};
 use skep_runner::RunError;
 
 /// How long a registry's answer on a tag is valid, so that a hundred replicas ask once. Docker's agents ask for each.
@@ -116,6 +116,14 @@ impl NodeExecutor {
         fetch.boxed()
     }
 
+    pub(super) async fn mark_images(&self, unit: &TaskUnit) {
+        let references = unit.spec.task.images().map(str::to_owned).collect();
+        let by_stack = unit.spec.service_labels.contains_key(skep_proto::labels::STACK_LABEL);
+        if let Err(error) = self.runner.images.mark_used(references, by_stack).await {
+            warn!(error = %skep_proto::chain(&error), "cannot record the use of a task's images");
+        }
+    }
+
     /// Removes unused images when the disk is nearly full.
     pub(super) async fn collect_images(&self) -> Result<(), ExecutorError> {
         let root = self.root.clone();
@@ -127,6 +135,7 @@ impl NodeExecutor {
             return Ok(());
         }
         warn!(used_percent = (used * 100.0).round(), "the disk is nearly full; unused images are removed");
+        let _needed = self.runner.images.hold_needed(&*self.peers).await;
         let collected =
             self.runner.images.collect(CollectPolicy::UnusedFor(UNUSED_FOR)).await.map_err(RunError::from)?;
         info!(images = collected.deleted.len(), bytes = collected.reclaimed, "unused images were removed");

@@ -6,6 +6,7 @@ mod errors;
 mod files;
 mod images;
 mod lifecycle;
+mod listening;
 mod plan;
 mod pod;
 mod pod_files;
@@ -175,6 +176,7 @@ impl Executor for NodeExecutor {
             .map(|spec| files::of_container(&spec, &context, &contents).map(|files| (spec, files)))
             .collect::<Result<_, _>>()?;
         let images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec.into()))).await?;
+        self.mark_images(unit).await;
         let mut open = Vec::new();
         for attachment in &unit.task.attachments {
             if !self.runner.network.is_internal(attachment.network).await.map_err(RunError::from)? {
@@ -218,6 +220,14 @@ impl Executor for NodeExecutor {
 
     async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError> {
         self.wait_for_change(unit, seen).await
+    }
+
+    async fn accepts(&self, task: TaskId, port: u16) -> bool {
+        let Some(sandbox) = self.runner.network.sandbox(Owner::Task(task)).await else { return false };
+        // No route can lead to a task without this address.
+        let Some(address) = sandbox.mesh_address() else { return true };
+        let pid = self.containers_of(task).iter().map(|container| container.state.pid).max().unwrap_or_default();
+        listening::accepts(Some(&sandbox.netns), pid, (address, port).into()).await
     }
 
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {

@@ -94,6 +94,7 @@ impl World {
             runs: None,
             canary: None,
             decision: None,
+            release: None,
         });
         ServiceBuilder { world: self }
     }

@@ -309,6 +309,7 @@ fn read_task(task: json::TaskSpec) -> Result<TaskSpec, RequestError> {
         force_update,
         runtime,
         pod,
+        pre_deploy,
     } = task;
     if !["", "container"].contains(&runtime.as_str()) {
         return Err(RequestError::not_supported(format!("the task runtime {runtime}")));
@@ -328,6 +329,7 @@ fn read_task(task: json::TaskSpec) -> Result<TaskSpec, RequestError> {
         networks: networks.into_iter().map(read_network).collect(),
         log_driver: log_driver.map(|json::Driver { name, options }| Driver { name, options }),
         force_update,
+        pre_deploy,
     })
 }
 
@@ -350,6 +352,7 @@ pub fn show_task(task: &TaskSpec) -> json::TaskSpec {
         log_driver: task.log_driver.as_ref().map(|d| json::Driver { name: d.name.clone(), options: d.options.clone() }),
         force_update: task.force_update,
         pod: pod::show(task),
+        pre_deploy: task.pre_deploy.clone(),
         ..Default::default()
     }
 }

@@ -142,6 +142,9 @@ pub struct TaskSpec {
     /// skep's extension for tasks with several containers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<Pod>,
+    /// skep's extension.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pre_deploy: Vec<skep_proto::model::release::PreDeployStep>,
 }
 
 impl TaskSpec {

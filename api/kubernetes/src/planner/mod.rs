@@ -93,7 +93,7 @@ impl StackPlanner for Manifests {
 /// The workloads that have no service, or an outdated one, when a step is refused.
 fn workloads_of(step: &Step, waiting: &[(String, DocumentId)]) -> Vec<DocumentId> {
     let name = match step {
-        Step::CreateService(spec) | Step::UpdateService(_, _, spec) => {
+        Step::CreateService(spec) | Step::UpdateService(_, _, spec) | Step::RestoreService { spec, .. } => {
             return spec.annotations.labels.get(DOCUMENT_LABEL).and_then(|id| id.parse().ok()).into_iter().collect();
         }
         Step::CreateNetwork(spec) => &spec.annotations.name,

@@ -106,6 +106,27 @@ fn take(value: &mut Value, path: &str) -> Option<Value> {
     taken
 }
 
+/// One step is `x-pre-deploy`, which all releases of Compose accept.
+fn pre_start(spec: &mut Value, out: &mut Value) {
+    let Some(Value::Array(steps)) = take(spec, "TaskTemplate.PreDeploy") else { return };
+    let keys = [
+        ("Command", "entrypoint"),
+        ("Args", "command"),
+        ("Image", "image"),
+        ("User", "user"),
+        ("Dir", "working_dir"),
+        ("Env", "environment"),
+        ("Privileged", "privileged"),
+    ];
+    let written = |step: &Value| -> Value {
+        keys.iter().filter_map(|(member, key)| Some((*key, step.get(member)?.clone()))).collect()
+    };
+    match steps.as_slice() {
+        [only] => out[skep_proto::labels::PRE_DEPLOY_KEY] = written(only),
+        _ => out["pre_start"] = steps.iter().map(written).collect(),
+    }
+}
+
 /// Converts nanoseconds to a duration.
 fn duration(value: &Value) -> Value {
     json!(format!("{}ns", value.as_u64().unwrap_or(0)))
@@ -128,6 +149,7 @@ impl Writer<'_> {
         self.networks(name, &mut spec, &mut out);
         deploy(&mut spec, &mut out);
         ports(&mut spec, &mut out);
+        pre_start(&mut spec, &mut out);
         if let Some(log) = take(&mut spec, "TaskTemplate.LogDriver") {
             out["logging"] =
                 json!({"driver": log["Name"], "options": log.get("Options").cloned().unwrap_or(json!({}))});

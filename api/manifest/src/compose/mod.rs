@@ -27,6 +27,7 @@ use super::reader::Scope;
 use super::stack::{Parts, StackService};
 use super::yaml::{Entry, Node};
 pub use load::load;
+pub(crate) use service::update_defaults::MONITOR as DEFAULT_MONITOR;
 
 /// Compose files as one tree, after interpolation.
 #[derive(Debug, Default)]
@@ -71,6 +72,9 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     let checkout = (!scope.options.is_swarm)
         .then(|| checkout::read(top.services, &mut services, &volumes, scope.options, problems));
     service::check_dependencies(&mut services, problems);
+    if !scope.options.is_swarm {
+        service::update_defaults::add(&mut services);
+    }
     Parts {
         networks: networks.specs(),
         external_networks: networks.external(),
@@ -118,5 +122,7 @@ mod load_tests;
 mod protection_tests;
 #[cfg(test)]
 pub mod recorded;
+#[cfg(test)]
+mod release_tests;
 #[cfg(test)]
 mod tests;

@@ -27,9 +27,11 @@ mod keys;
 mod links;
 mod mounts;
 mod ports;
+mod pre_deploy;
 mod routes;
 mod schedule;
 mod security;
+pub(crate) mod update_defaults;
 
 pub use dependencies::check as check_dependencies;
 pub use links::read as read_links;
@@ -121,7 +123,7 @@ impl<'a> Reader<'a> {
                 }
             }
             // `finish` reads these keys together.
-            "environment" | "env_file" | "label_file" => {}
+            "environment" | "env_file" | "label_file" | "pre_start" | "x-pre-deploy" => {}
             "labels" => container.labels.extend(pairs(value, "labels", problems)),
             "hostname" => {
                 container.hostname = text(value, "hostname", problems);
@@ -340,6 +342,7 @@ impl<'a> Reader<'a> {
                 placement: deploy.placement,
                 networks: attachments,
                 log_driver: self.log,
+                pre_deploy: pre_deploy::read(&entry.value, mode, names, problems),
                 ..TaskSpec::default()
             },
             mode,

@@ -27,6 +27,23 @@ pub fn changed(last: &Value, before: &Value, now: &Value, files: &[FileWanted]) 
     spec
 }
 
+/// Whether the difference only adds the defaults of `skep apply` to a service without an `update_config`. They count
+/// from its next update on, so they can wait for that.
+pub fn is_update_default(field: &Field, old: &Value, new: &Value) -> bool {
+    let (update, monitor) = (&new["UpdateConfig"], crate::compose::DEFAULT_MONITOR.as_nanos() as u64);
+    let is_usual = |config: &Value, keys: &[&str]| {
+        config.as_object().into_iter().flatten().all(|(key, _)| key == "Order" || keys.contains(&key.as_str()))
+    };
+    let is_added = old["UpdateConfig"].is_null()
+        && (update["FailureAction"] == "rollback" && update["Monitor"] == monitor)
+        && is_usual(update, &["FailureAction", "Monitor"]);
+    match field.path.first().map(String::as_str) {
+        Some("UpdateConfig") => is_added,
+        Some(key @ "RollbackConfig") => is_added && old[key].is_null() && is_usual(&new[key], &[]),
+        _ => false,
+    }
+}
+
 /// Whether skep added the difference for files that were written for a single host: creating a missing directory, and
 /// names that Docker resolves there.
 pub fn is_minor(field: &Field, other_names: &[String]) -> bool {

@@ -281,7 +281,8 @@ impl Plan {
                 && last.as_ref().is_some_and(has_it)
                 && released.iter().all(has_it);
             let is_minor = !how.force && (was_wanted || !is_known) && !observed.lacks_folder.contains(name);
-            if is_minor && follow::is_minor(&field, other_names) {
+            let is_default = !how.force && follow::is_update_default(&field, &old, &new);
+            if is_default || (is_minor && follow::is_minor(&field, other_names)) {
                 minor.push(field);
             } else if was_wanted && !how.force {
                 drift.push(field);

@@ -26,6 +26,7 @@ pub fn summary(task: &Task) -> String {
 pub fn end_of(task: &Task) -> String {
     match (&task.status.reason, task.status.exit_code) {
         (Some(reason), _) if reason.is_out_of_memory() => "out of memory".into(),
+        (Some(Reason::NotListening { port, .. }), _) => format!("nothing listened on port {port}"),
         (_, Some(137)) => "killed (exit code 137)".into(),
         (Some(Reason::Exited { detail, .. }), Some(code)) if code != 0 && !detail.is_empty() => {
             format!("exit code {code}, {}", legacy::without_runtime_steps(detail))

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use skep_proto::model::{NodeId, Task, TaskState, Timestamp};
+use skep_proto::model::{NodeId, Task, TaskState, Timestamp, release};
 
 use super::Condition;
 use crate::findings::is_stuck;
@@ -72,6 +72,7 @@ pub fn of_service(
         if live.is_empty()
             && (ended == Condition::Completed || (wanted && ended == Condition::Failing))
             && place[last].desired != TaskState::Remove
+            && !(ended == Condition::Completed && release::is_step(place[last].spec_version))
         {
             slots.push(slot(last, ended));
         }

@@ -90,6 +90,9 @@ enum Action {
         /// Only show what would be changed
         #[arg(long)]
         dry_run: bool,
+        /// Keep the secrets that the services have now, and not those of the revision
+        #[arg(long)]
+        keep_secrets: bool,
         /// Accepted as in earlier releases; a rollback builds nothing
         #[arg(long, hide = true)]
         no_build: bool,
@@ -178,12 +181,12 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack, json).await?,
-        Action::Rollback { stack, revision, dry_run: true, how, no_build: _ } => {
-            super::apply::show_rollback(client, rollback(client, &stack, revision).await?, &how).await?;
+        Action::Rollback { stack, revision, dry_run: true, keep_secrets, how, no_build: _ } => {
+            super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how).await?;
         }
-        Action::Rollback { stack, revision, dry_run: false, how, no_build: _ } => {
+        Action::Rollback { stack, revision, dry_run: false, keep_secrets, how, no_build: _ } => {
             how.until_idle(client, &stack).await?;
-            super::apply::apply(client, rollback(client, &stack, revision).await?, None, &how).await?;
+            super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await?;
         }
         Action::Rm { stacks } => {
             for stack in &stacks {
@@ -215,7 +218,7 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);
     for revision in revisions.iter().rev() {
-        let Revision { number, at, source, summary, failed, is_partly_replaced, wanted } = revision;
+        let Revision { number, at, source, summary, failed, is_partly_replaced, wanted, .. } = revision;
         let status = if *failed { "failed" } else { "applied" };
         let status = if *is_partly_replaced { format!("{status}, partly replaced") } else { status.to_owned() };
         table.row([
@@ -242,7 +245,7 @@ async fn revisions_of(client: &Client, stack: &str) -> anyhow::Result<Vec<Revisi
 }
 
 /// The request that returns a stack to a revision.
-async fn rollback(client: &Client, stack: &str, number: Option<u64>) -> anyhow::Result<Request> {
+async fn rollback(client: &Client, stack: &str, number: Option<u64>, keep_secrets: bool) -> anyhow::Result<Request> {
     let revisions = revisions_of(client, stack).await?;
     let found = match number {
         Some(number) => revisions.iter().find(|r| r.number == number),
@@ -255,7 +258,13 @@ async fn rollback(client: &Client, stack: &str, number: Option<u64>) -> anyhow::
             None => format!("stack {stack} has no earlier revision to return to"),
         }
     })?;
-    Ok(Request::of_rollback(found, revisions.last().unwrap_or(found)))
+    let last = revisions.last().unwrap_or(found);
+    if !keep_secrets {
+        return Ok(Request::of_rollback(found, last));
+    }
+    let mut services = labelled::<serde_json::Value>(client, "/services?", stack).await?;
+    let specs = Vec::from_iter(services.iter_mut().map(|service| service["Spec"].take()));
+    Ok(Request::of_rollback(&found.with_secrets_of(&specs), last))
 }
 
 /// The services of a stack; an error when it has none.

@@ -1,6 +1,7 @@
 //! Serves `images.proto`: finds the nodes that have an image, and forwards its content to nodes that do not reach them.
 
 mod finder;
+mod needed;
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use skep_backend::control::ControlError;
+use skep_backend::stacks::StackPlanner;
 use skep_identity::Identity;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::view::FULL_MESH;
@@ -24,22 +26,26 @@ use crate::volumes::orders;
 
 pub use finder::Finder;
 use finder::Found;
+use needed::NeededImages;
 
 /// Blobs that this manager forwards at a time, so that images do not fill its line.
 const TRANSFERS: usize = 8;
+/// Keys of images in one call at most.
+const MAX_KEYS: usize = 10_000;
 
 pub struct ImageService(Arc<Inner>);
 
 struct Inner {
     control: Arc<Control>,
     transfers: Arc<Semaphore>,
+    needed: NeededImages,
 }
 
 impl ImageService {
     /// As a gRPC service.
-    pub fn server(control: Arc<Control>) -> ImagesServer<Self> {
+    pub fn server(control: Arc<Control>, planners: Vec<Arc<dyn StackPlanner>>) -> ImagesServer<Self> {
         let transfers = Arc::new(Semaphore::new(TRANSFERS));
-        ImagesServer::new(Self(Arc::new(Inner { control, transfers })))
+        ImagesServer::new(Self(Arc::new(Inner { control, transfers, needed: NeededImages::new(planners) })))
     }
 }
 
@@ -154,6 +160,17 @@ impl Images for ImageService {
         let OfferedImage { index, ticket, .. } = &offered;
         let (index, ticket) = (index.clone(), ticket.clone());
         Ok(Response::new(wire::FindResponse { manifest: found.manifest, index, ticket, peers: peers.collect() }))
+    }
+
+    async fn needed(&self, request: Request<wire::ImageKeys>) -> Result<Response<wire::ImageKeys>, Status> {
+        let keys = request.into_inner().keys;
+        if keys.len() > MAX_KEYS {
+            return Err(Status::invalid_argument(format!("{} keys, the limit is {MAX_KEYS}", keys.len())));
+        }
+        let state = self.0.control.read().await.map_err(|error| super::attachment_service::status(&error))?;
+        let inner = Arc::clone(&self.0);
+        let keys = self.0.control.parts.workers.run(move || inner.needed.among(state, keys)).await;
+        Ok(Response::new(wire::ImageKeys { keys: keys.map_err(|error| Status::internal(error.to_string()))? }))
     }
 
     type BlobStream = Pin<Box<dyn Stream<Item = Result<wire::BlobPart, Status>> + Send>>;

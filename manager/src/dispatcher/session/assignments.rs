@@ -257,6 +257,11 @@ impl AssignmentSet {
             });
         } else {
             tasks.extend(dirty.own.iter().map(|handle| (*handle, view.task_at(*handle))));
+            // Tasks that do not run yet await the ports of their service's present routes.
+            let own = self.spec_of.iter().take(if dirty.services.is_empty() { 0 } else { usize::MAX });
+            let of_changed = own.filter(|(_, key)| dirty.services.contains(&key.service));
+            let starting = of_changed.filter_map(|(handle, _)| view.task_at(*handle));
+            tasks.extend(starting.filter(|task| task.state < TaskState::Running).map(|task| (task.handle, Some(task))));
         }
         for (handle, task) in tasks {
             let mut put = task.as_ref().and_then(|task| derive::assigned(view, task, self.node));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::model::kube;
+use skep_proto::model::release::{self, AwaitedPorts};
 use skep_proto::model::service::{EndpointSpec, PublishMode};
 use skep_proto::model::session::{AssignedTask, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
@@ -39,7 +40,17 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
         pod: task.pod,
         // The containers of a prepared task refer to their volumes, and fail without them.
         recorded_volumes: if task.state < TaskState::Ready { view.recorded_volumes(task.handle) } else { Vec::new() },
+        awaited: awaited(view, task),
     })
+}
+
+/// Routes may change without a new spec, so they are read from the service and not from the task's spec.
+fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
+    let service = view.service(task.service.filter(|_| task.state < TaskState::Running)?)?;
+    if service.spec_version == task.spec_version {
+        return AwaitedPorts::of(&service.spec);
+    }
+    AwaitedPorts::of(&service.previous.as_ref().filter(|previous| previous.spec_version == task.spec_version)?.spec)
 }
 
 /// Whether a change of a task only records progress that its node has reported.
@@ -92,6 +103,7 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
     if addresses.is_empty() && mesh.is_none() {
         return None;
     }
+    let is_step = release::is_step(task.spec_version);
     Some(EndpointView {
         task: task.id,
         service: task.service,
@@ -99,7 +111,10 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
         name: container_name(view, task)?,
         addresses,
         mesh,
-        serving: task.state == TaskState::Running && task.desired <= TaskState::Running && !is_spare(view, task),
+        serving: task.state == TaskState::Running
+            && task.desired <= TaskState::Running
+            && !is_step
+            && !is_spare(view, task),
         is_canary: false,
     })
 }
@@ -122,7 +137,8 @@ fn is_spare(view: &dyn ClusterView, task: &TaskFacts) -> bool {
 
 /// Names of a single task on a network: the aliases of its service that contain the slot.
 fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
-    let Some(service) = task.service.and_then(|id| view.service(id)) else { return Vec::new() };
+    let service = task.service.filter(|_| !release::is_step(task.spec_version));
+    let Some(service) = service.and_then(|id| view.service(id)) else { return Vec::new() };
     // Most services have none, and this runs for each task: ids are read only where one is.
     let with_template = service.spec.task.networks.iter().filter(|spec| spec.aliases.iter().any(|a| is_template(a)));
     let attachments = with_template.filter(|spec| spec.target.parse() == Ok(network));

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Rejections, VolumeProblem};
-use crate::labels::VOLUME_POLICY_LABEL;
+use crate::labels::{START_TIMEOUT_LABEL, VOLUME_POLICY_LABEL};
 use crate::model::volume::EMPTY;
 
 /// A reason code with its subjects. A `detail` is free text, for display only.
@@ -89,6 +89,12 @@ pub enum Reason {
         is_out_of_memory: bool,
         detail: String,
     },
+    /// It has no health check, and did not accept connections on a port of its routes in time, or before it ended.
+    NotListening {
+        port: u16,
+        seconds: u64,
+        has_ended: bool,
+    },
     /// No decision depends on it, or this release does not know its code.
     Other {
         detail: String,
@@ -168,6 +174,14 @@ impl fmt::Display for Reason {
                 with_detail(f, &format!("task: non-zero exit ({exit_code})"), detail)
             }
             Self::Unhealthy { detail, .. } => with_detail(f, "task: unhealthy container", detail),
+            Self::NotListening { port, has_ended: true, .. } => {
+                write!(f, "it ended before it listened on port {port}, the port of its route")
+            }
+            Self::NotListening { port, seconds, has_ended: false } => write!(
+                f,
+                "nothing listened on port {port} within {seconds} s: listen on all addresses, correct the port of the \
+                 route, or raise the label {START_TIMEOUT_LABEL}"
+            ),
         }
     }
 }

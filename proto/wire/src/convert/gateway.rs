@@ -9,7 +9,7 @@ use skep_proto::model::gateway::{CanaryShare, GatewayChange, HostCertificate, No
 use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage, Usage};
 
 record!(NodeGateway { http_port, https_port, trusted_proxies, proxy_protocol, access_log, is_drained });
-record!(RoutedService { id, name, labels, secrets, canary, concurrency });
+record!(RoutedService { id, name, labels, secrets, canary, concurrency, earlier_ports });
 record!(CanaryShare { began, percent });
 record!(HostCertificate { host, pem, thumbprint, digest });
 record!(Usage { routes, tasks });

@@ -6,6 +6,7 @@ use crate::objects as wire;
 use crate::objects::service_mode::{Global, GlobalJob, Mode, Replicated, ReplicatedJob};
 use skep_proto::model::canary::Canary;
 use skep_proto::model::kube::order::{Members, Order};
+use skep_proto::model::release::{PreDeployRun, PreDeployStep, Release};
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::{
     Endpoint, EndpointMode, EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode,
@@ -25,8 +26,12 @@ record!(Service {
     pending_delete,
     runs,
     canary,
-    decision
+    decision,
+    release
 });
+record!(Release { is_cleared, pre_deploy, has_completed });
+record!(PreDeployRun { step, task, has_failed });
+record!(PreDeployStep { command, args, image, user, dir, env, privileged });
 record!(Canary { stable, began, step, since });
 record!(Decision { at, text });
 record!(ScheduledRuns { decided_at, last_at, iteration });

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use skep_proto::model::release::AwaitedPorts;
 
 use super::DecodeError;
 use super::error::{At, FieldError};
@@ -41,7 +42,8 @@ record!(GatewayReport { sequence, busy, routes });
 record!(SpecKey { service, version });
 record!(AssignedSpec { key, service_name, service_labels, task, ports });
 record!(AssignedFile { id, content });
-record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes });
+record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited });
+record!(AwaitedPorts { ports, timeout });
 
 impl From<&AgentMessage> for wire::AgentMessage {
     fn from(value: &AgentMessage) -> Self {

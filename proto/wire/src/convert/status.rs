@@ -62,6 +62,7 @@ variants! { Reason in reason:
     StartFailed { exit_code, detail }
     Exited { exit_code, is_out_of_memory, detail }
     Unhealthy { is_out_of_memory, detail }
+    NotListening { port, seconds, has_ended }
     Other { detail }
 }
 variants! { VolumeProblem in volume_problem:

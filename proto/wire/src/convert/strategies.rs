@@ -24,6 +24,7 @@ use skep_proto::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTr
 use skep_proto::model::pod::*;
 use skep_proto::model::protection::{Capture, Hooks};
 use skep_proto::model::recovery::*;
+use skep_proto::model::release::*;
 use skep_proto::model::repository::*;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::Decision;
@@ -191,7 +192,13 @@ structs! {
     Annotations { name, labels }
     Meta { version, created_at, updated_at }
     Driver { name, options }
-    Service { id, meta, spec, spec_version, previous, endpoint, update_status, pending_delete, runs, canary, decision }
+    Service {
+        id, meta, spec, spec_version, previous, endpoint, update_status, pending_delete, runs, canary, decision, release
+    }
+    Release { is_cleared, pre_deploy, has_completed }
+    PreDeployRun { step, task, has_failed }
+    PreDeployStep { command, args, image, user, dir, env, privileged }
+    AwaitedPorts { ports, timeout }
     Canary { stable, began, step, since }
     Decision { at, text }
     GatewaySettings {
@@ -210,7 +217,7 @@ structs! {
     PortConfig { name, protocol, target, published, mode }
     Endpoint { spec, ports, virtual_ips }
     VirtualIp { network, address }
-    TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update }
+    TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update, pre_deploy }
     Resources { limits, reservations }
     Limits { nano_cpus, memory, pids }
     Reservations { nano_cpus, memory, generic }
@@ -330,7 +337,7 @@ structs! {
     Assignments { index, complete, changes, prune_specs, positions, kept }
     SpecKey { service, version }
     AssignedSpec { key, service_name, service_labels, task, ports }
-    AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes }
+    AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited }
     AssignedFile { id, content }
     FileContent { data, template }
     OpenStream { manager, nonce }
@@ -416,6 +423,7 @@ variants! { Reason:
     StartFailed { exit_code, detail }
     Exited { exit_code, is_out_of_memory, detail }
     Unhealthy { is_out_of_memory, detail }
+    NotListening { port, seconds, has_ended }
     Other { detail }
 }
 variants! { VolumeProblem:

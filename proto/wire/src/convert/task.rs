@@ -8,7 +8,7 @@ use skep_proto::model::task::{
 };
 use skep_proto::model::{TaskSpec, TaskState};
 
-record!(TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update });
+record!(TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update, pre_deploy });
 record!(Resources { limits, reservations });
 record!(Limits { nano_cpus, memory, pids });
 record!(Reservations { nano_cpus, memory, generic });

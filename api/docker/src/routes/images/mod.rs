@@ -28,7 +28,7 @@ use skep_proto::glob::Glob;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
 use skep_proto::reference::Parts;
-use skep_proto::reference::is_builtin;
+use skep_proto::reference::{familiar, is_builtin, with_default_tag};
 
 use self::layers::Layers;
 use self::transfer::{body_stream, parse_platform, registry_caller};
@@ -350,7 +350,9 @@ async fn prune(
     let dangling_only = filters.flag("dangling")?.unwrap_or(true);
     let containers = app.engine().containers(true).await?;
     let (before, mut deleted) = (Layers::read(app.engine()).await?, Vec::new());
-    for image in app.engine().images().await? {
+    // Listed first: an image that arrives after the managers were asked may be needed.
+    let (images, needed) = (app.engine().images().await?, app.engine().needed_images().await);
+    for image in images.into_iter().filter(|image| !needed.contains(&image.id)) {
         let is_candidate = !dangling_only || image.tags.is_empty();
         let wanted = is_candidate && prune_filter.matches(&image.config.labels, created_at(&image));
         if !wanted
@@ -359,9 +361,18 @@ async fn prune(
         {
             continue;
         }
-        // Of an image that a container has, the last name stays, as with Docker.
-        let names = [&image.tags[..], &image.digests].concat();
-        let names = if names.is_empty() { vec![image.id.clone()] } else { names };
+        // Of an image that a container has, the name that it uses stays, or else the last name, as with Docker.
+        let users = containers.iter().filter(|c| c.image_id == image.id);
+        let used = Vec::from_iter(users.map(|c| with_default_tag(familiar(&c.config.spec.image))));
+        let mut names = [&image.tags[..], &image.digests].concat();
+        if names.is_empty() {
+            names.push(image.id.clone());
+        } else if names.iter().any(|name| used.contains(name)) {
+            let repository = |name: &str| name.parse::<skep_proto::reference::Reference>().ok().map(|name| name.name());
+            // A repository's last tag would take the digest with it.
+            let is_in_the_way = |tag: &String| used.iter().any(|u| u.contains('@') && repository(u) == repository(tag));
+            names.retain(|name| image.tags.contains(name) && !used.contains(name) && !is_in_the_way(name));
+        }
         for name in names {
             // The engine refuses to remove an image that is in use. A repository's last tag takes its digests
             // with it.

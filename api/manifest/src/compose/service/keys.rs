@@ -86,6 +86,7 @@ pub const KNOWN: &[&str] = &[
     "devices",
     "healthcheck",
     "depends_on",
+    "pre_start",
     "profiles",
     "extends",
     "restart",

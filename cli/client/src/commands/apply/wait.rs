@@ -14,6 +14,7 @@ use skep_manifest::stack::STACK_LABEL;
 use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::finding::Subject;
 use skep_proto::model::top::Top;
+use skep_proto::model::{dependency, route};
 use skep_proto::text::printable;
 use tokio::time::Instant;
 
@@ -68,6 +69,8 @@ pub struct ServiceProgress {
     given_up: Option<Duration>,
     /// Tasks exit successfully, and are started again.
     restarts_after_success: bool,
+    /// The names of the services that it depends on.
+    dependencies: Vec<String>,
 }
 
 impl ServiceProgress {
@@ -86,7 +89,15 @@ impl ServiceProgress {
         let waits =
             service.spec.labels.get(DEPENDS_ON_LABEL).filter(|_| live.iter().any(|task| task.desired_state == "ready"));
         let waits = waits.map(|others| format!("waits for {}", others.replace(',', ", ")));
+        let update = service.update_status.as_ref().filter(|update| update.state == "updating");
+        // Before its first task, an update waits for dependencies or runs its pre-deploy steps.
+        let held = update.filter(|_| tasks.is_empty()).map(|update| update.message.clone());
+        let starts = live.iter().any(|task| task.status.state == "starting");
+        let route = route::of(&service.spec.labels).into_iter().find(|route| starts && route.redirect_to.is_empty());
+        let unready = route.map(|route| format!("waits until it is healthy or listens on port {}", route.port));
+        let dependencies = dependency::read(&service.spec.labels).unwrap_or_default();
         Self {
+            dependencies: dependencies.into_iter().map(|dependency| dependency.service).collect(),
             name: service.spec.name.clone(),
             wanted: outcome::wanted(service, live.len()),
             ready: slots.len(),
@@ -94,7 +105,7 @@ impl ServiceProgress {
             is_scheduled: outcome::is_scheduled(service),
             update: service.update_status.as_ref().map(|update| update.state.clone()).unwrap_or_default(),
             update_message: service.update_status.as_ref().map(|update| update.message.clone()).unwrap_or_default(),
-            trouble: failed.map(outcome::end_of).or(error).or(waits).unwrap_or_default(),
+            trouble: failed.map(outcome::end_of).or(error).or(waits).or(held).or(unready).unwrap_or_default(),
             failed: failed.map(|task| task.id.clone()).unwrap_or_default(),
             given_up: outcome::given_up(service, tasks),
             restarts_after_success: outcome::restarts_after_success(service, tasks),
@@ -202,9 +213,19 @@ async fn until_ready(
                 None => drop(over.remove(id)),
             }
             if let Some(how) = state.failure() {
-                bail!("service {}: {how}{}", state.name, failure(client, id, &state.name).await);
+                let is_cause = |other: &ServiceProgress| {
+                    state.dependencies.contains(&other.name) && !other.failed.is_empty() && !other.is_ready()
+                };
+                match states.iter().find(|(_, other)| is_cause(other)) {
+                    Some((id, other)) => {
+                        let report = failure(client, id, &other.name).await;
+                        bail!("service {}: {how}\nservice {}{report}", state.name, other.line());
+                    }
+                    None => bail!("service {}: {how}{}", state.name, failure(client, id, &state.name).await),
+                }
             }
-            if state.is_ready() {
+            // The time in which the cluster monitors an update counts.
+            if state.is_ready() || (state.update == "updating" && state.ready >= state.wanted) {
                 since.entry(id.clone()).or_insert_with(Instant::now);
             } else {
                 since.remove(id);
@@ -212,7 +233,7 @@ async fn until_ready(
         }
         // A completed job stays complete.
         let is_stable = |(id, state): (&String, &ServiceProgress)| {
-            since.get(id).is_some_and(|at| state.is_job || at.elapsed() >= STABLE)
+            state.is_ready() && since.get(id).is_some_and(|at| state.is_job || at.elapsed() >= STABLE)
         };
         if states.iter().all(is_stable) {
             progress.advise(states.values().filter(|state| state.restarts_after_success));

@@ -161,6 +161,7 @@ impl ControlPlane for World {
                     runs: None,
                     canary: None,
                     decision: None,
+                    release: None,
                 },
             );
             id

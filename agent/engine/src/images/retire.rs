@@ -1,0 +1,226 @@
+//! Images that the cluster uses: they are kept while it names them, and those of stacks are removed afterwards.
+//!
+//! Only the managers know what is named. A node knows which of its images tasks and applies have used ([`ClusterUse`]),
+//! and keeps all of those while no manager answers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skep_proto::digest::Digest;
+use skep_proto::model::Timestamp;
+use skep_proto::reference::Reference;
+
+use super::catalog::{ImageRecord, State, StoredImage};
+use super::error::{ImageError, blocking};
+use super::{ImagePeers, ImageRef, Images};
+
+/// An image that was used this recently stays: the apply that names it may not be stored yet.
+const GRACE: Duration = Duration::from_secs(60);
+/// Keys in one request to the managers.
+const KEYS_PER_REQUEST: usize = 10_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterUse {
+    /// In milliseconds since the Unix epoch.
+    at: u64,
+    /// The full references with a tag by which stacks have named it; empty if only other services have.
+    stack_names: BTreeSet<String>,
+}
+
+impl Images {
+    /// Records that the cluster uses those of these images that the node has.
+    ///
+    /// # Errors
+    /// [`ImageError::Storage`].
+    pub async fn mark_used(&self, references: Vec<String>, by_stack: bool) -> Result<(), ImageError> {
+        let (inner, now) = (self.0.clone(), (self.0.clock)());
+        let state = inner.catalog.state();
+        if references.iter().all(|reference| marked(&state, reference, by_stack, now).is_none()) {
+            return Ok(());
+        }
+        blocking(move || {
+            inner.catalog.update(|state| {
+                for reference in &references {
+                    if let Some(record) = marked(state, reference, by_stack, now) {
+                        state.images.insert(record.id, Arc::new(StoredImage::new(record)?));
+                    }
+                }
+                Ok(())
+            })
+        })
+        .await
+    }
+
+    /// Holds the images that the cluster needs, or may need.
+    pub async fn hold_needed(&self, peers: &dyn ImagePeers) -> Vec<ImageRef> {
+        let state = self.0.catalog.state();
+        let named = named_keys(&state, peers).await;
+        let records = state.images.values().map(|stored| &stored.record);
+        let needed = records.filter(|record| match &named {
+            Some(named) => keys(&state, record).any(|key| named.contains(&key)),
+            None => record.cluster_use.is_some(),
+        });
+        needed.filter_map(|record| self.hold(&record.id.to_string()).ok()).collect()
+    }
+
+    /// Removes the images that stacks have left behind. Returns their ids, and the digests of their unpacked layers.
+    ///
+    /// # Errors
+    /// [`ImageError::Storage`].
+    pub async fn retire(&self, peers: &dyn ImagePeers) -> Result<(Vec<Digest>, BTreeSet<Digest>), ImageError> {
+        let (asked, asked_at) = (self.0.catalog.state(), (self.0.clock)());
+        let inner = self.0.clone();
+        let candidates = Vec::from_iter(asked.images.values().filter(|s| is_of_stacks(&asked, &s.record, asked_at)));
+        let candidates = inner.pins.while_locked(|is_held| {
+            Vec::from_iter(candidates.iter().map(|stored| stored.record.id).filter(|id| !is_held(id)))
+        });
+        let named = if candidates.is_empty() { None } else { named_keys(&asked, peers).await };
+        let Some(named) = named else { return Ok(Default::default()) };
+        let retired = blocking(move || {
+            inner.pins.while_locked(|is_held| {
+                inner.catalog.update(|state| {
+                    let (mut ids, mut layers) = (candidates, BTreeSet::new());
+                    ids.retain(|id| {
+                        let record = state.images.get(id).map(|stored| &stored.record);
+                        !is_held(id) && record.is_some_and(|record| is_left_behind(state, record, &named, asked_at))
+                    });
+                    state.names.retain(|_, id| !ids.contains(id));
+                    for stored in ids.iter().filter_map(|id| state.images.remove(id)) {
+                        layers.extend(stored.document.layers.iter().copied());
+                    }
+                    Ok((ids, layers))
+                })
+            })
+        })
+        .await?;
+        if !retired.0.is_empty() {
+            self.sweep().await?;
+        }
+        Ok(retired)
+    }
+}
+
+/// The record after a use; `None` if that would say nothing new.
+fn marked(state: &State, reference: &str, by_stack: bool, now: Timestamp) -> Option<ImageRecord> {
+    let record = &state.find(reference).ok()?.record;
+    let name = reference.split('@').next()?.parse::<Reference>().ok().filter(|name| !name.is_builtin())?;
+    let mut used = record.cluster_use.clone().unwrap_or_default();
+    let is_new = by_stack && used.stack_names.insert(name.to_string());
+    let is_stale =
+        now.since(Timestamp(used.at)) >= GRACE / 2 || state.tagged.get(&name).is_some_and(|at| *at > used.at);
+    used.at = now.0;
+    (is_new || is_stale).then(|| ImageRecord { cluster_use: Some(used), ..record.clone() })
+}
+
+/// Those keys of the node's images and repositories that the cluster names; `None` if no manager says.
+async fn named_keys(state: &State, peers: &dyn ImagePeers) -> Option<BTreeSet<String>> {
+    let of_images = state.images.values().flat_map(|stored| keys(state, &stored.record));
+    let all = Vec::from_iter(BTreeSet::from_iter(of_images.chain(state.names.keys().map(Reference::name))));
+    let mut named = BTreeSet::new();
+    for part in all.chunks(KEYS_PER_REQUEST) {
+        named.extend(peers.needed(part).await?);
+    }
+    Some(named)
+}
+
+/// Everything by which a spec may name the image.
+fn keys<'a>(state: &'a State, record: &ImageRecord) -> impl Iterator<Item = String> + use<'a> {
+    let digests = [Some(record.id), Some(record.manifest), record.index].into_iter().flatten();
+    let name = |name: &Reference| name.digest().map_or_else(|| name.to_string(), |digest| digest.to_string());
+    digests.map(|digest| digest.to_string()).chain(state.names_of(record.id).map(name))
+}
+
+/// Whether stacks have used the image a while ago, and nobody has given it another tag, or its tag again.
+fn is_of_stacks(state: &State, record: &ImageRecord, now: Timestamp) -> bool {
+    let Some(used) = record.cluster_use.as_ref().filter(|used| !used.stack_names.is_empty()) else { return false };
+    let is_theirs = |tag: &Reference| {
+        used.stack_names.contains(&tag.to_string()) && state.tagged.get(tag).is_none_or(|at| *at <= used.at)
+    };
+    now.since(Timestamp(used.at)) >= GRACE
+        && state.names_of(record.id).filter(|name| name.digest().is_none()).all(is_theirs)
+}
+
+/// An image with a tag goes only when another of its repository has taken its place. So the last images of a removed
+/// stack stay, as after `docker compose down`.
+fn is_left_behind(state: &State, record: &ImageRecord, named: &BTreeSet<String>, now: Timestamp) -> bool {
+    let mut tags = state.names_of(record.id).filter(|name| name.digest().is_none());
+    is_of_stacks(state, record, now)
+        && !keys(state, record).any(|key| named.contains(&key))
+        && tags.all(|tag| named.contains(&tag.name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use skep_proto::model::image_transfer::OfferedImage;
+
+    use super::super::fixture::{Sample, World, upload, world};
+    use super::super::{CollectPolicy, Download, PeerImage};
+    use super::*;
+
+    /// Managers that name these keys; `None` if they do not answer.
+    struct Managers(Option<Vec<String>>);
+
+    #[async_trait::async_trait]
+    impl ImagePeers for Managers {
+        async fn find(&self, _: &str) -> Result<Option<PeerImage>, ImageError> {
+            Ok(None)
+        }
+        fn open(&self, _: OfferedImage) -> Result<PeerImage, ImageError> {
+            unreachable!("these tests fetch nothing")
+        }
+        async fn blob(&self, _: &str, _: &Digest, _: u64) -> Result<Download, ImageError> {
+            unreachable!("these tests fetch nothing")
+        }
+        async fn needed(&self, keys: &[String]) -> Option<Vec<String>> {
+            Some(self.0.as_ref()?.iter().filter(|key| keys.contains(key)).cloned().collect())
+        }
+    }
+
+    /// Loads an image with this tag, which a stack may use.
+    async fn release(world: &World, tag: &str, is_used: bool) -> String {
+        let sample = Sample::new(tag, &[&[("release", tag)]]);
+        world.images.load(upload(sample.docker_archive(&[tag]))).await.unwrap();
+        world.images.mark_used(Vec::from_iter(is_used.then(|| format!("{tag}@{}", sample.id()))), true).await.unwrap();
+        sample.id()
+    }
+
+    fn tags(world: &World) -> BTreeSet<String> {
+        world.images.list().into_iter().flat_map(|image| image.tags).collect()
+    }
+
+    #[tokio::test]
+    async fn only_releases_that_their_stack_has_left_behind_are_removed() {
+        let world = world().await;
+        let (old, kept) = (release(&world, "app:1", true).await, release(&world, "app:2", true).await);
+        for (tag, is_used) in [("app:own", false), ("app:3", true), ("app:4", true), ("removed:1", true)] {
+            release(&world, tag, is_used).await;
+        }
+        let managers = Managers(Some(vec![kept, "docker.io/library/app".into()]));
+        assert!(world.images.retire(&managers).await.unwrap().0.is_empty(), "an apply may be about to name them");
+        world.now.fetch_add(3_600_000, Ordering::SeqCst);
+        world.images.tag("app:3", "app:golden").await.unwrap();
+        world.images.tag("app:4", "app:4").await.unwrap();
+        let world = world.reopen().await;
+        assert!(world.images.retire(&Managers(None)).await.unwrap().0.is_empty());
+        assert_eq!(world.images.retire(&managers).await.unwrap().0, [old.parse().unwrap()]);
+        assert_eq!(Vec::from_iter(tags(&world)), ["app:2", "app:3", "app:4", "app:golden", "app:own", "removed:1"]);
+    }
+
+    #[tokio::test]
+    async fn a_collection_keeps_what_the_managers_name_or_without_them_what_was_used() {
+        let world = world().await;
+        let kept = release(&world, "app:1", true).await;
+        release(&world, "app:2", true).await;
+        release(&world, "own:1", false).await;
+        for (named, expected) in [(None, &["app:1", "app:2"][..]), (Some(vec![kept]), &["app:1"])] {
+            let _needed = world.images.hold_needed(&Managers(named)).await;
+            world.images.collect(CollectPolicy::Unused).await.unwrap();
+            assert_eq!(Vec::from_iter(tags(&world)), expected);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Waits until a task accepts connections on the ports of its routes.
+
+use std::time::Duration;
+
+use skep_proto::model::status::Reason;
+use skep_proto::model::{TaskId, Timestamp};
+use tokio::time::Instant;
+
+use super::step::Ports;
+use super::worker::Deps;
+
+/// The pause between two probes is a tenth of the time so far, within these bounds: a held request may wait for it.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
+/// Returns [`Ports::Open`] or [`Ports::Closed`]. The ports are read anew for each probe, since a route may be corrected
+/// meanwhile.
+///
+/// # Cancel safety
+/// Safe.
+pub(super) async fn probe(deps: &Deps, task: TaskId, started_at: Timestamp) -> Ports {
+    let (began, before) = (Instant::now(), (deps.clock)().since(started_at));
+    loop {
+        let Some(awaited) = deps.desired.unit(task).and_then(|unit| unit.task.awaited) else { return Ports::Open };
+        let mut closed = None;
+        for port in awaited.ports {
+            if !deps.executor.accepts(task, port).await {
+                closed = Some(port);
+                break;
+            }
+        }
+        let Some(port) = closed else { return Ports::Open };
+        let waited = before + began.elapsed();
+        if waited >= awaited.timeout {
+            return Ports::Closed(Reason::NotListening { port, seconds: awaited.timeout.as_secs(), has_ended: false });
+        }
+        tokio::time::sleep((waited / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)).await;
+    }
+}

@@ -1,0 +1,52 @@
+//! How `skep apply` updates a service whose file has no `update_config`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder};
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{ServiceSpec, route};
+
+use crate::stack::{Condition, StackService};
+
+/// A new task that ends within this time after it became ready undoes the update. An apply waits for it.
+pub const MONITOR: Duration = Duration::from_secs(10);
+
+/// One-offs get none: their rollback would run the earlier one again.
+pub fn add(services: &mut [StackService]) {
+    let all = services.iter().flat_map(|service| &service.depends_on);
+    let awaited = all.filter(|dependency| dependency.condition == Condition::CompletedSuccessfully);
+    let awaited = BTreeSet::from_iter(awaited.map(|dependency| dependency.service.clone()));
+    for StackService { spec, .. } in services {
+        let is_routed = route::of(&spec.annotations.labels).iter().any(|route| route.redirect_to.is_empty());
+        let runs_once = spec.task.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::None);
+        let is_one_off = spec.mode.is_job() || awaited.contains(&spec.annotations.name) || (runs_once && !is_routed);
+        if spec.update.is_some() || is_one_off {
+            continue;
+        }
+        let order = if is_routed && can_run_twice(spec) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
+        let usual = UpdateConfig { order, ..UpdateConfig::default() };
+        spec.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, monitor: MONITOR, ..usual.clone() });
+        if order == UpdateOrder::StartFirst {
+            spec.rollback.get_or_insert(usual);
+        }
+    }
+}
+
+/// Whether a new task can run beside the old one, which keeps its data and its devices until it stops.
+fn can_run_twice(spec: &ServiceSpec) -> bool {
+    let containers = &spec.task.containers;
+    !containers.iter().flat_map(|container| &container.mounts).any(is_writable_storage)
+        && containers.iter().flat_map(|container| &container.privileges).all(|own| own.devices.is_empty())
+        && spec.task.resources.reservations.iter().all(|reserved| reserved.generic.is_empty())
+}
+
+fn is_writable_storage(mount: &Mount) -> bool {
+    !mount.read_only
+        && match mount.kind {
+            MountKind::Bind => !mount.source.ends_with(".sock"),
+            MountKind::Volume => !mount.volume.as_ref().is_some_and(|volume| volume.scratch),
+            MountKind::Tmpfs => false,
+        }
+}

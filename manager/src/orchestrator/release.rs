@@ -1,0 +1,203 @@
+//! Holds a new spec back until its dependencies hold and its pre-deploy steps have completed.
+//!
+//! | the spec in force | tasks |
+//! |---|---|
+//! | held, and the service has run before | the previous spec runs, and is restarted, moved and scaled |
+//! | held, first spec | prepared, not started; none before its steps are done |
+//! | cleared | as usual; a start waits only a short time for dependencies |
+//!
+//! A dependency or a step that fails is a failure of the update. A step runs in a task of the first slot, with a spec
+//! version of its own ([`release::step_version`]), so it is placed with the volumes of that slot.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use skep_proto::labels::DEPENDS_ON_LABEL;
+use skep_proto::model::release::{self, PreDeployRun, Release};
+use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
+use skep_proto::model::service_storage::COMPOSE_VERSION;
+use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
+
+use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, takes_tasks, update};
+use crate::placement::filter::suits;
+use crate::reconcile::{Env, Plan};
+use crate::store::{Change, Group, Reference, State, TaskRow, same_tasks};
+
+/// How long the node of a step may be lost. Whether the step has had its effect is unknown then, so it is not repeated.
+const LOST_FOR: Duration = Duration::from_secs(60);
+
+/// Why a service gets a spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    Change,
+    Rollback {
+        /// See [`Release::has_completed`].
+        has_completed: bool,
+    },
+}
+
+/// The record of a service that gets `spec`. `old` is `None` for a new one.
+pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: &State) -> Option<Release> {
+    let is_needed = |spec: &ServiceSpec| has_dependencies(spec) || !spec.task.pre_deploy.is_empty();
+    if state.cluster_version() < COMPOSE_VERSION {
+        return None;
+    }
+    if let Cause::Rollback { has_completed } = cause {
+        return Some(Release { has_completed, ..Release::CLEARED });
+    }
+    let pre_deploy = (!spec.task.pre_deploy.is_empty()).then(PreDeployRun::default);
+    let fresh = is_needed(spec).then_some(Release { pre_deploy, ..Release::default() });
+    let Some(old) = old else { return fresh };
+    if old.spec.task == spec.task && (!spec.mode.is_job() || same_tasks(&old.spec, spec)) {
+        return old.release;
+    }
+    let is_restart = TaskSpec { force_update: old.spec.task.force_update, ..spec.task.clone() } == old.spec.task;
+    let has_failed = run_of(old).is_some_and(|run| run.has_failed);
+    match is_held(state, old) {
+        true if is_restart && !has_failed => old.release,
+        // The files are as they were before the change that is held.
+        true if old.previous.as_ref().is_some_and(|previous| previous.spec.task == spec.task) => Some(Release::CLEARED),
+        false if is_restart => is_needed(spec).then_some(Release::CLEARED),
+        true | false => fresh,
+    }
+}
+
+/// Whether no task of the spec in force may start yet.
+pub fn is_held(state: &State, service: &Service) -> bool {
+    run_of(service).is_some() || (!is_cleared(state, service) && dependency::waits(state, service))
+}
+
+fn has_dependencies(spec: &ServiceSpec) -> bool {
+    spec.annotations.labels.contains_key(DEPENDS_ON_LABEL)
+}
+
+fn run_of(service: &Service) -> Option<PreDeployRun> {
+    service.release?.pre_deploy
+}
+
+/// Services of earlier releases have no record, but their tasks show it.
+fn is_cleared(state: &State, service: &Service) -> bool {
+    if !has_dependencies(&service.spec) || service.release.is_some_and(|release| release.is_cleared) {
+        return true;
+    }
+    let has_run = |row: &TaskRow| matches!(row.state, TaskState::Running | TaskState::Complete | TaskState::Failed);
+    let mut rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
+    rows.any(|(_, row)| row.spec_version == service.iteration() && has_run(row))
+}
+
+/// Plans the steps of a service, and the changes of its record.
+pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan {
+    let Input { state, service, .. } = *input;
+    let mut plan = Plan::default();
+    let is_recorded = service.release.is_some_and(|release| release.is_cleared);
+    if !is_held && !is_recorded && has_dependencies(&service.spec) && state.cluster_version() >= COMPOSE_VERSION {
+        plan.groups.push(Group::of(Change::update(&cleared(service))));
+    }
+    let has_others = stop_other_steps(input, &mut plan);
+    if !is_held || service.spec.mode.is_job() || service.release.is_none() {
+        return plan;
+    }
+    let run = run_of(service);
+    let is_waiting = run.is_none_or(|run| run == PreDeployRun::default()) && dependency::waits(state, service);
+    let status = service.update_status.as_ref().map(|status| status.state);
+    match run {
+        Some(PreDeployRun { has_failed: true, .. }) => {}
+        // A first spec has nothing to return to, and starts whenever its dependencies recover.
+        _ if is_waiting && service.previous.is_none() => {}
+        _ if is_waiting => match dependency::failed(state, service, env.now) {
+            Some(_) if status == Some(UpdateState::Paused) => {}
+            Some(name) => plan.groups.push(fail(service, &format!("because the service {name} has failed"), env.now)),
+            None if status == Some(UpdateState::Updating) => {}
+            None => {
+                let text = "update waits for its dependencies";
+                plan.groups.push(update::set_status(service, UpdateState::Updating, text, env.now, None));
+            }
+        },
+        Some(run) if run.task.is_some() => watch_step(input, run, env.now, &mut plan),
+        Some(run) if !has_others => plan.groups.extend(start_step(input, run, env)),
+        Some(_) | None => {}
+    }
+    plan
+}
+
+/// Without the status of the wait. The update begins when the orchestrator finds outdated tasks.
+fn cleared(service: &Service) -> Service {
+    let update_status = service.update_status.clone().filter(|_| service.release.is_none());
+    Service { release: Some(Release::CLEARED), update_status, ..service.clone() }
+}
+
+/// Stops the steps that have ended or that another spec has overtaken. Returns whether one of them may still run.
+fn stop_other_steps(input: &Input<'_>, plan: &mut Plan) -> bool {
+    let own = run_of(input.service).and_then(|run| run.task);
+    let steps = input.state.rows_of_service(input.reference).filter(|(_, row)| row.is_step() && Some(row.id) != own);
+    let mut may_run = false;
+    for (handle, row) in steps {
+        plan.groups.extend(desire(handle, row, TaskState::Shutdown).map(Group::of));
+        may_run |= !row.is_dead() && must_move(input.state, row) != Some(MustMove::Lost);
+    }
+    may_run
+}
+
+/// `None` while a global service has no node.
+fn start_step(input: &Input<'_>, run: PreDeployRun, env: &mut Env<'_>) -> Option<Group> {
+    let Input { state, service, .. } = *input;
+    let creation = match service.spec.mode {
+        ServiceMode::Global => {
+            let (node, _) = state.nodes().iter().find(|(_, n)| takes_tasks(n) && suits(n, &service.spec.task))?;
+            Creation::on_node(node, Start::Now, Vec::new())
+        }
+        ServiceMode::Replicated { .. } | ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {
+            Creation::in_slot(1, Start::Now, Vec::new())
+        }
+    };
+    let creation = input.create_of(release::step_version(service.spec_version, run.step), creation, env);
+    let Change::CreateTask { id, .. } = creation else { return None };
+    let mut changed = with_run(service, PreDeployRun { task: Some(id), ..run });
+    let message = format!("pre-deploy step {} of {} in progress", run.step + 1, service.spec.task.pre_deploy.len());
+    changed.update_status =
+        Some(UpdateStatus { state: UpdateState::Updating, started_at: env.now, completed_at: None, message });
+    Some(vec![creation, Change::update(&changed)].into())
+}
+
+fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut Plan) {
+    let Input { state, service, .. } = *input;
+    let Some(task) = run.task else { return };
+    let row = state.reference(task).and_then(|task| state.row_at(task.handle()));
+    let why = match row {
+        Some(row) if row.state == TaskState::Complete => {
+            let step = run.step + 1;
+            let is_last = step as usize >= service.spec.task.pre_deploy.len();
+            let next =
+                if is_last { cleared(service) } else { with_run(service, PreDeployRun { step, task: None, ..run }) };
+            return plan.groups.push(Group::of(Change::update(&next)));
+        }
+        Some(row) if row.is_live() => {
+            let node = row.node.and_then(|node| state.nodes().lookup(node));
+            let Some(node) = node.filter(|_| must_move(state, row) == Some(MustMove::Lost)) else { return };
+            let until = node.meta.updated_at.after(LOST_FOR);
+            if until > now {
+                return plan.recheck(until);
+            }
+            format!("because the node of the pre-deploy task {task} is lost")
+        }
+        Some(_) | None => format!("due to failure of the pre-deploy task {task}"),
+    };
+    plan.groups.push(fail(&with_run(service, PreDeployRun { task: None, has_failed: true, ..run }), &why, now));
+}
+
+fn with_run(service: &Service, run: PreDeployRun) -> Service {
+    Service { release: Some(Release { pre_deploy: Some(run), ..Release::default() }), ..service.clone() }
+}
+
+/// No task was replaced, so there is nothing that `continue` could continue with.
+fn fail(service: &Service, because: &str, now: Timestamp) -> Group {
+    let action = service.spec.update.as_ref().map(|update| update.failure_action);
+    let began = service.update_status.as_ref().map_or(now, |status| status.started_at);
+    let rolled_back = update::roll_back(service, format!("update rolled back {because}"), now);
+    match rolled_back.filter(|_| action == Some(FailureAction::Rollback)) {
+        Some(changed) => Group::of(Change::update(&changed)),
+        None => update::set_status(service, UpdateState::Paused, &format!("update paused {because}"), began, None),
+    }
+}

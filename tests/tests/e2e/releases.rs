@@ -1,0 +1,101 @@
+//! Releases that must not take a site down, and the rollback after them.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
+
+use skep_tests::images::load_busybox;
+use skep_tests::load::Load;
+use skep_tests::{Lab, eventually};
+
+/// Without a health check and without update settings. `migrate` refuses a newer schema, as real tools do.
+const FILE: &str = r#"
+services:
+  web:
+    build: .
+    x-route: http://shop.test
+    command: [--port, "${PORT:-80}"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    deploy: {labels: {skep.start-timeout: "${TIMEOUT:-3m}"}}
+    x-pre-deploy:
+      image: busybox:test
+      command: [sh, -c, 'echo the step has ${STEP:-0} problems; exit ${STEP:-0}']
+  migrate:
+    image: busybox:test
+    restart: "no"
+    volumes: [schema:/db]
+    command: [sh, -c, 'test ! -e /db/$$(($RELEASE + 1)) && touch /db/$RELEASE && echo cannot ${MIGRATE:-0} && exit ${MIGRATE:-0}']
+volumes:
+  schema:
+"#;
+
+#[test]
+#[ignore = "needs root"]
+fn bad_releases_lose_no_request_and_a_rollback_repeats_no_migration() {
+    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
+    load_busybox(&lab);
+    std::fs::write(dir.path().join("compose.yml"), FILE).unwrap();
+    let apply = |release: u32, variables: &[(&str, &str)]| {
+        std::fs::write(dir.path().join("Dockerfile"), format!("FROM skep/whoami\nENV RELEASE={release}\n")).unwrap();
+        let mut command = lab.skep_command("m1", "apply --stack shop");
+        command.current_dir(dir.path()).env("RELEASE", release.to_string()).envs(variables.iter().copied());
+        let output = command.output().unwrap();
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    let image =
+        || lab.inspect("m1", "service", "shop_web").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"].take();
+    let (code, errors) = apply(1, &[]);
+    assert_eq!(code, Some(0), "{errors}");
+    let (first_image, first_task) = (image(), lab.running("m1", "shop_web"));
+    crate::routes::wait_for_answers(&lab, "http://shop.test/");
+    let load = Load::posts(&[format!("{}:80", lab.address("w1"))], 1, "shop.test");
+
+    let bad = [
+        (&[("PORT", "81"), ("TIMEOUT", "2s")][..], "nothing listened on port 80 within 2 s"),
+        (&[("STEP", "3")], "the step has 3 problems"),
+        (&[("MIGRATE", "4")], "cannot 4"),
+    ];
+    for (variables, expected) in bad {
+        let (code, errors) = apply(2, variables);
+        assert!(code == Some(1) && errors.contains(expected), "{code:?}: {errors}");
+        eventually("the update is undone", || {
+            anyhow::ensure!(image() == first_image && lab.running("m1", "shop_web") == first_task);
+            Ok(())
+        });
+    }
+    let (code, errors) = apply(2, &[]);
+    assert_eq!(code, Some(0), "{errors}");
+
+    let steps = || lab.docker("m1", "service ps shop_web --format {{.Image}}").unwrap().matches("busybox").count();
+    lab.docker("m1", "swarm update --task-history-limit 20").unwrap();
+    let before = steps();
+    lab.skep("m1", "stack rollback shop 1").unwrap();
+    assert_eq!((image(), steps()), (first_image, before));
+    assert_eq!(load.finish().1, [""; 0]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_prune_keeps_the_images_of_revisions_and_the_names_of_containers() {
+    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    let run = |command: &str| lab.docker("m1", command).unwrap_or_else(|error| panic!("{command}: {error:#}"));
+    load_busybox(&lab);
+    // Without tasks, no container keeps an image.
+    let file = "services: {web: {build: ., image: '127.0.0.1:1/web:$RELEASE', scale: 0}}";
+    std::fs::write(dir.path().join("compose.yml"), file).unwrap();
+    for release in 1..=3 {
+        std::fs::write(dir.path().join("Dockerfile"), format!("FROM busybox:test\nENV RELEASE={release}\n")).unwrap();
+        let mut command = lab.skep_command("m1", "apply -d --stack shop");
+        let output = command.current_dir(dir.path()).env("RELEASE", release.to_string()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    run("tag busybox:test zzz:other");
+    run("create busybox:test true");
+    run("image prune -af");
+    let listed = run("images --format {{.Repository}}:{{.Tag}}");
+    let mut names = Vec::from_iter(listed.lines().filter(|name| !name.starts_with("skep/")));
+    names.sort_unstable();
+    assert_eq!(names, ["127.0.0.1:1/web:1", "127.0.0.1:1/web:2", "127.0.0.1:1/web:3", "busybox:test"]);
+
+    run("rmi 127.0.0.1:1/web:2");
+    let refusal = lab.skep("m1", "stack rollback --dry-run shop 2").unwrap_err().to_string();
+    assert!(refusal.contains("needs the image 127.0.0.1:1/web:2@"), "{refusal}");
+    lab.skep("m1", "stack rollback -d shop 1").unwrap();
+}
