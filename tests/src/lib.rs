@@ -241,6 +241,11 @@ impl Lab {
         self.dir.join(node)
     }
 
+    /// Where the host finds an absolute path of a node, in a lab with `--separate-files`.
+    pub fn node_path(&self, node: &str, path: &str) -> PathBuf {
+        self.root(node).join("files").join(path.trim_start_matches('/'))
+    }
+
     pub fn pid(&mut self, node: &str) -> u64 {
         self.refresh();
         self.field(node, "pid").as_u64().expect("every node has a pid")

@@ -45,6 +45,9 @@ enum Action {
         /// UDP port of unencrypted networks, 1024 to 49151; 4789 by default
         #[arg(long, default_value_t = 0, hide_default_value = true, conflicts_with = "no_cluster")]
         data_path_port: u16,
+        /// Give each node a file system of its own, as on separate hosts
+        #[arg(long)]
+        separate_files: bool,
     },
     /// Kill the daemon of a node with SIGKILL; its containers continue
     Kill {
@@ -85,7 +88,7 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Run a command on a node: in its network namespace, with its DOCKER_HOST
+    /// Run a command on a node: in its namespaces, with its DOCKER_HOST
     Exec {
         #[command(flatten)]
         location: Location,
@@ -112,7 +115,7 @@ enum Action {
 
 pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
     match command.action {
-        Action::Up { location, managers, workers, insecure_registry, daemon_arg, no_cluster, data_path_port } => {
+        Action::Up { location, managers, workers, insecure_registry, daemon_arg, no_cluster, data_path_port, separate_files } => {
             let options = UpOptions {
                 managers,
                 workers,
@@ -120,6 +123,7 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
                 daemon_args: daemon_arg,
                 form_cluster: !no_cluster,
                 data_path_port,
+                separate_files,
             };
             let lab = Lab::up(&location.dir, &options)?;
             lab.print_summary();

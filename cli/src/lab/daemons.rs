@@ -8,7 +8,6 @@ use std::process::{Command, Stdio};
 use anyhow::Context;
 use rustix::process::{Pid, Signal};
 
-use super::network;
 use super::state::{LabState, NodeState, ProcessId};
 
 /// Lines shown of a daemon's log when the lab fails to start.
@@ -19,6 +18,7 @@ pub fn spawn(dir: &Path, state: &mut LabState, name: &str) -> anyhow::Result<()>
     let cgroup = state.cgroup();
     let registries = state.insecure_registries.clone();
     let extra_args = state.daemon_args.clone();
+    let separate_files = state.separate_files;
     let node = state.node_mut(name)?;
     let home = dir.join(&node.name);
     std::fs::create_dir_all(&home)?;
@@ -38,7 +38,7 @@ pub fn spawn(dir: &Path, state: &mut LabState, name: &str) -> anyhow::Result<()>
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
     let child = std::thread::scope(|scope| {
         scope
-            .spawn(|| network::enter(dir, name).and_then(|()| command.spawn().context("starting a daemon")))
+            .spawn(|| super::enter(dir, name, separate_files).and_then(|()| command.spawn().context("starting a daemon")))
             .join()
             .expect("the thread does not panic")
     })?;

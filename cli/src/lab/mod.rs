@@ -14,6 +14,7 @@
 
 mod cluster;
 mod daemons;
+mod files;
 mod links;
 mod network;
 mod state;
@@ -42,6 +43,8 @@ pub struct UpOptions {
     pub form_cluster: bool,
     /// UDP port of unencrypted networks, as for `swarm init`; 0 for the default.
     pub data_path_port: u16,
+    /// Whether each node has a file system of its own.
+    pub separate_files: bool,
 }
 
 #[derive(Debug)]
@@ -171,7 +174,7 @@ impl Lab {
         let attempt = || -> anyhow::Result<std::convert::Infallible> {
             let node = self.state.node(node)?;
             let (program, args) = command.split_first().context("no command")?;
-            network::enter(&self.dir, &node.name)?;
+            enter(&self.dir, &node.name, self.state.separate_files)?;
             let error = Command::new(program).args(args).env("DOCKER_HOST", node.docker_host()).exec();
             Err(error).with_context(|| format!("running {program}"))
         };
@@ -216,6 +219,12 @@ impl Lab {
             println!("\nexport DOCKER_HOST={}", first.docker_host());
         }
     }
+}
+
+/// Moves the calling thread onto a node.
+fn enter(dir: &Path, node: &str, separate_files: bool) -> anyhow::Result<()> {
+    network::enter(dir, node)?;
+    if separate_files { files::enter(&dir.join(node)) } else { Ok(()) }
 }
 
 fn require_root() -> anyhow::Result<()> {

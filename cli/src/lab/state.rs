@@ -25,6 +25,9 @@ pub struct LabState {
     /// Additional arguments for every daemon.
     #[serde(default)]
     pub daemon_args: Vec<String>,
+    /// Whether each node has a file system of its own.
+    #[serde(default)]
+    pub separate_files: bool,
     /// Managers first.
     pub nodes: Vec<NodeState>,
 }
@@ -106,6 +109,7 @@ impl LabState {
             forwarding_before: None,
             insecure_registries: options.insecure_registries.clone(),
             daemon_args: options.daemon_args.clone(),
+            separate_files: options.separate_files,
             nodes,
         })
     }
