@@ -115,6 +115,8 @@ pub struct Exit {
     /// It was unhealthy before it ended.
     pub unhealthy: bool,
     pub is_out_of_memory: bool,
+    /// It was stopped for a cause outside of the task, so that it has neither completed nor failed.
+    pub is_interrupted: bool,
     /// Only for a pod with details.
     pub pod: Option<PodStatus>,
 }
@@ -152,6 +154,11 @@ pub trait Executor: Send + Sync + 'static {
     /// # Cancel safety
     /// Safe.
     async fn fetch_image(&self, image: &TaskImage) -> Result<(), ExecutorError>;
+
+    /// What a task that connects at its start must still wait for; `None` if it can be created.
+    async fn awaited(&self, _unit: &TaskUnit) -> Option<Reason> {
+        None
+    }
 
     /// Creates the containers without starting them.
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError>;

@@ -43,6 +43,7 @@ const PARALLEL_STARTS: usize = 8;
 
 pub struct NodeServices {
     config: Config,
+    has_docker_socket: bool,
     images: Images,
     containers: Containers,
     volumes: Volumes,
@@ -93,6 +94,7 @@ impl NodeServices {
         let peers = Arc::new(Peers { managers: Arc::clone(&managers), network: Arc::clone(&network) });
         Ok(Self {
             config: config.clone(),
+            has_docker_socket: crate::api::tasks::has_docker_socket(config),
             images,
             containers,
             volumes,
@@ -106,10 +108,11 @@ impl NodeServices {
         })
     }
 
-    /// The operator's labels, and one that says whether the node has IPv6, for placement constraints.
+    /// The operator's labels, and those that say whether the node has IPv6 and Docker's socket, for placement.
     fn engine_labels(&self, ipv4_only: bool) -> Labels {
         let own = (IPV6_LABEL.to_owned(), (!ipv4_only).to_string());
-        std::iter::once(own).chain(self.config.labels.iter().cloned()).collect()
+        let socket = (skep_proto::labels::DOCKER_SOCKET_LABEL.to_owned(), self.has_docker_socket.to_string());
+        std::iter::once(own).chain(self.config.labels.iter().cloned()).chain([socket]).collect()
     }
 
     /// Updates what the description says of IPv6; true if that changed.
@@ -211,6 +214,7 @@ impl NodeServices {
             description,
             files,
             root: self.config.root.clone(),
+            api_socket: crate::api::tasks::socket(&self.config),
             parallel_starts: PARALLEL_STARTS,
             named_resources: self.config.generic.named.clone(),
         }))

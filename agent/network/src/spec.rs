@@ -209,7 +209,7 @@ impl HostPort {
 
 impl From<&PortConfig> for HostPort {
     fn from(port: &PortConfig) -> Self {
-        Self { bind: None, published: port.published, target: port.target, protocol: port.protocol }
+        Self { bind: port.address, published: port.published, target: port.target, protocol: port.protocol }
     }
 }
 

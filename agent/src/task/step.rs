@@ -7,7 +7,7 @@
 //! | any | absent, created, ended | ended | release once, then idle |
 //! | shutdown | running | live | stop |
 //! | shutdown | absent, created, ended | live | report shutdown |
-//! | ready, running | ended | live | report complete or failed |
+//! | ready, running | ended | live | report complete or failed; shutdown if it was interrupted |
 //! | ready, running | running, unhealthy | live | stop |
 //! | ready, running | running, more to start | live | prepare, wait |
 //! | ready, running | running, health not known yet | below running | wait |
@@ -18,6 +18,7 @@
 //! | ready, running | absent | starting, running | report failed: they are gone |
 //! | ready, running | created | running | report failed: they are not the ones that ran |
 //! | ready, running | absent | below starting | accepted, preparing, prepare, create |
+//! | ready | absent, connects at its start | below starting | accepted, preparing, prepare, ready, then idle |
 //! | ready | created | below starting | ready, then idle |
 //! | running | created | below starting | ready, starting, start |
 
@@ -67,6 +68,8 @@ pub struct Situation {
     pub prepared: bool,
     /// This process has released what only a running task needs.
     pub released: bool,
+    /// Its containers cannot be created before it is to run.
+    pub connects_at_start: bool,
     pub ports: Ports,
 }
 
@@ -152,7 +155,9 @@ fn shut_down(situation: &Situation) -> Step {
 
 fn bring_up(situation: &Situation) -> Step {
     let Situation { goal, reached, ref containers, prepared, .. } = *situation;
+    let is_early = situation.connects_at_start && goal == Goal::Ready;
     match containers {
+        Containers::Ended(exit) if exit.is_interrupted => shut_down(situation),
         Containers::Ended(exit) => {
             let reason = match situation.ports {
                 Ports::Closed(ref reason) => Some(reason.clone()),
@@ -186,6 +191,8 @@ fn bring_up(situation: &Situation) -> Step {
         _ if reached < TaskState::Accepted => Outcome::of(TaskState::Accepted),
         _ if reached < TaskState::Preparing => Outcome::of(TaskState::Preparing),
         _ if !prepared => Step::Prepare,
+        Containers::Absent if is_early && reached < TaskState::Ready => Outcome::of(TaskState::Ready),
+        Containers::Absent if is_early => Step::Idle,
         Containers::Absent => Step::Create,
         Containers::Created if reached < TaskState::Ready => Outcome::of(TaskState::Ready),
         Containers::Created if goal == Goal::Ready => Step::Idle,
@@ -242,7 +249,15 @@ mod tests {
     }
 
     fn at(goal: Goal, containers: Containers, reached: TaskState) -> Situation {
-        Situation { goal, reached, containers, prepared: true, released: false, ports: Ports::Open }
+        Situation {
+            goal,
+            reached,
+            containers,
+            prepared: true,
+            released: false,
+            ports: Ports::Open,
+            connects_at_start: false,
+        }
     }
 
     fn report(state: TaskState) -> Step {
@@ -255,6 +270,22 @@ mod tests {
 
     fn exited(exit_code: i32) -> Option<Reason> {
         Some(Reason::Exited { exit_code, is_out_of_memory: false, detail: String::new() })
+    }
+
+    #[test]
+    fn a_task_that_connects_at_its_start_is_ready_without_containers() {
+        let late =
+            |goal, reached| step(&Situation { connects_at_start: true, ..at(goal, Containers::Absent, reached) });
+        assert_eq!(late(Goal::Ready, Preparing), report(Ready));
+        assert_eq!((late(Goal::Ready, Ready), late(Goal::Running, Ready)), (Step::Idle, Step::Create));
+    }
+
+    #[test]
+    fn an_interrupted_task_has_neither_completed_nor_failed() {
+        for code in [0, 143] {
+            let ended = Containers::Ended(Exit { code, is_interrupted: true, ..Exit::default() });
+            assert_eq!(step(&at(Goal::Running, ended, Running)), report_exit(Shutdown, code, None));
+        }
     }
 
     #[test]
@@ -373,6 +404,7 @@ mod tests {
                 prepared,
                 released,
                 ports: Ports::Open,
+                connects_at_start: false,
             },
         )
     }

@@ -28,6 +28,8 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
 /// How long a stop waits until the node's own network has withdrawn the task. The managers wait for that too, but a node
 /// that was down gets the withdrawal and the stop together.
 const WITHDRAWAL: Duration = Duration::from_secs(5);
+/// Between two looks at what a task waits for before it can be connected.
+const AWAITED_PAUSE: Duration = Duration::from_millis(250);
 
 pub struct Deps {
     pub node: NodeId,
@@ -87,6 +89,7 @@ impl Worker {
                 .flat_map(|all| &all.ports)
                 .next()
                 .map_or(Ports::Open, |p| Ports::Awaited(*p)),
+            connects_at_start: unit.spec.task.connects_at_start(),
         };
         Self { deps, unit, goal, situation, status, retry: Retry::default() }
     }
@@ -165,6 +168,13 @@ impl Worker {
     }
 
     async fn create(&mut self) {
+        if let Some(reason) = self.deps.executor.awaited(&self.unit).await {
+            if self.status.reason.replace(reason.clone()) != Some(reason) {
+                self.publish();
+            }
+            _ = tokio::time::timeout(AWAITED_PAUSE, unwanted(&mut self.goal)).await;
+            return;
+        }
         match self.deps.executor.create(&self.unit).await {
             Ok(()) => {
                 self.retry = Retry::default();

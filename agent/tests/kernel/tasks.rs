@@ -59,6 +59,7 @@ impl Node {
             description: NodeDescription { hostname: "n1".into(), ..NodeDescription::default() },
             files: files.clone(),
             root: parts.dir.path().into(),
+            api_socket: parts.dir.path().join("api.sock"),
             parallel_starts: 4,
             named_resources: Vec::new(),
         });

@@ -14,7 +14,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode};
 use hyper_util::rt::TokioIo;
-use skep_backend::ControlPlane;
+use skep_backend::{ControlError, ControlPlane};
 use skep_operations::locate::Location;
 use skep_proto::model::NodeId;
 use skep_proto::percent;
@@ -26,13 +26,21 @@ use crate::remote;
 use crate::state::App;
 
 /// Passes the request to this node's routes, or to the node that has the container or exec session.
-pub(crate) async fn route(State(app): State<App>, request: Request, next: Next) -> Response {
+pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path().to_owned();
     let mut parts = path.splitn(4, '/').skip(1);
     let (kind, id) = (parts.next(), parts.next().map(decode));
-    let is_attach = request.method() == Method::POST && kind == Some("containers") && parts.next() == Some("attach");
+    let verb = parts.next().filter(|_| request.method() == Method::POST && kind == Some("containers"));
+    let is_attach = verb == Some("attach");
     let location = match (kind, &id) {
-        (Some("containers"), Some(id)) => app.backend.locate_container(id).await,
+        (Some("containers"), Some(id)) => match app.backend.locate_container(id).await {
+            Ok(Location::Here) if verb == Some("restart") => match app.backend.restart_named(id).await {
+                Ok(true) => return StatusCode::NO_CONTENT.into_response(),
+                other => other.map(|_| Location::Here),
+            },
+            Ok(Location::Here) => locate_named(&app, id, &mut request).await,
+            other => other,
+        },
         (Some("exec"), Some(id)) => app.backend.locate_exec(id).await,
         (Some("commit"), None) => match parameter(&request, "container") {
             Some(id) => app.backend.locate_container(&id).await,
@@ -53,6 +61,17 @@ pub(crate) async fn route(State(app): State<App>, request: Request, next: Next) 
     };
     // Not in the route itself: managers, also those of earlier releases, read the errors of other nodes as JSON.
     if is_attach { error::as_raw_stream(response).await } else { response }
+}
+
+/// Puts the id into the path of a request that names a container by its `container_name`. Such a request is forwarded
+/// even to this node, whose routes have read the path already.
+async fn locate_named(app: &App, name: &str, request: &mut Request) -> Result<Location, ControlError> {
+    let Some(found) = app.backend.locate_named(name).await? else { return Ok(Location::Here) };
+    let rest = request.uri().path().splitn(4, '/').nth(3).map(|rest| format!("/{rest}")).unwrap_or_default();
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    let target = format!("/containers/{}{rest}{query}", found.container).parse();
+    *request.uri_mut() = target.map_err(|_| ControlError::InvalidArgument("the path is not valid".into()))?;
+    Ok(Location::Node(app.backend.control()?, found.node))
 }
 
 /// A parameter of the query: the container of `POST /commit`, or the node of `skep build --on`.

@@ -5,6 +5,7 @@
 
 pub mod access;
 mod actions;
+mod container_names;
 pub mod documents;
 mod exec;
 pub mod image_pins;

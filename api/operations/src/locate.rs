@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use skep_backend::control::ContainerLocation;
 use skep_backend::{ControlError, ControlPlane, EngineError};
+use skep_proto::model::action::Action;
 use skep_proto::model::{Availability, ContainerId, Node, NodeId, NodeState};
 
 use crate::Backend;
@@ -24,6 +26,32 @@ impl Backend {
             Err(EngineError::NoSuchContainer(_)) => self.locate_elsewhere(reference).await,
             Ok(_) | Err(_) => Ok(Location::Here),
         }
+    }
+
+    /// Finds the container of the service that has this `container_name`, unless this node has a container of that name.
+    ///
+    /// # Errors
+    /// When several services have the name.
+    pub async fn locate_named(&self, name: &str) -> Result<Option<ContainerLocation>, ControlError> {
+        match (self.engine.container(name).await, self.control()) {
+            (Err(EngineError::NoSuchContainer(_)), Ok(control)) => {
+                crate::container_names::find(&*control.state(), name)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Replaces the task whose container has this `container_name`, since a task never starts twice. Returns whether
+    /// there is one.
+    ///
+    /// # Errors
+    /// Those of [`Self::locate_named`] and [`Self::perform`].
+    pub async fn restart_named(&self, name: &str) -> Result<bool, ControlError> {
+        if self.locate_named(name).await?.is_none() {
+            return Ok(false);
+        }
+        let Some(service) = crate::container_names::service(&*self.control()?.state(), name)? else { return Ok(false) };
+        self.perform(&Action::Restart { service: service.id.to_string() }).await.map(|()| true)
     }
 
     /// Finds an exec session by its id, which starts with its container's id.

@@ -115,7 +115,16 @@ enum Action {
 
 pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
     match command.action {
-        Action::Up { location, managers, workers, insecure_registry, daemon_arg, no_cluster, data_path_port, separate_files } => {
+        Action::Up {
+            location,
+            managers,
+            workers,
+            insecure_registry,
+            daemon_arg,
+            no_cluster,
+            data_path_port,
+            separate_files,
+        } => {
             let options = UpOptions {
                 managers,
                 workers,

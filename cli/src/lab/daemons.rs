@@ -38,7 +38,9 @@ pub fn spawn(dir: &Path, state: &mut LabState, name: &str) -> anyhow::Result<()>
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
     let child = std::thread::scope(|scope| {
         scope
-            .spawn(|| super::enter(dir, name, separate_files).and_then(|()| command.spawn().context("starting a daemon")))
+            .spawn(|| {
+                super::enter(dir, name, separate_files).and_then(|()| command.spawn().context("starting a daemon"))
+            })
             .join()
             .expect("the thread does not panic")
     })?;

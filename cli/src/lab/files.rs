@@ -48,7 +48,9 @@ pub fn enter(home: &Path) -> anyhow::Result<()> {
     sys::own_root()?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))
         .context("entering the node's mount namespace")?;
-    programs.iter().try_for_each(|program| program.show().with_context(|| format!("mounting {}", program.path.display())))
+    programs
+        .iter()
+        .try_for_each(|program| program.show().with_context(|| format!("mounting {}", program.path.display())))
 }
 
 fn open_or_create(home: &Path) -> anyhow::Result<File> {

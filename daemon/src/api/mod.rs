@@ -4,6 +4,7 @@ mod activation;
 mod address;
 mod certificates;
 mod cluster_certificate;
+pub mod tasks;
 mod timed;
 
 use std::net::SocketAddr;

@@ -61,6 +61,8 @@ struct Allocations {
     full: BTreeMap<(u32, Family), String>,
     /// Services that cannot get what they require, by handle, with the reason.
     stuck: BTreeMap<u32, String>,
+    /// The fixed addresses of all services, which nothing else gets.
+    fixed: BTreeSet<(NetworkId, IpAddr)>,
 }
 
 /// Something cannot be allocated.
@@ -74,7 +76,7 @@ enum Unavailable {
 /// Plans all missing allocations.
 pub fn plan(state: &State) -> Plan {
     let mut plan = Plan::default();
-    let mut allocations = Allocations::default();
+    let mut allocations = Allocations { fixed: fixed_addresses(state), ..Allocations::default() };
     networks(state, &mut allocations, &mut plan);
     services(state, &mut allocations, &mut plan);
     // Impossible allocations count only once, when their reason is recorded, so that they do not block the others.
@@ -98,6 +100,13 @@ pub fn plan(state: &State) -> Plan {
         }
     }
     plan
+}
+
+/// Those of previous specs too, for their tasks and for a rollback.
+fn fixed_addresses(state: &State) -> BTreeSet<(NetworkId, IpAddr)> {
+    let specs = state.services().values().flat_map(|s| s.previous.iter().map(|old| &old.spec).chain([&s.spec]));
+    let attachments = specs.flat_map(|spec| &spec.task.networks);
+    attachments.flat_map(|on| on.fixed_addresses().filter_map(|fixed| Some((on.target.parse().ok()?, fixed)))).collect()
 }
 
 fn networks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
@@ -287,6 +296,7 @@ fn asked_address(
     let is_taken = is_edge
         || subnet.gateway == address
         || is_reserved(network, address)
+        || allocations.fixed.contains(&(network.id, address))
         || state.is_address_used(reference, address)
         || !allocations.addresses.insert((reference.handle(), address));
     if is_taken {
@@ -346,6 +356,7 @@ fn free_address(
         !allocations.addresses.contains(&(handle, address))
             && !state.is_address_used(reference, address)
             && !is_reserved(network, address)
+            && !allocations.fixed.contains(&(network.id, address))
     };
     let Some(address) = pool::next_address(subnet, cursor, is_free) else {
         let name = &network.spec.annotations.name;

@@ -47,11 +47,9 @@ impl Ports {
     fn keep_or_choose(&mut self, service: &Service, port: &PortConfig, resolved: &[PortConfig]) -> Option<u16> {
         let is_new =
             |number: &u16| !resolved.iter().any(|p| p.protocol == port.protocol && p.published == Some(*number));
-        let before = service
-            .endpoint
-            .ports
-            .iter()
-            .filter(|p| (p.protocol, p.target, p.mode) == (port.protocol, port.target, port.mode));
+        let before = service.endpoint.ports.iter().filter(|p| {
+            (p.protocol, p.target, p.mode, p.address) == (port.protocol, port.target, port.mode, port.address)
+        });
         if let Some(number) = before.filter_map(|p| p.published).find(|n| DYNAMIC.contains(n) && is_new(n)) {
             return Some(number);
         }

@@ -60,6 +60,7 @@ fn automatic_ports_start_at_30000_and_are_kept() {
         target: 80,
         published,
         mode: PublishMode::Ingress,
+        address: None,
     };
     let publish = |ports: Vec<PortConfig>| Some(EndpointSpec { ports, ..EndpointSpec::default() });
     let a = world.add_service("a", ServiceMode::Replicated { replicas: 1 }, |s| s.endpoint = publish(vec![port(None)]));

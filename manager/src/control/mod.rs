@@ -28,6 +28,7 @@ mod refusal;
 mod routes;
 mod secrets;
 mod services;
+mod single_host;
 mod state;
 mod state_backups;
 mod steps;

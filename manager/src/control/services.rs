@@ -13,7 +13,7 @@ use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, Se
 use skep_proto::settings::{self, mistakes};
 use skep_wire::convert::encode;
 
-use super::{Control, files, lookup, names, networks, pods};
+use super::{Control, files, lookup, names, networks, pods, single_host};
 use crate::cron;
 use crate::orchestrator::rebalance;
 use crate::orchestrator::release::{self, Cause};
@@ -56,14 +56,17 @@ impl Control {
         // `service run` makes a job of a service's spec.
         if spec.annotations.labels.contains_key(RUN_OF_LABEL) {
             spec.task.pre_deploy.clear();
+            single_host::remove_identity(&mut spec);
         }
         read_settings(&mut spec, None)?;
+        single_host::normalise(&mut spec);
         check(&spec)?;
         let id = ServiceId::random(&mut rand::rng());
         self.change_local_first(|state| {
             let mut spec = spec.clone();
             store_order_for_all(&mut spec, state);
             resolve_networks(&mut spec, state)?;
+            single_host::check(&spec, None, state)?;
             files::check(&spec, state)?;
             check_stored_by_all(&spec, state)?;
             crate::gateway::check(&spec, state).map_err(ControlError::InvalidArgument)?;
@@ -214,6 +217,7 @@ pub(crate) fn changed_for(
         if applied.is_none() && spec.task.pre_deploy.is_empty() {
             spec.task.pre_deploy.clone_from(&old.spec.task.pre_deploy);
         }
+        single_host::preserve(&mut spec, &old.spec);
         // Docker's clients do not know it. It ends when the service stops being a workload of Kubernetes.
         let is_workload = spec.annotations.labels.contains_key(OBJECT_LABEL);
         spec.order = spec.order.or(old.spec.order.filter(|_| is_workload));
@@ -229,6 +233,7 @@ pub(crate) fn changed_for(
         return Err(ControlError::InvalidArgument("service mode change is not allowed".into()));
     }
     resolve_networks(&mut spec, state)?;
+    single_host::check(&spec, Some(&old.spec), state)?;
     files::check(&spec, state)?;
     check_stored_by_all(&spec, state)?;
     crate::gateway::check(&spec, state).map_err(ControlError::InvalidArgument)?;
@@ -269,6 +274,9 @@ fn keep_registry_auth(spec: &mut ServiceSpec, old: &Service, from_previous: bool
 /// Replaces network names by ids, except for the networks that each node has for itself.
 fn resolve_networks(spec: &mut ServiceSpec, state: &State) -> Result<(), ControlError> {
     let mut seen = BTreeSet::new();
+    if spec.task.shared_network().is_some() {
+        return Ok(());
+    }
     for attachment in &mut spec.task.networks {
         if !matches!(attachment.target.as_str(), "host" | "bridge" | "none") {
             let network = networks::find(state, &attachment.target)?;
@@ -297,8 +305,10 @@ pub(super) fn status_of(service: &Arc<Service>, state: &State) -> ServiceStatus 
         ServiceMode::ReplicatedJob { max_concurrent, total_completions } => max_concurrent.min(total_completions),
     };
     let is_job = service.spec.mode.is_job();
-    let reference = state.services().reference(service.id).filter(|_| is_job);
-    let spec = reference.and_then(|r| state.spec(r, service.iteration()));
+    let restart = service.spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default();
+    let may_complete = is_job || restart != skep_proto::model::task::RestartCondition::Any;
+    let reference = state.services().reference(service.id).filter(|_| may_complete);
+    let spec = reference.filter(|_| is_job).and_then(|r| state.spec(r, service.iteration()));
     let completed = |r| {
         let rows = state.rows_of_service(r);
         rows.filter(|(_, row)| row.spec_version == service.iteration() && row.has_completed()).count() as u64
@@ -374,6 +384,7 @@ fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     pods::check(&spec.task)?;
     check_resources(spec)?;
     check_ports(spec)?;
+    spec.check_single_host().map_err(ControlError::InvalidArgument)?;
     for expression in &spec.task.placement.constraints {
         constraint::parse(expression).map_err(|error| ControlError::InvalidArgument(error.to_string()))?;
     }
@@ -459,7 +470,7 @@ fn check_resources(spec: &ServiceSpec) -> Result<(), ControlError> {
 fn check_ports(spec: &ServiceSpec) -> Result<(), ControlError> {
     let Some(endpoint) = &spec.endpoint else { return Ok(()) };
     pods::check_redirects(&endpoint.redirects)?;
-    let mut published = BTreeSet::new();
+    let mut published = BTreeMap::<_, Vec<_>>::new();
     for port in &endpoint.ports {
         if port.target == 0 {
             return Err(ControlError::InvalidArgument(
@@ -469,10 +480,12 @@ fn check_ports(spec: &ServiceSpec) -> Result<(), ControlError> {
         if port.protocol == skep_proto::model::service::Protocol::Sctp {
             return Err(ControlError::Unsupported("publishing an SCTP port".into()));
         }
-        if let Some(number) = port.published.filter(|n| *n != 0)
-            && !published.insert((number, port.protocol))
-        {
-            return Err(ControlError::InvalidArgument("EndpointSpec: duplicate published ports provided".into()));
+        if let Some(number) = port.published.filter(|n| *n != 0) {
+            let same = published.entry((number, port.protocol)).or_default();
+            if same.iter().any(|other| port.overlaps(other)) {
+                return Err(ControlError::InvalidArgument("EndpointSpec: duplicate published ports provided".into()));
+            }
+            same.push(port.clone());
         }
         if endpoint.mode == EndpointMode::DnsRoundRobin && port.mode == skep_proto::model::service::PublishMode::Ingress
         {

@@ -409,6 +409,7 @@ pub(crate) fn service(id: u128, networks: &[u128], port: Option<u16>) -> Service
         target: 80,
         published: Some(port),
         mode: PublishMode::Ingress,
+        address: None,
     });
     let ports: Vec<PortConfig> = ports.into_iter().collect();
     let vip = |network: &u128| VirtualIp {

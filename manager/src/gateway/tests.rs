@@ -82,7 +82,7 @@ fn the_gateway_and_a_published_port_exclude_each_other_in_either_order() {
         move |spec: &mut ServiceSpec| {
             let (name, protocol, mode) = (String::new(), Protocol::Tcp, PublishMode::Host);
             spec.endpoint.as_mut().unwrap().ports =
-                vec![PortConfig { name, protocol, target: 80, published: Some(port), mode }];
+                vec![PortConfig { name, protocol, target: 80, published: Some(port), mode, address: None }];
         }
     };
     let mut world = world();

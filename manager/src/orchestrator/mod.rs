@@ -264,10 +264,12 @@ impl Input<'_> {
         }
     }
 
-    /// The order in which the tasks of a slot are replaced: `wanted`, unless two of them would write to one volume.
+    /// The order in which a slot's tasks are replaced: `wanted`, unless two would write to one volume or have one address.
     pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
         let spec = &self.service.spec.task;
-        let conflicts = |row: &TaskRow| mounts::conflicts(self.state, self.service, spec, row.slot, row);
+        let has_fixed_address = |row: &TaskRow| self.state.spec_of(row).is_some_and(|old| old.task.has_fixed_address());
+        let conflicts =
+            |row: &TaskRow| has_fixed_address(row) || mounts::conflicts(self.state, self.service, spec, row.slot, row);
         // A task that still waits for a node would start together with its replacement.
         if slot.tasks().any(|(_, row)| !row.is_dead() && conflicts(row)) { UpdateOrder::StopFirst } else { wanted }
     }

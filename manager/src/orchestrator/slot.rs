@@ -169,6 +169,10 @@ impl<'a> Slot<'a> {
 /// clock that is behind, it could already be over.
 pub(super) fn decide(state: &State, handle: u32, row: &TaskRow, now: Timestamp) -> Decision {
     let mut policy = state.spec_of(row).and_then(|spec| spec.task.restart.clone()).unwrap_or_default();
+    // Its node stopped it because the task whose network it shared has ended.
+    if row.state == TaskState::Shutdown && state.spec_of(row).is_some_and(|spec| spec.task.shared_network().is_some()) {
+        policy = skep_proto::model::task::RestartPolicy::default();
+    }
     let is_scheduled =
         row.service.and_then(|service| state.services().lookup(service)).is_some_and(|s| s.runs.is_some());
     if is_scheduled {

@@ -374,6 +374,7 @@ fn an_update_uses_the_room_that_the_old_task_leaves() {
         target: 80,
         published: Some(8080),
         mode: PublishMode::Host,
+        address: None,
     };
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut world = World::new().nodes(1);

@@ -152,7 +152,7 @@ impl Matches {
         );
         self.runs.set(handle, node.is_some_and(|node| runs_platform(node, &self.spec.placement)));
         for (what, allows) in class.allowances.iter().zip(&mut self.allows) {
-            allows.set(handle, node.is_some_and(|node| node.spec.allows(*what)));
+            allows.set(handle, node.is_some_and(|node| node.grants(*what)));
         }
     }
 }
@@ -395,6 +395,7 @@ impl Columns {
             let filter = match what {
                 Allowance::Privileged => Filter::Privileged,
                 Allowance::Device => Filter::Device,
+                Allowance::Socket => Filter::Socket,
             };
             refused.add(filter, alive.and(allows));
         }

@@ -46,17 +46,7 @@ pub(crate) fn runs_platform(node: &Node, placement: &Placement) -> bool {
 
 /// What the operator of a node must allow for a task.
 pub(crate) fn allowances(spec: &TaskSpec) -> Vec<Allowance> {
-    let asked = spec.containers.iter().filter_map(|container| container.privileges.as_ref());
-    let (privileged, device) = asked.fold((false, false), |(privileged, device), asked| {
-        (privileged || asked.privileged, device || !asked.devices.is_empty())
-    });
-    let needs = |what: &Allowance| match what {
-        Allowance::Privileged => {
-            privileged || PodDetails::of_task(spec).is_some_and(|pod| pod.host_pid || pod.host_ipc)
-        }
-        Allowance::Device => device,
-    };
-    Allowance::ALL.into_iter().filter(needs).collect()
+    spec.allowances()
 }
 
 /// The plug-ins that a task needs on its node, as (type, name), without the built-in ones.

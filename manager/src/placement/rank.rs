@@ -14,6 +14,8 @@ use skep_proto::model::Node;
 pub(crate) struct Key {
     /// Recent failures of tasks of the spec on the node; zero below the number that counts.
     pub failures: u32,
+    /// The task mounts the daemon's socket, and the node is a worker, whose socket does not show the cluster.
+    pub lacks_cluster_api: bool,
     /// Tasks of the service on the node.
     pub own: u32,
     /// Tasks of all services on the node.

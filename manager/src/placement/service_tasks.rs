@@ -68,7 +68,13 @@ impl ServiceTasks {
     }
 
     pub(crate) fn key(&self, node: u32, columns: &Columns) -> Key {
-        Key { failures: self.failures(node), own: self.tasks[node as usize], tasks: columns.tasks[node as usize], node }
+        Key {
+            failures: self.failures(node),
+            lacks_cluster_api: false,
+            own: self.tasks[node as usize],
+            tasks: columns.tasks[node as usize],
+            node,
+        }
     }
 
     fn failures(&self, handle: u32) -> u32 {

@@ -209,7 +209,13 @@ impl Round<'_> {
         let (state, columns, own) = (self.state, &mut self.columns, &mut self.own);
         let (allowed, full): (Vec<u32>, Vec<u32>) = fitting.iter().partition(|handle| own.allows(*handle, spec));
         refused.add(Filter::MaxReplicas, full.len());
-        let keys = allowed.into_iter().map(|node| own.key(node, columns));
+        let needs_api = spec.service.spec.mounts().any(skep_proto::model::container::Mount::is_docker_socket);
+        let is_worker = |node| {
+            state.nodes().at(node).is_some_and(|node| node.manager.is_none() && node.description.lacks_docker_socket())
+        };
+        let keys = allowed
+            .into_iter()
+            .map(|node| Key { lacks_cluster_api: needs_api && is_worker(node), ..own.key(node, columns) });
         let preferences = self.cache.preferences(state, &spec.task.placement.preferences);
         let mut nodes = Domain::of(keys.collect(), &preferences);
         let mut placed = 0;

@@ -75,6 +75,37 @@ fn privileged_tasks_and_devices_run_only_on_nodes_that_allow_them() {
 }
 
 #[test]
+fn the_socket_of_a_node_needs_its_allowance_and_is_a_managers_if_possible() {
+    let mut world = World::new();
+    let nodes = ["worker", "manager"].map(|name| {
+        world.add_node(name, |node| {
+            node.description.engine_labels.insert(skep_proto::labels::DOCKER_SOCKET_LABEL.into(), "false".into());
+            let address = "192.0.2.1:2377".parse().unwrap();
+            node.manager =
+                (name == "manager").then_some(skep_proto::model::node::ManagerMembership { raft_id: 1, address });
+        })
+    });
+    let id = place(&mut world, 2, |spec| {
+        spec.task.containers[0].mounts = vec![skep_proto::model::container::Mount {
+            kind: skep_proto::model::container::MountKind::Bind,
+            source: "/var/run/docker.sock".into(),
+            target: "/var/run/docker.sock".into(),
+            read_only: true,
+            consistency: String::new(),
+            bind: None,
+            volume: None,
+            tmpfs: None,
+        }];
+    });
+    assert_eq!(error_of(&world, id), "no suitable node (2 nodes do not allow the API socket in tasks)");
+    for node in nodes {
+        world.update_node(node, |n| drop(n.spec.annotations.labels.insert(ALLOW_LABEL.into(), "socket".into())));
+    }
+    world.settle();
+    assert_eq!(world.spread(id), [("manager".to_owned(), 2)].into());
+}
+
+#[test]
 fn reservations_are_never_exceeded() {
     let mut world = World::new().nodes(2);
     let id = place(&mut world, 10, |s| {
@@ -93,6 +124,7 @@ fn a_host_port_is_used_once_on_a_node() {
         target: 80,
         published: Some(8080),
         mode: PublishMode::Host,
+        address: None,
     };
     let id = place(&mut world, 3, |s| s.endpoint = Some(EndpointSpec { ports: vec![port], ..EndpointSpec::default() }));
     assert_eq!(world.running(id).len(), 2);
@@ -142,6 +174,7 @@ fn two_services_do_not_share_a_node_s_port_in_one_plan() {
         target: 80,
         published: Some(8080),
         mode: PublishMode::Host,
+        address: None,
     };
     let mut world = World::new().nodes(2);
     let endpoint = Some(EndpointSpec { ports: vec![port], ..EndpointSpec::default() });

@@ -68,7 +68,7 @@ pub(super) struct Derived {
     /// Addresses in use by tasks and services.
     pub addresses: Addresses,
     /// Ports of the routing mesh, with the service.
-    pub ingress_ports: OrdMap<(Protocol, u16), u32>,
+    pub ingress_ports: OrdMap<(Protocol, u16, Option<IpAddr>), u32>,
     /// Host and address of each route, with its service.
     pub routes: imbl::OrdSet<(String, String, u32)>,
     /// Networks by VXLAN identifier.

@@ -75,10 +75,10 @@ fn outgoing<T: Object>(table: &Table<T>, id: u128, if_version: u64) -> Result<()
 }
 
 /// Numbers of the ports that a service has or requests in the routing mesh.
-pub(super) fn mesh_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> + '_ {
+pub(super) fn mesh_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16, Option<std::net::IpAddr>)> + '_ {
     let asked = service.spec.endpoint.iter().flat_map(|e| &e.ports);
     let all = service.endpoint.ports.iter().chain(asked).filter(|_| !service.pending_delete);
-    all.filter(|p| p.mode == PublishMode::Ingress).filter_map(|p| Some((p.protocol, p.published?)))
+    all.filter(|p| p.mode == PublishMode::Ingress).filter_map(|p| Some((p.protocol, p.published?, p.address)))
 }
 
 /// Whether a service publishes ports in the routing mesh, allocated or not.
@@ -306,11 +306,14 @@ impl State {
             id: by.id.0,
             ingress,
         };
-        for (protocol, port) in mesh_ports(service) {
-            if let Some(by) = self.ingress_port_holder(protocol, port).filter(|by| by.id != service.id) {
+        for (protocol, port, address) in mesh_ports(service) {
+            if let Some(by) = self.ingress_port_holders(protocol, port, address).find(|by| by.id != service.id) {
                 return Err(in_use(port, by, true));
             }
-            let takes = |p: &PortConfig| (p.protocol, p.published) == (protocol, Some(port));
+            let takes = |p: &PortConfig| {
+                (p.protocol, p.published) == (protocol, Some(port))
+                    && skep_proto::model::service::addresses_overlap(p.address, address)
+            };
             let others = self.services.values().filter(|by| by.id != service.id && !by.pending_delete);
             for by in others {
                 if host_ports(&by.spec).any(takes) {
@@ -319,8 +322,8 @@ impl State {
             }
         }
         for port in host_ports(&service.spec).filter(|_| !service.pending_delete) {
-            let holder = port.published.and_then(|number| self.ingress_port_holder(port.protocol, number));
-            if let Some(by) = holder.filter(|by| by.id != service.id) {
+            let holders = |number| self.ingress_port_holders(port.protocol, number, port.address);
+            if let Some(by) = port.published.into_iter().flat_map(holders).find(|by| by.id != service.id) {
                 return Err(in_use(port.published.unwrap_or_default(), by, true));
             }
         }

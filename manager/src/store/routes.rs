@@ -90,7 +90,9 @@ fn check_ports<'a>(settings: &GatewaySettings, services: impl Iterator<Item = &'
         let is_taken = |(protocol, port): &(Protocol, u16)| {
             *protocol == Protocol::Tcp && [settings.http_port, settings.https_port].contains(port)
         };
-        if let Some((_, port)) = mesh_ports(service).chain(on_host).find(is_taken) {
+        if let Some((_, port)) =
+            mesh_ports(service).map(|(protocol, port, _)| (protocol, port)).chain(on_host).find(is_taken)
+        {
             let name = &service.spec.annotations.name;
             let reason = format!(
                 "the gateway for routes and service {name} cannot both have port {port}: give the service a route or \

@@ -165,6 +165,7 @@ mod tests {
             target: 80,
             published: None,
             mode: PublishMode::Ingress,
+            address: None,
         };
         let uses = |networks: &[String], ports: Vec<PortConfig>| {
             let networks =

@@ -340,8 +340,16 @@ impl State {
     }
 
     /// The service that has a port of the routing mesh.
-    pub fn ingress_port_holder(&self, protocol: Protocol, port: u16) -> Option<&Arc<Service>> {
-        self.services.at(*self.derived.ingress_ports.get(&(protocol, port))?)
+    pub fn ingress_port_holders(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        address: Option<IpAddr>,
+    ) -> impl Iterator<Item = &Arc<Service>> {
+        let from = self.derived.ingress_ports.range((protocol, port, None)..);
+        let same = from.take_while(move |(key, _)| (key.0, key.1) == (protocol, port));
+        let overlapping = same.filter(move |(key, _)| skep_proto::model::service::addresses_overlap(key.2, address));
+        overlapping.filter_map(|(_, service)| self.services.at(*service))
     }
 
     /// The routing mesh, if the operator created it as a network.
@@ -428,6 +436,16 @@ impl State {
                 let of_container = self.attached(handle).map(|a| a.aliases.clone());
                 let aliases = attachment.map(|n| n.aliases.clone()).or(of_container).unwrap_or_default();
                 out.push(NetworkAttachment { network: network.id, addresses, aliases });
+            }
+        }
+        // A fixed address hides the allocated one. It is not held in the store, because a task on a lost node would
+        // never release it; the dispatcher announces it for one task at a time.
+        let asked = self.spec_of(row).into_iter().flat_map(|spec| &spec.task.networks);
+        for (target, fixed) in asked.flat_map(|network| network.fixed_addresses().map(|fixed| (&network.target, fixed)))
+        {
+            let on_network = out.iter_mut().filter(|attachment| target.parse() == Ok(attachment.network));
+            for net in on_network.flat_map(|attachment| &mut attachment.addresses).filter(|net| net.contains(&fixed)) {
+                *net = IpNet::new(fixed, net.prefix_len()).unwrap_or(*net);
             }
         }
         out

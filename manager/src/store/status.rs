@@ -141,12 +141,18 @@ impl State {
             let explanation = self.explanation(service, row.spec_version)?;
             convert::decode_reason(&explanation.code.0, &explanation.text)
         });
+        let address = |port: &HostPort| {
+            let mut asked = super::spec::host_ports(&self.spec_of(row)?.service.spec);
+            let is_it = |asked: &&PortConfig| asked.published.is_none_or(|number| number == port.published);
+            asked.find(|asked| (asked.protocol, asked.target) == (port.protocol, port.target) && is_it(asked))?.address
+        };
         let port = |port: &HostPort| PortConfig {
             name: port.name.clone(),
             protocol: port.protocol,
             target: port.target,
             published: Some(port.published),
             mode: PublishMode::Host,
+            address: address(port),
         };
         TaskStatus {
             state: row.state,

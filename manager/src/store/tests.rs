@@ -207,8 +207,14 @@ fn a_service_cannot_use_a_removed_network() {
 
 #[test]
 fn a_port_of_the_mesh_belongs_to_one_service() {
-    let port =
-        |mode| PortConfig { name: String::new(), protocol: Protocol::Tcp, target: 80, published: Some(8088), mode };
+    let port = |mode| PortConfig {
+        name: String::new(),
+        protocol: Protocol::Tcp,
+        target: 80,
+        published: Some(8088),
+        mode,
+        address: None,
+    };
     let endpoint = |mode| Some(EndpointSpec { ports: vec![port(mode)], ..EndpointSpec::default() });
     let mut world = World::new().nodes(1);
     let id = world.add_service("web", REPLICAS, |s| s.endpoint = endpoint(PublishMode::Ingress));
@@ -223,7 +229,7 @@ fn a_port_of_the_mesh_belongs_to_one_service() {
     }
     world.update_service(id, |s| s.pending_delete = true);
     let again = world.add_service("again", REPLICAS, |s| s.endpoint = endpoint(PublishMode::Ingress));
-    assert_eq!(world.view().ingress_port_holder(Protocol::Tcp, 8088).unwrap().id, again);
+    assert_eq!(world.view().ingress_port_holders(Protocol::Tcp, 8088, None).next().unwrap().id, again);
 }
 
 #[test]

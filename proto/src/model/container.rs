@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::host_options::HostOptions;
 use super::isolation::DeviceMapping;
 use super::pod::PodContainer;
 use super::{ConfigId, Labels, SecretId};
@@ -79,6 +80,8 @@ pub struct ContainerSpec {
     /// How readily the kernel swaps its memory, from 0 to 100; `None` for the node's setting.
     #[serde(skip_serializing_if = "is_default")]
     pub swappiness: Option<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub host_options: Option<Box<HostOptions>>,
 }
 
 impl ContainerSpec {

@@ -10,7 +10,7 @@ use super::task::Platform;
 use super::transfer::TransferReport;
 use super::volume::MAX_REPORTED;
 use super::{Annotations, Labels, Meta, NodeId, Timestamp};
-use crate::labels::ALLOW_LABEL;
+use crate::labels::{ALLOW_LABEL, DOCKER_SOCKET_LABEL};
 
 /// Port of the protocol between nodes, as in Docker.
 pub const CLUSTER_PORT: u16 = 2377;
@@ -20,16 +20,19 @@ pub const CLUSTER_PORT: u16 = 2377;
 pub enum Allowance {
     Privileged,
     Device,
+    /// The daemon's socket, where the node has none at Docker's path.
+    Socket,
 }
 
 impl Allowance {
-    pub const ALL: [Self; 2] = [Self::Privileged, Self::Device];
+    pub const ALL: [Self; 3] = [Self::Privileged, Self::Device, Self::Socket];
 
     /// The name in the label.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Privileged => "privileged",
             Self::Device => "device",
+            Self::Socket => "socket",
         }
     }
 }
@@ -185,7 +188,19 @@ impl NodeProblem {
     }
 }
 
+impl Node {
+    /// Whether its tasks may have this privilege. A socket that exists at Docker's path is a file like any other.
+    pub fn grants(&self, what: Allowance) -> bool {
+        self.spec.allows(what) || (what == Allowance::Socket && !self.description.lacks_docker_socket())
+    }
+}
+
 impl NodeDescription {
+    /// Whether the host has no socket at Docker's path. Daemons of earlier releases do not report it.
+    pub fn lacks_docker_socket(&self) -> bool {
+        self.engine_labels.get(DOCKER_SOCKET_LABEL).is_some_and(|has| has == "false")
+    }
+
     /// Whether the node reports a volume of that name whose content only it has.
     pub fn has_volume(&self, name: &str) -> bool {
         self.volumes.iter().chain(&self.local_volumes).any(|known| known == name)

@@ -1,5 +1,6 @@
 //! Services: the desired tasks, their number, and how clients reach them.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -134,6 +135,23 @@ pub struct PortConfig {
     /// Port on the nodes; `None` until one is chosen.
     pub published: Option<u16>,
     pub mode: PublishMode,
+    /// The only address on which it is open, on the nodes that have that one; `None` for all. Stored since cluster
+    /// version 11. In an update, an unspecified address stands for all, and `None` keeps the present one.
+    pub address: Option<IpAddr>,
+}
+
+impl PortConfig {
+    /// Whether both need the same port of a node.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.published.is_some()
+            && (self.protocol, self.published) == (other.protocol, other.published)
+            && addresses_overlap(self.address, other.address)
+    }
+}
+
+/// Whether ports with one number on these addresses exclude each other. `None` stands for all addresses.
+pub fn addresses_overlap(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
+    one.zip(other).is_none_or(|(one, other)| one == other || one.is_unspecified() || other.is_unspecified())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -131,6 +131,8 @@ table! {
         "What the tasks wait for; `depends_on` of a Compose file sets it";
     START_TIMEOUT_LABEL = "skep.start-timeout", [Service], seconds(0, DAY), "3m", Stack,
         "The time in which a routed task without a health check must listen; with `0s` it is ready at its start";
+    CONTAINER_NAME_LABEL = "skep.container-name", [Service], Text("a name"), "", Stack,
+        "A name for the container of its task; `container_name` of a Compose file sets it";
     REBALANCE_LABEL = "skep.rebalance", [Service], Choice(&["auto", "once"]), "", Stack,
         "Moves running tasks so that they are spread over the nodes";
     VOLUME_POLICY_LABEL = "skep.volume-policy", [Service], Choice(&POLICIES), "follow", Stack,
@@ -176,7 +178,7 @@ table! {
         "The volume whose latest backup fills this one when it is new";
 
     // Nodes
-    ALLOW_LABEL = "io.skep.allow", [Node], Text("a list of privileged and device"), "", Admin,
+    ALLOW_LABEL = "io.skep.allow", [Node], Text("a list of privileged, device and socket"), "", Admin,
         "The additional privileges that tasks may have there; `skep node policy` sets it";
     LEAVE_VOLUMES_LABEL = "io.skep.leave-volumes", [Node], ANY, "", Admin,
         "The volumes of the drained node stay; it is removed when the drain ends";
@@ -276,4 +278,6 @@ table! {
         "The id of the task with which it is removed";
     IPV6_LABEL = "io.skep.ipv6", [Engine], ANY, "", Skep,
         "`true` where tasks can use IPv6 addresses";
+    DOCKER_SOCKET_LABEL = "io.skep.docker-socket", [Engine], ANY, "", Skep,
+        "`false` where the host had no `/var/run/docker.sock` when the daemon started";
 }

@@ -140,6 +140,8 @@ impl Entry {
     /// Keeps the restart policy from restarting the container.
     pub fn mark_stopped(&self) {
         let mut record = self.record.lock().expect("nothing panics while it holds the lock");
+        // The end of the run writes the record.
+        record.was_stopped |= record.state.pid != 0;
         if record.config.restart == ContainerRestart::No {
             // It matters only once the container gets a policy, and that change writes the record.
             record.stopped_by_hand = true;

@@ -23,6 +23,7 @@ mod lifecycle;
 mod load;
 mod log;
 mod network;
+mod rebind;
 mod record;
 mod restart;
 mod run;

@@ -39,6 +39,9 @@ pub struct Record {
     pub restart_count: u32,
     /// Stopped by a user: the policy does not restart it.
     pub stopped_by_hand: bool,
+    /// A run was asked to end: by a client, its owner, or the shutdown of the machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_stopped: bool,
     /// The network of the last start, for restarts by the policy.
     pub network: NetworkMode,
     /// Variables that its links gave it at the last start.
@@ -91,6 +94,7 @@ impl Record {
             },
             restart_count: 0,
             stopped_by_hand: false,
+            was_stopped: false,
             linked_env: Vec::new(),
             boot: String::new(),
             health: None,

@@ -35,6 +35,11 @@ impl Containers {
         Ok(was_running)
     }
 
+    /// Whether one of its runs was asked to end, so that exit code 0 does not mean that its work is done.
+    pub fn was_stopped(&self, id: ContainerId) -> bool {
+        self.entry(id).is_ok_and(|entry| entry.record().was_stopped)
+    }
+
     /// Like [`Self::stop`], without its event.
     pub(super) async fn end(
         &self,

@@ -416,5 +416,5 @@ impl Inner {
 }
 
 fn udp_ports<'a>(ports: impl Iterator<Item = &'a plan::ingress::Port>) -> BTreeSet<u16> {
-    ports.filter(|(protocol, _)| *protocol == Protocol::Udp).map(|(_, port)| *port).collect()
+    ports.filter(|(protocol, ..)| *protocol == Protocol::Udp).map(|(_, port, _)| *port).collect()
 }

@@ -14,7 +14,7 @@ use super::state::{LastKnownCluster, Record};
 use crate::config::Underlay;
 use crate::error::NetworkError;
 use crate::plan::encryption::MeshTransport;
-use crate::plan::ingress::Published;
+use crate::plan::ingress::{Port, Published};
 use crate::record;
 use crate::spec::DnsPorts;
 
@@ -106,31 +106,43 @@ struct PersistedExtra {
     twins: BTreeMap<(Protocol, u16), Vec<Ipv4Addr>>,
 }
 
+/// Fourth part: ports on one address, each with its target, its tasks, and those that have IPv6. An older daemon must
+/// not find them among the others, which it opens on all addresses.
+type PersistedBound = BTreeMap<Port, (u16, Vec<Ipv4Addr>, Vec<Ipv4Addr>)>;
+
 impl LastKnownCluster {
     pub fn write(&self, path: &Path) -> Result<(), NetworkError> {
+        let open = || self.ingress.iter().filter(|(port, _)| port.2.is_none()).map(|(port, to)| ((port.0, port.1), to));
         let v4 = PersistedV4 {
             index: self.index,
             underlay: self.underlay.v4,
             peers: self.peers.iter().filter_map(|(index, peer)| Some((*index, peer.v4?))).collect(),
-            ingress: self.ingress.iter().map(|(port, to)| (*port, (to.target, to.tasks.clone()))).collect(),
+            ingress: open().map(|(port, to)| (port, (to.target, to.tasks.clone()))).collect(),
         };
         let v6 = PersistedV6 {
             underlay: self.underlay.v6,
             peers: self.peers.iter().filter_map(|(index, peer)| Some((*index, peer.v6?))).collect(),
         };
-        let lacking = self.ingress.iter().filter(|(_, to)| to.twins.len() != to.tasks.len());
+        let lacking = open().filter(|(_, to)| to.twins.len() != to.tasks.len());
         let more = PersistedExtra {
             ipv4_only: self.ipv4_only.clone(),
             mesh: self.mesh,
-            twins: lacking.map(|(port, to)| (*port, to.twins.clone())).collect(),
+            twins: lacking.map(|(port, to)| (port, to.twins.clone())).collect(),
         };
-        record::write(path, &(v4, v6, more))
+        let bound = self.ingress.iter().filter(|(port, _)| port.2.is_some());
+        let bound: PersistedBound =
+            bound.map(|(port, to)| (*port, (to.target, to.tasks.clone(), to.twins.clone()))).collect();
+        record::write(path, &(v4, v6, more, bound))
     }
 
     /// Reads the node's record; the default when there is none.
     pub fn read(path: &Path) -> Result<Self, NetworkError> {
-        let persisted: Option<(PersistedV4, PersistedV6, PersistedExtra)> = record::read_parts(path)?;
-        let (v4, v6, mut more) = persisted.unwrap_or_default();
+        let persisted: Option<(PersistedV4, PersistedV6, PersistedExtra, PersistedBound)> =
+            record::read_as(path, |bytes| {
+                let (v4, mut rest) = postcard::take_from_bytes(bytes)?;
+                Ok((v4, record::next_part(&mut rest)?, record::next_part(&mut rest)?, record::next_part(&mut rest)?))
+            })?;
+        let (v4, v6, mut more, bound) = persisted.unwrap_or_default();
         let mut peers: BTreeMap<u16, Underlay> = BTreeMap::new();
         for (index, address) in v4.peers {
             peers.entry(index).or_default().v4 = Some(address);
@@ -139,11 +151,14 @@ impl LastKnownCluster {
             peers.entry(index).or_default().v6 = Some(address);
         }
         let underlay = Underlay { v4: v4.underlay, v6: v6.underlay };
-        let published = |(port, (target, tasks)): (_, (_, Vec<Ipv4Addr>))| {
+        let published = |(port, (target, tasks)): ((Protocol, u16), (_, Vec<Ipv4Addr>))| {
             let twins = more.twins.remove(&port).unwrap_or_else(|| tasks.clone());
-            (port, Arc::new(Published { target, tasks, twins }))
+            ((port.0, port.1, None), Arc::new(Published { target, tasks, twins }))
         };
-        let ingress = v4.ingress.into_iter().map(published).collect();
+        let bound = bound
+            .into_iter()
+            .map(|(port, (target, tasks, twins))| (port, Arc::new(Published { target, tasks, twins })));
+        let ingress = v4.ingress.into_iter().map(published).chain(bound).collect();
         Ok(Self { index: v4.index, underlay, peers, ipv4_only: more.ipv4_only, mesh: more.mesh, ingress })
     }
 }
@@ -193,10 +208,10 @@ mod tests {
             peers: [(1, Underlay { v4, v6 }), (2, Underlay { v4, v6: None }), (3, Underlay { v4: None, v6 })].into(),
             ipv4_only: [2].into(),
             mesh: MeshTransport { encrypted: false, mtu: Some(1400), port: 4789 },
-            ingress: [(80, vec![]), (81, vec![v4.unwrap()])]
-                .map(|(port, twins)| {
+            ingress: [(80, None, vec![]), (81, None, vec![v4.unwrap()]), (82, v4, vec![])]
+                .map(|(port, address, twins)| {
                     let published = Published { target: 8080, tasks: vec![v4.unwrap()], twins };
-                    ((Protocol::Tcp, port), Arc::new(published))
+                    ((Protocol::Tcp, port, address.map(std::net::IpAddr::V4)), Arc::new(published))
                 })
                 .into_iter()
                 .collect(),
@@ -209,7 +224,8 @@ mod tests {
         let read = LastKnownCluster::read(&path).unwrap();
         assert_eq!((read.underlay.v6, read.ipv4_only, read.mesh), (v6, BTreeSet::new(), MeshTransport::default()));
         all.write(&path).unwrap();
-        assert!(record::read_with::<PersistedV4, PersistedV6>(&path).unwrap().is_some());
+        let (earlier, _) = record::read_with::<PersistedV4, PersistedV6>(&path).unwrap().unwrap();
+        assert_eq!(Vec::from_iter(earlier.ingress.keys().map(|port| port.1)), [80, 81]);
         let old =
             PersistedV4 { index: Some(7), underlay: v4, peers: [(2, v4.unwrap())].into(), ..PersistedV4::default() };
         record::write(&path, &old).unwrap();

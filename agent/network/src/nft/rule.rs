@@ -322,6 +322,11 @@ impl Rule {
         self.load_service(false).with([Expr::VerdictMap { set: map.into(), sreg: 0 }])
     }
 
+    /// Applies the verdict that the map contains for protocol, destination address and port.
+    pub fn verdict_by_address_and_service(self, map: &str) -> Self {
+        self.load_service(true).with([Expr::VerdictMap { set: map.into(), sreg: 0 }])
+    }
+
     /// Changes the destination to the address and port that the map contains for protocol and port.
     pub fn dnat_by_service(self, map: &str) -> Self {
         self.load_service(false).dnat_by_map(map)
@@ -378,6 +383,12 @@ impl Rule {
     /// less than `below`.
     pub fn balance_by_service(self, map: &str, below: u32) -> Self {
         self.load_service(false).with([Expr::Draw { below, dreg: 2 }]).dnat_by_map(map)
+    }
+
+    /// As [`Self::balance_by_service`], for a map whose keys have the destination address after the protocol.
+    pub fn balance_by_address_and_service(self, map: &str, below: u32) -> Self {
+        let dreg = 2 + self.ip.registers();
+        self.load_service(true).with([Expr::Draw { below, dreg }]).dnat_by_map(map)
     }
 
     /// Changes the source to an address of the outgoing link.

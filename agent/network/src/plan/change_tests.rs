@@ -53,6 +53,7 @@ fn service(number: u8, on: u8, mode: EndpointMode, published: bool) -> ServiceVi
         target: 80,
         published: Some(8000 + u16::from(number)),
         mode: PublishMode::Ingress,
+        address: None,
     };
     let vips = addresses(on, 200 + number);
     ServiceView {

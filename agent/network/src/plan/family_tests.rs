@@ -88,7 +88,7 @@ prop_compose! {
             isolated: false,
             routed: false,
         };
-        let published = |(port, (target, tasks)): (_, (_, Vec<Ipv4Addr>))| (port, Arc::new(Published { target, twins: tasks.clone(), tasks }));
+        let published = |(port, (target, tasks)): ((Protocol, u16), (_, Vec<Ipv4Addr>))| ((port.0, port.1, None), Arc::new(Published { target, twins: tasks.clone(), tasks }));
         NodeFacts {
 api: None,
             names: LinkNames::new("sk"),

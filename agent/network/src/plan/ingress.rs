@@ -16,7 +16,7 @@ use crate::config::PUBLISHED_MARK;
 use crate::nft::expr::Verdict;
 use crate::nft::patch::TablePatch;
 use crate::nft::rule::Rule;
-use crate::nft::table::{Chain, Field, Ip, MapTo, Set, Table, Value, address_and_port, concat, service_key};
+use crate::nft::table::{Chain, Field, Ip, MapTo, Set, Table, Value, address_and_port, concat, octets, service_key};
 
 /// The tasks behind a published port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,8 +38,8 @@ impl Published {
     }
 }
 
-/// A port that is published on every node.
-pub type Port = (Protocol, u16);
+/// A port that is published on every node: on all its addresses, or on one if the node has it.
+pub type Port = (Protocol, u16, Option<IpAddr>);
 
 /// All published ports of the routing mesh. A port without tasks is not included: the node refuses connections to it,
 /// as to any closed port.
@@ -54,7 +54,7 @@ pub fn ingress(view: &NetworkView, backends: &Backends, before: &Ingress) -> Ing
 fn ports(view: &NetworkView, service: ServiceId) -> impl Iterator<Item = (Port, u16)> {
     let ports = view.services.get(&service).into_iter().flat_map(|service| &service.ports);
     let ports = ports.filter(|port| port.mode == PublishMode::Ingress);
-    ports.filter_map(|port| Some(((port.protocol, port.published?), port.target)))
+    ports.filter_map(|port| Some(((port.protocol, port.published?, port.address), port.target)))
 }
 
 fn published(
@@ -119,30 +119,38 @@ pub fn update(
 pub const PORTS: &str = "ingress-ports";
 /// Map from protocol, port and number to a task's address and port.
 const TASKS: &str = "ingress-tasks";
+/// The same two for ports on one address, which follows the protocol in their keys.
+pub const BOUND_PORTS: &str = "ingress-bound-ports";
+const BOUND_TASKS: &str = "ingress-bound-tasks";
 
 /// Adds the published ports to a table of the node.
 pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
-    let mut ports = Set::map([Field::Protocol, Field::Port], MapTo::Verdict);
-    let to = MapTo::Fields(vec![ip.field(), Field::Port]);
-    let mut tasks = Set::map([Field::Protocol, Field::Port, Field::Index], to);
-    for (port, published) in ingress {
-        let Some((name, rules)) = chain(ip, published) else { continue };
-        ports.put(key(*port), Value::Verdict(Verdict::Goto(name.clone())));
-        table.chain(name, rules);
-        for (position, task) in published.tasks_of(ip).iter().enumerate() {
-            tasks.put(task_key(*port, balance::index(position)), value(ip, *task, published.target));
+    for (is_bound, service) in
+        [(false, vec![Field::Protocol, Field::Port]), (true, vec![Field::Protocol, ip.field(), Field::Port])]
+    {
+        let mut ports = Set::map(service.clone(), MapTo::Verdict);
+        let mut tasks = Set::map([service, vec![Field::Index]].concat(), MapTo::Fields(vec![ip.field(), Field::Port]));
+        for (port, published) in ingress.iter().filter(|(port, _)| port.2.is_some() == is_bound && is_of(ip, **port)) {
+            let Some((name, rules)) = chain(ip, is_bound, published) else { continue };
+            ports.put(key(*port), Value::Verdict(Verdict::Goto(name.clone())));
+            table.chain(name, rules);
+            for (position, task) in published.tasks_of(ip).iter().enumerate() {
+                tasks.put(task_key(*port, balance::index(position)), value(ip, *task, published.target));
+            }
         }
+        let names = maps(is_bound);
+        table.sets.extend([(names.0.to_owned(), ports), (names.1.to_owned(), tasks)]);
     }
-    table.sets.extend([(PORTS.to_owned(), ports), (TASKS.to_owned(), tasks)]);
 }
 
 /// The changes of a node's table for changed published ports. Chains that become unused are not included.
 pub fn patch(name: &str, ip: Ip, changed: &Changed) -> TablePatch {
     let mut patch = TablePatch::new(ip.family(), name);
-    for (port, (before, after)) in changed {
-        let chain = after.as_deref().and_then(|published| chain(ip, published));
+    for (port, (before, after)) in changed.iter().filter(|(port, _)| is_of(ip, **port)) {
+        let (ports, tasks) = maps(port.2.is_some());
+        let chain = after.as_deref().and_then(|published| chain(ip, port.2.is_some(), published));
         let goto = chain.as_ref().map(|(name, _)| Value::Verdict(Verdict::Goto(name.clone())));
-        patch.element(PORTS, key(*port), goto);
+        patch.element(ports, key(*port), goto);
         if let Some((name, rules)) = chain {
             patch.chain(name, Some(Chain { base: None, rules }));
         }
@@ -153,18 +161,30 @@ pub fn patch(name: &str, ip: Ip, changed: &Changed) -> TablePatch {
             ends.collect()
         };
         for (index, end) in balance::changed_positions(&ends(before), &ends(after)) {
-            patch.element(TASKS, task_key(*port, index), end.map(|(task, target)| value(ip, *task, *target)));
+            patch.element(tasks, task_key(*port, index), end.map(|(task, target)| value(ip, *task, *target)));
         }
     }
     patch
 }
 
-fn key((protocol, port): Port) -> Vec<u8> {
-    service_key(protocol_number(protocol), port)
+/// The names of the maps of ports and of tasks.
+fn maps(is_bound: bool) -> (&'static str, &'static str) {
+    if is_bound { (BOUND_PORTS, BOUND_TASKS) } else { (PORTS, TASKS) }
 }
 
-fn task_key((protocol, port): Port, index: u32) -> Vec<u8> {
-    concat(&[&[protocol_number(protocol)], &port.to_be_bytes(), &index.to_ne_bytes()])
+fn is_of(ip: Ip, (_, _, address): Port) -> bool {
+    address.is_none_or(|address| Ip::of(address) == ip)
+}
+
+fn key((protocol, port, address): Port) -> Vec<u8> {
+    match address {
+        Some(address) => concat(&[&[protocol_number(protocol)], &octets(address), &port.to_be_bytes()]),
+        None => service_key(protocol_number(protocol), port),
+    }
+}
+
+fn task_key(port: Port, index: u32) -> Vec<u8> {
+    concat(&[&key(port), &index.to_ne_bytes()])
 }
 
 fn value(ip: Ip, task: Ipv4Addr, target: u16) -> Value {
@@ -172,14 +192,17 @@ fn value(ip: Ip, task: Ipv4Addr, target: u16) -> Value {
 }
 
 /// The chain for a port with this number of tasks, which all ports of the same size share; `None` without tasks.
-fn chain(ip: Ip, published: &Published) -> Option<(String, Vec<Rule>)> {
+fn chain(ip: Ip, is_bound: bool, published: &Published) -> Option<(String, Vec<Rule>)> {
     let count = published.tasks_of(ip).len();
     if count == 0 {
         return None;
     }
     let size = balance::size(count);
-    let thresholds = balance::thresholds(size).into_iter();
-    let rules = thresholds.map(|below| Rule::of(ip).balance_by_service(TASKS, below));
+    let draw = |below| match is_bound {
+        true => Rule::of(ip).balance_by_address_and_service(BOUND_TASKS, below),
+        false => Rule::of(ip).balance_by_service(TASKS, below),
+    };
+    let rules = balance::thresholds(size).into_iter().map(draw);
     let rules = std::iter::once(Rule::of(ip).or_ct_mark(PUBLISHED_MARK)).chain(rules);
-    Some((format!("ingress-{size}"), rules.collect()))
+    Some((format!("ingress-{}{size}", if is_bound { "bound-" } else { "" }), rules.collect()))
 }

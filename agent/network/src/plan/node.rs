@@ -276,9 +276,10 @@ fn ip_table(ip: Ip, facts: &NodeFacts) -> Table {
     let published = vec![
         Rule::of(ip).destination_is_local().dnat_by_address_and_service("host-ports-bound"),
         Rule::of(ip).destination_is_local().dnat_by_service("host-ports"),
+        Rule::of(ip).destination_is_local().verdict_by_address_and_service(ingress::BOUND_PORTS),
         Rule::of(ip).destination_is_local().verdict_by_service(ingress::PORTS),
     ];
-    let again = published[published.len() - 1..].to_vec();
+    let again = published[published.len() - 2..].to_vec();
     table.base("published", Kind::Nat, Hook::Prerouting, DSTNAT, published.clone());
     table.base("published-local", Kind::Nat, Hook::Output, DSTNAT, published);
     // The part that changes with the tasks is repeated, see `balance`.

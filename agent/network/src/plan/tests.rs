@@ -89,6 +89,7 @@ fn world() -> NetworkView {
         target: 80,
         published: Some(published),
         mode,
+        address: None,
     };
     let service = ServiceView {
         id: WEB,
@@ -159,9 +160,9 @@ fn the_mesh_forwards_ports_in_ingress_mode_to_serving_tasks() {
     let port = |tasks: Vec<Ipv4Addr>| Arc::new(Published { target: 80, twins: tasks.clone(), tasks });
     let published = |view: &NetworkView| ingress::ingress(view, &Backends::of(view), &Ingress::new());
     let both = vec![ip("100.64.64.1"), ip("100.64.64.2")];
-    assert_eq!(published(&view), Ingress::unit((Protocol::Tcp, 8080), port(both)));
+    assert_eq!(published(&view), Ingress::unit((Protocol::Tcp, 8080, None), port(both)));
     drain(&mut view, 1);
-    assert_eq!(published(&view), Ingress::unit((Protocol::Tcp, 8080), port(vec![ip("100.64.64.2")])));
+    assert_eq!(published(&view), Ingress::unit((Protocol::Tcp, 8080, None), port(vec![ip("100.64.64.2")])));
     drain(&mut view, 2);
     assert_eq!(published(&view), Ingress::new());
 }

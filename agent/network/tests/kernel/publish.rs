@@ -209,6 +209,7 @@ async fn existing_connections_survive_changes_of_published_ports() {
             target: 80,
             published: Some(*number),
             mode: PublishMode::Ingress,
+            address: None,
         };
         w.view.services.get_mut(&service).unwrap().ports = list.iter().map(port).collect();
     };

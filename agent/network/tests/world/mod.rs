@@ -253,6 +253,7 @@ impl World {
             target: *target,
             published: Some(*published),
             mode: PublishMode::Ingress,
+            address: None,
         });
         let service = ServiceView {
             id,

@@ -95,7 +95,10 @@ impl NodeExecutor {
                 let pod = self.stop_all(unit).await?.pod;
                 Ok(Containers::Ended(Exit { pod, ..exit }))
             }
-            found => Ok(found),
+            Containers::Running(_) | Containers::Created if self.has_lost_network(unit) => {
+                Ok(Containers::Ended(Exit { is_interrupted: true, ..self.stop_all(unit).await? }))
+            }
+            found => Ok(self.with_cause(unit, found)),
         }
     }
 
@@ -110,6 +113,7 @@ impl NodeExecutor {
         }
         let (network, spec) = (prepared.connection.mode(), prepared.containers[index].0.clone());
         let mut config = plan::container_config(unit, spec, self.node, index, network, &self.description.hostname);
+        self.provide_socket(&mut config.spec);
         // Until the container exists: its configuration is the record of the resources that it uses.
         let _choosing = self.choose_resources(unit, &mut config).await?;
         for warning in self.runner.create(config, &prepared.images[index]).await? {
@@ -292,7 +296,7 @@ impl NodeExecutor {
     /// Futures that resolve when the state, the health or the probes of a running container change.
     fn changes(&self, unit: &TaskUnit) -> Result<Vec<BoxFuture<'static, ()>>, ExecutorError> {
         let gone = |error: ContainerError| ExecutorError::temporary(error.to_string());
-        let mut changes: Vec<BoxFuture<'static, ()>> = Vec::new();
+        let mut changes: Vec<BoxFuture<'static, ()>> = Vec::from_iter(self.network_end(unit));
         for (index, member) in self.members(unit).into_iter().enumerate() {
             let id = unit.container_id(index);
             let Some(container) = member.container.filter(|c: &Container| is_live(c.state.status)) else {

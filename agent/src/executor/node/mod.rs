@@ -13,6 +13,7 @@ mod pod_files;
 mod resources;
 mod restart;
 mod scratch;
+mod single_host;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -48,6 +49,8 @@ pub struct ExecutorParts {
     pub files: Files,
     /// The daemon's root directory, whose disk must not fill.
     pub root: PathBuf,
+    /// The socket that tasks get in place of Docker's, if the node lacks that.
+    pub api_socket: PathBuf,
     /// Containers of tasks that are created or started at a time.
     pub parallel_starts: usize,
     /// Named generic resources of the node, as (kind, name).
@@ -62,6 +65,7 @@ pub struct NodeExecutor {
     description: NodeDescription,
     files: Files,
     root: PathBuf,
+    api_socket: PathBuf,
     named_resources: Vec<(String, String)>,
     starts: Arc<Semaphore>,
     prepared: Mutex<BTreeMap<TaskId, Prepared>>,
@@ -87,7 +91,17 @@ struct Prepared {
 
 impl NodeExecutor {
     pub fn new(parts: ExecutorParts) -> Self {
-        let ExecutorParts { runner, peers, node, description, files, root, parallel_starts, named_resources } = parts;
+        let ExecutorParts {
+            runner,
+            peers,
+            node,
+            description,
+            files,
+            root,
+            api_socket,
+            parallel_starts,
+            named_resources,
+        } = parts;
         Self {
             runner,
             peers,
@@ -95,6 +109,7 @@ impl NodeExecutor {
             description,
             files,
             root,
+            api_socket,
             named_resources,
             starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
             prepared: Mutex::default(),
@@ -119,6 +134,22 @@ impl NodeExecutor {
     fn prepared_of(&self, unit: &TaskUnit) -> Result<Prepared, ExecutorError> {
         let prepared = self.prepared().get(&unit.task.id).cloned();
         prepared.ok_or_else(|| ExecutorError::temporary("the task is not prepared".into()))
+    }
+
+    fn check_volumes(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        let lost = unit.task.recorded_volumes.iter().find(|name| self.runner.volumes.get(name).is_err());
+        lost.map_or(Ok(()), |lost| Err(ExecutorError::Permanent(Reason::VolumeMissing { volume: lost.clone() })))
+    }
+
+    async fn connect(&self, unit: &TaskUnit) -> Result<Connection, ExecutorError> {
+        let mut open = Vec::new();
+        for attachment in &unit.task.attachments {
+            if !self.runner.network.is_internal(attachment.network).await.map_err(RunError::from)? {
+                open.push(attachment.network);
+            }
+        }
+        let connection = plan::connection(unit, self.node, |network| !open.contains(&network))?;
+        Ok(self.runner.connect(connection).await.map_err(RunError::from)?)
     }
 
     /// The containers of a task that exist, with those that its spec no longer names.
@@ -177,14 +208,11 @@ impl Executor for NodeExecutor {
             .collect::<Result<_, _>>()?;
         let images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec.into()))).await?;
         self.mark_images(unit).await;
-        let mut open = Vec::new();
-        for attachment in &unit.task.attachments {
-            if !self.runner.network.is_internal(attachment.network).await.map_err(RunError::from)? {
-                open.push(attachment.network);
-            }
-        }
-        let connection = plan::connection(unit, self.node, |network| !open.contains(&network))?;
-        let connection = self.runner.connect(connection).await.map_err(RunError::from)?;
+        let connection = match unit.spec.task.connects_at_start() {
+            // The managers name the recorded volumes only until the task is ready.
+            true => self.check_volumes(unit).map(|()| Connection::None)?,
+            false => self.connect(unit).await?,
+        };
         self.prepared().insert(unit.task.id, Prepared { images, connection, containers });
         Ok(())
     }
@@ -193,11 +221,14 @@ impl Executor for NodeExecutor {
         self.resolve_image(image.clone()).await.map(drop)
     }
 
+    async fn awaited(&self, unit: &TaskUnit) -> Option<Reason> {
+        self.awaited_network(unit).await
+    }
+
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        self.check_volumes(unit)?;
+        self.connect_at_start(unit).await?;
         let prepared = self.prepared_of(unit)?;
-        if let Some(lost) = unit.task.recorded_volumes.iter().find(|name| self.runner.volumes.get(name).is_err()) {
-            return Err(ExecutorError::Permanent(Reason::VolumeMissing { volume: lost.clone() }));
-        }
         let _permit = self.starts.acquire().await.map_err(|_| RunError::Stopping)?;
         for index in 0..unit.spec.task.containers.len() {
             self.create_container(unit, &prepared, index).await?;
@@ -208,7 +239,13 @@ impl Executor for NodeExecutor {
     }
 
     async fn start(&self, unit: &TaskUnit) -> Result<Running, ExecutorError> {
-        self.start_next(unit).await?;
+        // Another process may have created the containers.
+        self.connect_at_start(unit).await?;
+        self.start_next(unit).await.map_err(|error| match self.has_lost_network(unit) {
+            // The next observation finds the task interrupted.
+            true => ExecutorError::Temporary(error.into_reason()),
+            false => error,
+        })?;
         match self.task_state(unit).await {
             Containers::Running(running) => Ok(running),
             // It ran and has ended meanwhile: `wait` returns how.

@@ -110,7 +110,7 @@ fn host_port(port: &PortConfig) -> PortBinding {
     PortBinding {
         protocol: port.protocol,
         container_port: port.target,
-        host_ip: None,
+        host_ip: port.address,
         host_port: port.published,
         host_port_last: None,
     }
@@ -124,6 +124,7 @@ pub fn open_host_ports(sandbox: &Sandbox) -> Vec<PortConfig> {
         target: port.container_port,
         published: port.host_port,
         mode: PublishMode::Host,
+        address: port.host_ip,
     };
     sandbox.ports.iter().map(open).collect()
 }
@@ -173,7 +174,8 @@ pub fn container_config(
     // The credential was for pulling the image. It must not be stored in the container's record.
     spec.registry_auth = None;
     // As for a plain container on the node's network.
-    if network == NetworkMode::Host && spec.hostname.is_empty() {
+    let has_host_uts = spec.host_options.as_ref().is_some_and(|options| options.host_uts);
+    if (network == NetworkMode::Host || has_host_uts) && spec.hostname.is_empty() {
         hostname.clone_into(&mut spec.hostname);
     }
     let name = match index {
@@ -227,6 +229,8 @@ fn cgroup(unit: &TaskUnit, spec: &ContainerSpec) -> CgroupSettings {
         },
         swappiness: spec.swappiness.and_then(|value| u8::try_from(value).ok()),
         oom_score_adj: spec.oom_score_adj,
+        cpu_shares: spec.host_options.as_ref().map_or(0, |options| options.cpu_shares),
+        cpus: spec.host_options.as_ref().map(|options| options.cpuset.clone()).unwrap_or_default(),
         ..CgroupSettings::default()
     }
 }
@@ -287,7 +291,22 @@ fn isolation(unit: &TaskUnit, spec: &ContainerSpec, index: usize) -> Isolation {
     let Privileges { no_new_privileges, seccomp_unconfined, apparmor_unconfined, privileged: _, devices, selinux: _ } =
         spec.privileges.clone().unwrap_or_default();
     let security_options = apparmor_unconfined.then(|| "apparmor=unconfined".to_owned()).into_iter().collect();
-    let own = Isolation { no_new_privileges, seccomp_unconfined, devices, security_options, ..Isolation::default() };
+    let options = spec.host_options.as_deref().cloned().unwrap_or_default();
+    let own = Isolation {
+        no_new_privileges,
+        seccomp_unconfined,
+        devices,
+        security_options,
+        host_pid: options.host_pid,
+        host_ipc: options.host_ipc,
+        host_uts: options.host_uts,
+        host_cgroups: options.host_cgroups.then_some(true),
+        system_paths_unconfined: options.system_paths_unconfined,
+        device_rules: options.device_rules,
+        domainname: options.domainname,
+        annotations: options.annotations,
+        ..Isolation::default()
+    };
     let Some(pod) = PodDetails::of(spec) else { return own };
     // The container that starts first, of those that stay, has the processes of all.
     let first_of = |wanted| unit.spec.task.containers.iter().position(|other| role(other) == wanted);
@@ -327,6 +346,7 @@ mod tests {
                 target: 80,
                 published: Some(8080),
                 mode: *mode,
+                address: None,
             })
             .collect();
         unit.task.attachments = networks

@@ -97,12 +97,13 @@ pub fn ports(overview: &Overview, service: &ServiceOverview) -> Markup {
     html! {
         @for port in &service.service.endpoint.ports {
             @if let Some(published) = port.published {
-                @let is_link = port.protocol == Protocol::Tcp && port.mode == PublishMode::Ingress;
+                @let is_link = port.protocol == Protocol::Tcp && port.mode == PublishMode::Ingress && port.address.is_none();
                 @if is_link {
                     a.port href={ "http://" (host) ":" (published) "/" } rel="noreferrer" target="_blank" title={ "port " (port.target) " of its tasks" } { ":" (published) }
                 } @else {
                     span.port title={ "port " (port.target) " of its tasks" } {
                         ":" (published) @if port.protocol != Protocol::Tcp { "/" (skep_docker_json::spec::service::protocol_word(port.protocol)) }
+                        @if let Some(address) = port.address { " on " (address.to_string()) }
                         @if port.mode == PublishMode::Host { " (host)" }
                     }
                 }

@@ -42,6 +42,7 @@ pub fn read(spec: json::ContainerSpec) -> Result<ContainerSpec, RequestError> {
         ulimits,
         privileges,
         oom_score_adj,
+        host_options,
     } = spec;
     if !["", "default"].contains(&isolation.as_str()) {
         return Err(RequestError::invalid_argument(format!("invalid isolation: {isolation:?}")));
@@ -79,6 +80,7 @@ pub fn read(spec: json::ContainerSpec) -> Result<ContainerSpec, RequestError> {
         oom_score_adj: limits::oom_score(oom_score_adj)?,
         swap: None,
         swappiness: None,
+        host_options,
     })
 }
 
@@ -133,6 +135,7 @@ pub fn show(spec: &ContainerSpec) -> json::ContainerSpec {
         ulimits: spec.ulimits.iter().map(show_ulimit).collect(),
         privileges: spec.privileges.as_ref().map(show_privileges),
         oom_score_adj: spec.oom_score_adj.into(),
+        host_options: spec.host_options.clone(),
     }
 }
 

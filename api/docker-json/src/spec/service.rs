@@ -245,7 +245,10 @@ fn show_endpoint(endpoint: &EndpointSpec) -> json::EndpointSpec {
 }
 
 fn read_port(port: json::PortConfig) -> Result<PortConfig, RequestError> {
-    let json::PortConfig { name, protocol, target_port, published_port, publish_mode } = port;
+    let json::PortConfig { name, protocol, target_port, published_port, publish_mode, host_ip } = port;
+    let address = (!host_ip.is_empty()).then(|| host_ip.parse::<std::net::IpAddr>()).transpose();
+    let address =
+        address.map_err(|_| RequestError::invalid_argument(format!("EndpointSpec: {host_ip:?} is no address")))?;
     let number = |what: &str, value: u32| {
         u16::try_from(value).map_err(|_| {
             RequestError::invalid_argument(format!("EndpointSpec: {what} port {value} is out of range (1-65535)"))
@@ -266,6 +269,7 @@ fn read_port(port: json::PortConfig) -> Result<PortConfig, RequestError> {
         },
         target,
         published: (published != 0).then_some(published),
+        address: address.map(|address| address.to_canonical()),
         mode: match publish_mode.as_str() {
             "" | "ingress" => PublishMode::Ingress,
             "host" => PublishMode::Host,
@@ -282,6 +286,7 @@ pub fn show_port(port: &PortConfig) -> json::PortConfig {
         protocol: protocol_word(port.protocol).into(),
         target_port: u32::from(port.target),
         published_port: port.published.map_or(0, u32::from),
+        host_ip: port.address.map(|address| address.to_string()).unwrap_or_default(),
         publish_mode: match port.mode {
             PublishMode::Ingress => "ingress",
             PublishMode::Host => "host",

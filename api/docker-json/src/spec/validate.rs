@@ -103,7 +103,8 @@ fn resource(nano_cpus: i64, memory: i64) -> Result<(), RequestError> {
 fn container(spec: &ContainerSpec) -> Result<(), RequestError> {
     image_reference(&spec.image)?;
     mounts(&spec.mounts).map_err(|text| RequestError::invalid_argument(format!("ContainerSpec: {text}")))?;
-    spec.check_etc_texts("").map_err(|text| RequestError::invalid_argument(format!("ContainerSpec: {text}")))?;
+    spec.check_etc_texts(spec.host_options.as_ref().map_or("", |options| &options.domainname))
+        .map_err(|text| RequestError::invalid_argument(format!("ContainerSpec: {text}")))?;
     if !spec.stop_signal.is_empty() && crate::signal::parse(&spec.stop_signal).is_none() {
         return Err(RequestError::invalid_argument(format!("ContainerSpec: invalid stop signal {}", spec.stop_signal)));
     }
@@ -215,15 +216,16 @@ fn constraint(expression: &str) -> Result<(), RequestError> {
 }
 
 fn endpoint(endpoint: &EndpointSpec) -> Result<(), RequestError> {
-    let mut published = BTreeSet::new();
+    let mut published = std::collections::BTreeMap::new();
     for port in &endpoint.ports {
         if endpoint.mode == EndpointMode::DnsRoundRobin && port.mode == PublishMode::Ingress {
             return Err(RequestError::invalid_argument(
                 "EndpointSpec: port published with ingress mode can't be used with dnsrr mode",
             ));
         }
+        // Docker's clients send a port on two addresses back as two equal ones. The manager decides on those.
         if let Some(number) = port.published
-            && !published.insert((port.protocol, number, port.mode))
+            && *published.entry((port.protocol, number, port.mode, port.address)).or_insert(port.target) != port.target
         {
             return Err(RequestError::invalid_argument("EndpointSpec: duplicate published ports provided"));
         }

@@ -118,6 +118,10 @@ pub struct PortConfig {
     pub published_port: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub publish_mode: String,
+    /// skep's extension: the only address on which it is open. An update keeps the present one unless it has one;
+    /// `0.0.0.0` stands for all.
+    #[serde(rename = "HostIP", skip_serializing_if = "String::is_empty")]
+    pub host_ip: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -226,6 +230,9 @@ pub struct ContainerSpec {
     pub privileges: Option<Privileges>,
     #[serde(skip_serializing_if = "is_default")]
     pub oom_score_adj: i64,
+    /// skep's extension. An update without it keeps the present one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_options: Option<Box<skep_proto::model::host_options::HostOptions>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

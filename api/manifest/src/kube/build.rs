@@ -304,6 +304,7 @@ fn endpoint_and_names(
                 target,
                 published,
                 mode: PublishMode::Ingress,
+                address: None,
             }));
             // Docker's virtual addresses route each port to the same port of the tasks.
             if target != port.port && service.service_type != ServiceType::Headless && !is_docker {

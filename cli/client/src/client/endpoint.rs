@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
 use super::Body;
+use super::greeting::AfterGreeting;
 use super::ssh::{Closing, Remote};
 
 /// Bytes of what ssh says that an error quotes.
@@ -114,11 +115,17 @@ impl Endpoint {
                 let mut text = format!("cannot reach the daemon at {self}: ");
                 let complaint = tokio::spawn(async move {
                     // What could be read is enough.
-                    let _ = errors.take(MAX_COMPLAINT).read_to_string(&mut text).await;
+                    let said = errors.take(MAX_COMPLAINT).read_to_string(&mut text).await;
                     let _ = ssh.wait().await;
+                    if matches!(said, Ok(0)) {
+                        text.push_str("the login shell ended without an answer: see its .bashrc or .profile");
+                    }
                     text.trim_end().to_owned()
                 });
-                Ok(Sender { complaint: Some(complaint), ..start(tokio::io::join(output, Closing::new(input))).await? })
+                Ok(Sender {
+                    complaint: Some(complaint),
+                    ..start(tokio::io::join(AfterGreeting::new(output), Closing::new(input))).await?
+                })
             }
             Self::Unix(path) => {
                 let stream = UnixStream::connect(path).await;

@@ -3,6 +3,7 @@
 mod answer;
 pub mod credentials;
 mod endpoint;
+mod greeting;
 mod hijack;
 pub mod output;
 pub mod ssh;
@@ -177,5 +178,8 @@ async fn checked(response: Response<Incoming>) -> anyhow::Result<Response<Incomi
         .ok()
         .and_then(|v| v.get("message").and_then(Value::as_str).map(str::to_owned))
         .unwrap_or_else(|| String::from_utf8_lossy(&bytes).trim().to_owned());
+    // The daemon repeats Swarm's prefix for Docker's clients, which match it.
+    let plain = message.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
+    let message = plain.map_or(message.as_str(), |(_, text)| text).to_owned();
     bail!(ApiError { status, message })
 }

@@ -93,9 +93,14 @@ fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, indented
     table
 }
 
-/// `*:8080->80/tcp`.
+/// `*:8080->80/tcp`, `127.0.0.1:8080->80/tcp`.
 pub fn port_text(port: &PortConfig) -> String {
-    format!("*:{}->{}/{}", port.published_port, port.target_port, port.protocol)
+    let address = match port.host_ip.as_str() {
+        "" => "*".to_owned(),
+        v6 if v6.contains(':') => format!("[{v6}]"),
+        v4 => v4.to_owned(),
+    };
+    format!("{address}:{}->{}/{}", port.published_port, port.target_port, port.protocol)
 }
 
 #[cfg(test)]

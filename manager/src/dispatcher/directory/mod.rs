@@ -4,6 +4,7 @@
 //! refers to the parts that it has sent, and finds its differences by comparing the two versions.
 
 mod endpoints;
+mod fixed;
 mod peers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +99,12 @@ impl Directory {
         }
         let placed = touched.tasks.iter().filter(|task| task.old_node.or(task.new_node).is_some());
         tasks.extend(placed.map(|task| (task.service, task.handle)));
+        // A fixed address passes from one task to another.
+        for id in BTreeSet::from_iter(tasks.iter().filter_map(|(owner, _)| *owner)) {
+            if fixed::is_used(&*view, id) {
+                tasks.extend(view.tasks_of_service(id).iter().map(|task| (Some(id), task.handle)));
+            }
+        }
         for (owner, handle) in tasks {
             self.update_endpoint(owner, handle, unready, &mut update);
         }
@@ -151,7 +158,7 @@ impl Directory {
     fn update_endpoint(&mut self, owner: Owner, handle: u32, unready: &Unready, update: &mut Update) {
         let view = &*self.view;
         let task = view.task_at(handle).filter(|task| task.service == owner);
-        let new = task.as_ref().and_then(|task| {
+        let new = task.as_ref().filter(|task| !fixed::is_displaced(view, task)).and_then(|task| {
             let mut endpoint = derive::endpoint(view, task, owner.is_some_and(|id| self.in_mesh.contains(&id)))?;
             endpoint.serving &= !unready.has(task.id);
             derive::set_aside_canary(view, task, &mut endpoint);

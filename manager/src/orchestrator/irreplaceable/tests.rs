@@ -38,6 +38,7 @@ fn publish_on_host(spec: &mut ServiceSpec) {
         target: 80,
         published: Some(80),
         mode: PublishMode::Host,
+        address: None,
     };
     spec.endpoint.get_or_insert_default().ports.push(port);
 }

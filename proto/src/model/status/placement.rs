@@ -21,6 +21,8 @@ pub enum Filter {
     Privileged,
     /// The node's operator allows devices in tasks.
     Device,
+    /// The node has Docker's socket, or its operator allows the daemon's.
+    Socket,
     /// The host-mode ports are free.
     HostPorts,
     /// The node has fewer tasks of the service than one node may have.
@@ -102,7 +104,7 @@ pub struct NodeNames {
 }
 
 impl Filter {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Ready,
         Self::Disk,
         Self::Resources,
@@ -111,6 +113,7 @@ impl Filter {
         Self::Platform,
         Self::Privileged,
         Self::Device,
+        Self::Socket,
         Self::HostPorts,
         Self::MaxReplicas,
         Self::PodAffinity,
@@ -157,6 +160,7 @@ impl fmt::Display for FilterCount {
             Filter::Platform => write!(f, "unsupported platform on {nodes}"),
             Filter::Privileged => write!(f, "{nodes} {verb} not allow privileged containers"),
             Filter::Device => write!(f, "{nodes} {verb} not allow devices in tasks"),
+            Filter::Socket => write!(f, "{nodes} {verb} not allow the API socket in tasks"),
             Filter::HostPorts => write!(f, "host-mode port already in use on {nodes}"),
             Filter::MaxReplicas => f.write_str("max replicas per node limit exceed"),
             Filter::PodAffinity => write!(f, "pod affinity not satisfied on {nodes}"),

@@ -9,6 +9,7 @@ use skep_proto::model::container::{
     BindOptions, ConfigReference, DnsConfig, FileTarget, Healthcheck, Mount, MountKind, Privileges, RegistryAuth,
     SecretReference, TmpfsOptions, Ulimit, VolumeOptions,
 };
+use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::isolation::DeviceMapping;
 
 record!(ContainerSpec {
@@ -44,6 +45,19 @@ record!(ContainerSpec {
     oom_score_adj,
     swap,
     swappiness,
+    host_options,
+});
+record!(HostOptions {
+    host_pid,
+    host_ipc,
+    host_uts,
+    host_cgroups,
+    system_paths_unconfined,
+    device_rules,
+    domainname,
+    cpu_shares,
+    cpuset,
+    annotations
 });
 record!(Mount { kind, source, target, read_only, consistency, bind, volume, tmpfs });
 choice!(MountKind { Bind, Volume, Tmpfs });

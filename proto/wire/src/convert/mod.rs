@@ -17,6 +17,7 @@ mod gateway;
 mod network;
 mod node;
 mod pod;
+mod port;
 mod protection;
 mod secret;
 mod service;

@@ -9,8 +9,8 @@ use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::release::{PreDeployRun, PreDeployStep, Release};
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::{
-    Endpoint, EndpointMode, EndpointSpec, FailureAction, PortConfig, PreviousSpec, Protocol, PublishMode,
-    ScheduledRuns, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VirtualIp,
+    Endpoint, EndpointMode, EndpointSpec, FailureAction, PreviousSpec, Protocol, PublishMode, ScheduledRuns,
+    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VirtualIp,
 };
 use skep_proto::model::service_storage::{RelativeMount, ServiceStorage};
 use skep_proto::model::{Service, ServiceMode, ServiceSpec};
@@ -48,7 +48,6 @@ record!(UpdateStatus { state, started_at, completed_at, message });
 choice!(UpdateState { Updating, Paused, Completed, RollbackStarted, RollbackPaused, RollbackCompleted });
 record!(EndpointSpec { mode, ports, redirects });
 choice!(EndpointMode { Vip, DnsRoundRobin });
-record!(PortConfig { name, protocol, target, published, mode });
 choice!(Protocol { Tcp, Udp, Sctp });
 choice!(PublishMode { Ingress, Host });
 record!(Endpoint { spec, ports, virtual_ips });

@@ -86,6 +86,7 @@ choice!(Filter {
     Platform,
     Privileged,
     Device,
+    Socket,
     HostPorts,
     MaxReplicas,
     PodAffinity,

@@ -14,6 +14,7 @@ use skep_proto::model::canary::Canary;
 use skep_proto::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
 use skep_proto::model::container::*;
 use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::isolation::DeviceMapping;
 use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
 use skep_proto::model::kube::order::{Members, Order};
@@ -214,7 +215,7 @@ structs! {
     UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order }
     UpdateStatus { state, started_at, completed_at, message }
     EndpointSpec { mode, ports, redirects }
-    PortConfig { name, protocol, target, published, mode }
+    PortConfig { name, protocol, target, published, mode, address }
     Endpoint { spec, ports, virtual_ips }
     VirtualIp { network, address }
     TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update, pre_deploy }
@@ -236,7 +237,11 @@ structs! {
     ContainerSpec {
         name, image, labels, command, args, hostname, env, dir, user, groups, init, stop_signal, stop_grace, tty,
         open_stdin, read_only, mounts, healthcheck, hosts, dns, secrets, configs, sysctls, cap_add, cap_drop, ulimits,
-        privileges, registry_auth, pod, oom_score_adj, swap, swappiness
+        privileges, registry_auth, pod, oom_score_adj, swap, swappiness, host_options
+    }
+    HostOptions {
+        host_pid, host_ipc, host_uts, host_cgroups, system_paths_unconfined, device_rules, domainname, cpu_shares,
+        cpuset, annotations
     }
     PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull, details }
     PodDetails {

@@ -123,8 +123,14 @@ fn update(rng: &mut StdRng) -> UpdateConfig {
 
 fn endpoint(rng: &mut StdRng) -> EndpointSpec {
     let published = pick(&[None, Some(8080), Some(30000)], rng);
-    let port =
-        PortConfig { name: String::new(), protocol: Protocol::Tcp, target: 80, published, mode: PublishMode::Ingress };
+    let port = PortConfig {
+        name: String::new(),
+        protocol: Protocol::Tcp,
+        target: 80,
+        published,
+        mode: PublishMode::Ingress,
+        address: None,
+    };
     EndpointSpec { ports: vec![port], ..EndpointSpec::default() }
 }
 

@@ -35,7 +35,9 @@ impl State {
             let free = |number: u16| {
                 let port = HostPort { published: Some(number), ..port };
                 let mut others = taken.get(&(port.protocol, port.published)).into_iter().flatten();
-                let mesh = self.last_known.ingress.contains_key(&(port.protocol, number));
+                let from = self.last_known.ingress.range((port.protocol, number, None)..).map(|(key, _)| *key);
+                let mut same = from.take_while(|key| (key.0, key.1) == (port.protocol, number));
+                let mesh = same.any(|(_, _, bind)| port.clashes(&HostPort { bind, ..port }));
                 (!mesh && others.all(|other| !port.clashes(other)) && is_free(&port)).then_some(port)
             };
             let address = port.bind.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));

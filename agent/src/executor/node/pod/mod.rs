@@ -332,6 +332,7 @@ fn end_of(container: &Container) -> Option<Exit> {
         error: end_error(state),
         unhealthy,
         is_out_of_memory: state.oom_killed,
+        is_interrupted: false,
         pod: None,
     })
 }

@@ -49,6 +49,7 @@ fn long(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConfig> 
         target: 0,
         published: None,
         mode: PublishMode::Ingress,
+        address: None,
     };
     let (mut published, mut address) = (None, None);
     for field in entries(node, "a port", problems) {
@@ -139,8 +140,14 @@ fn short(line: &str, service: &str) -> Result<Vec<PortConfig>, String> {
         "" | "0" => None,
         numbers => Some(range(numbers).ok_or_else(wrong)?),
     };
-    let port =
-        |published, target| PortConfig { name: String::new(), protocol, target, published, mode: PublishMode::Ingress };
+    let port = |published, target| PortConfig {
+        name: String::new(),
+        protocol,
+        target,
+        published,
+        mode: PublishMode::Ingress,
+        address: None,
+    };
     match (published, targets.as_slice()) {
         (None, targets) => Ok(targets.iter().map(|target| port(None, *target)).collect()),
         // Like in `docker stack deploy`, all published ports are routed to the target port.

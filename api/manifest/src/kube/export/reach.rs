@@ -157,6 +157,7 @@ impl Services {
                     target: r.target,
                     published: None,
                     mode: PublishMode::Ingress,
+                    address: None,
                 };
                 entry(&port, r.port, None, is_docker)
             })

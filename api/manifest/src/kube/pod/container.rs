@@ -285,6 +285,7 @@ fn ports(node: &Node, pod: &mut Pod, problems: &mut Problems) -> Vec<ContainerPo
                 target: number,
                 published: Some(host),
                 mode: PublishMode::Host,
+                address: None,
             });
         }
         ports.push(ContainerPort { name, number, protocol });

@@ -75,7 +75,7 @@ enum Action {
     Policy {
         /// The node
         node: String,
-        /// Permissions to allow: privileged, device; separated by commas
+        /// Permissions to allow: privileged, device, socket; separated by commas
         #[arg(long, value_delimiter = ',')]
         allow: Vec<String>,
         /// Permissions to deny

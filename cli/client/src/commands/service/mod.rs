@@ -326,6 +326,8 @@ fn replicas_of(service: &Service) -> String {
         shown += &format!(" ({completed}/{total} completed)");
     } else if mode.global_job.is_some() {
         shown += &format!(" ({completed}/{} completed)", completed + desired);
+    } else if completed > 0 && running < desired {
+        shown += &format!(" ({completed}/{desired} completed)");
     }
     match service.spec.task_template.placement.as_ref().map_or(0, |placement| placement.max_replicas) {
         0 => shown,

@@ -46,6 +46,9 @@ pub fn text(service: &Service, networks: &BTreeMap<String, String>) -> String {
     }
     for port in &service.endpoint.ports {
         let _ = writeln!(out.0, " PublishedPort = {}\n Protocol = {}", port.published_port, port.protocol);
+        if !port.host_ip.is_empty() {
+            let _ = writeln!(out.0, " HostIP = {}", port.host_ip);
+        }
         let _ = writeln!(out.0, " TargetPort = {}\n PublishMode = {}", port.target_port, port.publish_mode);
     }
     out.0.push('\n');

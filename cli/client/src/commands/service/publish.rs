@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use skep_docker_json::types::service::PortConfig;
 
-/// Parses `[PUBLISHED:]TARGET[/PROTOCOL]`, with ranges of ports, or `published=…,target=…,protocol=…,mode=…`.
+/// Parses `[PUBLISHED:]TARGET[/PROTOCOL]`, with ranges of ports, or `published=…,target=…,protocol=…,mode=…,host_ip=…`.
 ///
 /// # Errors
 /// When the text is invalid.
@@ -13,6 +13,7 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<PortConfig>> {
 
 fn long(text: &str) -> anyhow::Result<PortConfig> {
     let (mut published, mut target, mut protocol, mut mode) = (None, None, "tcp", "ingress");
+    let mut host_ip = String::new();
     for part in text.split(',') {
         let (key, value) =
             part.split_once('=').with_context(|| format!("--publish {text}: {part:?} is not KEY=VALUE"))?;
@@ -21,11 +22,12 @@ fn long(text: &str) -> anyhow::Result<PortConfig> {
             "target" => target = Some(port(value)?),
             "protocol" => protocol = value,
             "mode" => mode = value,
-            _ => bail!("--publish {text}: unknown key {key:?}: use published, target, protocol or mode"),
+            "host_ip" => value.clone_into(&mut host_ip),
+            _ => bail!("--publish {text}: unknown key {key:?}: use published, target, protocol, mode or host_ip"),
         }
     }
     let target = target.with_context(|| format!("--publish {text}: a target is required"))?;
-    Ok(entry(published, target, protocol, mode))
+    Ok(PortConfig { host_ip, ..entry(published, target, protocol, mode) })
 }
 
 fn short(text: &str) -> anyhow::Result<Vec<PortConfig>> {
@@ -60,6 +62,7 @@ fn entry(published: Option<u16>, target: u16, protocol: &str, mode: &str) -> Por
         target_port: target.into(),
         published_port: published.unwrap_or(0).into(),
         publish_mode: mode.to_owned(),
+        host_ip: String::new(),
     }
 }
 

@@ -11,7 +11,8 @@ impl ControlPlane for World {
         skep_backend::events::EventFeed::none()
     }
     fn state(&self) -> Arc<dyn skep_backend::state::ClusterState> {
-        unimplemented!("the Docker face reads single objects")
+        // Only the lookup of a `container_name` reads it.
+        Arc::new(skep_backend::state::testing::World::new(&[]))
     }
     async fn current_state(&self) -> Result<Arc<dyn skep_backend::state::ClusterState>, ControlError> {
         unimplemented!("the Docker face reads single objects")

@@ -1,0 +1,114 @@
+//! What tasks of Compose files have as on a single host: the network of another service, a fixed address, Docker's
+//! socket, and an end that is no completion.
+
+use std::os::unix::fs::FileTypeExt;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use skep_engine::containers::WaitCondition;
+use skep_proto::model::engine::{Container, ContainerConfig, NetworkMode};
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::status::Reason;
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{ContainerId, ContainerSpec};
+use skep_runner::{Connection, Owner, is_live};
+
+use super::NodeExecutor;
+use super::lifecycle::restart_condition;
+use crate::executor::{Containers, ExecutorError, Exit, TaskUnit};
+
+impl NodeExecutor {
+    /// The task whose network this one needs, or the one that still has its address.
+    pub(super) async fn awaited_network(&self, unit: &TaskUnit) -> Option<Reason> {
+        if let Some(service) = unit.spec.task.shared_network() {
+            return self.container_of(service).is_none().then(|| no_task_of(service));
+        }
+        if !unit.spec.task.has_fixed_address() {
+            return None;
+        }
+        let fixed = Vec::from_iter(unit.spec.task.networks.iter().flat_map(|network| network.fixed_addresses()));
+        let sandboxes = self.runner.network.sandboxes().await;
+        let others = sandboxes.iter().filter(|sandbox| sandbox.owner != Owner::Task(unit.task.id));
+        let links = others.flat_map(|sandbox| &sandbox.links);
+        let links = links.filter(|link| matches!(link.to, skep_runner::network::LinkTo::Cluster { .. }));
+        let taken = links.flat_map(|link| &link.addresses).find(|address| fixed.contains(&address.addr()))?;
+        Some(Reason::other(format!("waiting for another task to release the address {}", taken.addr())))
+    }
+
+    /// Connects a prepared task that could not be connected in advance.
+    pub(super) async fn connect_at_start(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        let connection = match unit.spec.task.shared_network() {
+            Some(service) => {
+                let found = self.joined(unit).or_else(|| self.container_of(service));
+                Connection::Container(found.ok_or_else(|| ExecutorError::Temporary(no_task_of(service)))?)
+            }
+            None if unit.spec.task.has_fixed_address() => self.connect(unit).await?,
+            None => return Ok(()),
+        };
+        if let Some(prepared) = self.prepared().get_mut(&unit.task.id) {
+            prepared.connection = connection;
+        }
+        Ok(())
+    }
+
+    /// The first container of the service's task that started last on this node, if it runs.
+    fn container_of(&self, service: &str) -> Option<ContainerId> {
+        let is_of_service = |config: &ContainerConfig| {
+            config.task.as_ref().is_some_and(|owner| config.id == ContainerId::of_task(owner.task, 0))
+                && config.spec.labels.get("com.docker.swarm.service.name").is_some_and(|name| name == service)
+        };
+        let running = self.runner.containers.select(is_of_service).into_iter().filter(runs);
+        running.max_by_key(|container| container.state.started_at).map(|container| container.config.id)
+    }
+
+    /// The container in whose network namespace the task was created.
+    fn joined(&self, unit: &TaskUnit) -> Option<ContainerId> {
+        unit.spec.task.shared_network()?;
+        match self.runner.containers.inspect(unit.container_id(0)).ok()?.config.network {
+            NetworkMode::Container(other) => Some(other),
+            _ => None,
+        }
+    }
+
+    /// Whether the task whose network it has joined has ended. The namespace then has no links.
+    pub(super) fn has_lost_network(&self, unit: &TaskUnit) -> bool {
+        self.joined(unit).is_some_and(|other| !self.runner.containers.inspect(other).is_ok_and(|found| runs(&found)))
+    }
+
+    /// Resolves when [`Self::has_lost_network`] may have changed.
+    pub(super) fn network_end(&self, unit: &TaskUnit) -> Option<BoxFuture<'static, ()>> {
+        let end = self.runner.containers.wait(self.joined(unit)?, WaitCondition::NotRunning);
+        Some(end.map_or_else(|_| std::future::ready(()).boxed(), |end| end.map(drop).boxed()))
+    }
+
+    /// A server exits with 0 when its machine shuts down or `docker stop` ends it. It has not completed, and a policy
+    /// that restarts after failures must bring it back.
+    pub(super) fn with_cause(&self, unit: &TaskUnit, containers: Containers) -> Containers {
+        let Containers::Ended(exit) = containers else { return containers };
+        let was_stopped = exit == Exit::default()
+            && restart_condition(unit) == RestartCondition::OnFailure
+            && PodDetails::of_task(&unit.spec.task).is_none()
+            && self.runner.containers.was_stopped(unit.container_id(0));
+        // The end of its network may have made it fail, or kept it from starting.
+        let is_interrupted = was_stopped || (exit != Exit::default() && self.has_lost_network(unit));
+        Containers::Ended(Exit { is_interrupted, ..exit })
+    }
+
+    /// Replaces Docker's socket by the daemon's own. Managers place such a task here only if the node allows it.
+    pub(super) fn provide_socket(&self, spec: &mut ContainerSpec) {
+        let is_socket = |path: &str| std::fs::metadata(path).is_ok_and(|file| file.file_type().is_socket());
+        for mount in spec.mounts.iter_mut().filter(|mount| mount.is_docker_socket()) {
+            if self.description.lacks_docker_socket() && !is_socket(&mount.source) {
+                mount.source = self.api_socket.display().to_string();
+            }
+        }
+    }
+}
+
+fn runs(container: &Container) -> bool {
+    is_live(container.state.status)
+}
+
+fn no_task_of(service: &str) -> Reason {
+    Reason::other(format!("waiting for a task of {service} on this node, whose network it shares"))
+}

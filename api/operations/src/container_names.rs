@@ -1,0 +1,64 @@
+//! The `container_name` of a Compose file, as a name for the container of a service's task.
+
+use std::sync::Arc;
+
+use skep_backend::ControlError;
+use skep_backend::control::ContainerLocation;
+use skep_backend::state::ClusterState;
+use skep_proto::labels::CONTAINER_NAME_LABEL;
+use skep_proto::model::{ContainerId, Service, TaskState};
+
+/// The service that has the name.
+///
+/// # Errors
+/// When several services have it: a command must not reach the wrong one.
+pub fn service(state: &dyn ClusterState, name: &str) -> Result<Option<Arc<Service>>, ControlError> {
+    let name = name.strip_prefix('/').unwrap_or(name);
+    let mut services = state.services();
+    services.retain(|service| {
+        !service.pending_delete
+            && service.spec.annotations.labels.get(CONTAINER_NAME_LABEL).is_some_and(|own| own == name)
+    });
+    match services.len() {
+        0 | 1 => Ok(services.pop()),
+        matches => Err(ControlError::Ambiguous { kind: "container", reference: name.to_owned(), matches }),
+    }
+}
+
+/// The container of its task that runs, or else of the one that was started last.
+///
+/// # Errors
+/// Those of [`service`].
+pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLocation>, ControlError> {
+    let Some(service) = service(state, name)? else { return Ok(None) };
+    let started = state.tasks_of(service.id).into_iter().filter(|task| {
+        task.status.state >= TaskState::Starting
+            && ![TaskState::Rejected, TaskState::Orphaned].contains(&task.status.state)
+    });
+    let best = started.max_by_key(|task| {
+        let is_wanted = task.desired <= TaskState::Running;
+        (!task.status.state.is_terminal(), is_wanted, std::cmp::Reverse(task.slot), task.meta.created_at)
+    });
+    Ok(best.and_then(|task| Some(ContainerLocation { container: ContainerId::of_task(task.id, 0), node: task.node? })))
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_backend::state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn a_name_leads_to_the_running_task_of_the_only_service_that_has_it() {
+        let named = |service: &mut Service| {
+            service.spec.annotations.labels.insert(CONTAINER_NAME_LABEL.into(), "postgres".into());
+        };
+        let mut world = World::new(&["a", "b"]);
+        world.add_service("shop_db", 1).with(named).task(1, "b", TaskState::Running).failed(1, "a", 1, 0);
+        let node = World::node(&mut world, "b").id;
+        assert_eq!(find(&world, "/postgres").unwrap().map(|found| found.node), Some(node));
+        assert!(find(&world, "shop_db").unwrap().is_none());
+        world.add_service("blog_db", 1).with(named);
+        assert!(matches!(find(&world, "postgres"), Err(ControlError::Ambiguous { matches: 2, .. })));
+    }
+}

@@ -1,0 +1,31 @@
+//! The socket that tasks get in place of Docker's, on a node that allows it.
+
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+
+use skep_docker::Listener;
+use skep_proto::model::single_host::DOCKER_SOCKETS;
+
+use super::ApiAddress;
+use crate::config::Config;
+
+pub fn socket(config: &Config) -> PathBuf {
+    config.run_dir.join("api.sock")
+}
+
+/// Opens it. That must happen before a task starts, which would otherwise mount the socket of an earlier daemon.
+///
+/// # Errors
+/// When the socket cannot be made.
+pub async fn listen(config: &Config) -> anyhow::Result<Listener> {
+    super::bind(&socket(config), &config.api).await
+}
+
+/// Whether the host has a socket at Docker's path, or gets one from this daemon.
+pub fn has_docker_socket(config: &Config) -> bool {
+    DOCKER_SOCKETS.iter().map(Path::new).any(|path| {
+        config.api.hosts.iter().any(|host| matches!(host, ApiAddress::Unix(own) if own == path))
+            || config.api.read_only.iter().any(|own| own == path)
+            || path.metadata().is_ok_and(|file| file.file_type().is_socket())
+    })
+}
