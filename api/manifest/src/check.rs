@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_docker_json::requests;
 use skep_docker_json::spec::validate;
 use skep_proto::model::FileKind;
-use skep_proto::model::service::{EndpointMode, Protocol, PublishMode};
+use skep_proto::model::service::{EndpointMode, PortConfig, Protocol, PublishMode};
 use skep_proto::model::{ContainerSpec, ServiceMode, ServiceSpec};
 use skep_proto::reference;
 use skep_proto::settings::{self, mistakes};
@@ -127,6 +127,7 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
     faults.extend(spec.task.placement.preferences.iter().filter_map(|text| check_preference(text).err()));
     faults.extend(skep_proto::model::protection::check::faults(spec));
     faults.extend(skep_proto::model::route::check(spec).err());
+    faults.extend(spec.check_single_host().err());
     let mut networks = BTreeSet::new();
     for attachment in &spec.task.networks {
         if !networks.insert(&attachment.target) {
@@ -176,21 +177,25 @@ fn of_container(container: &ContainerSpec, faults: &mut Vec<String>) {
 
 /// Two services cannot publish the same port.
 fn ports(services: &[StackService], problems: &mut Problems) {
-    let mut taken: BTreeMap<(Protocol, u16), (PublishMode, &StackService)> = BTreeMap::new();
+    let mut taken: BTreeMap<(Protocol, u16), Vec<(&PortConfig, &StackService)>> = BTreeMap::new();
     for service in services {
         for port in service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports) {
             let Some(number) = port.published else { continue };
-            match taken.get(&(port.protocol, number)) {
+            let same = taken.entry((port.protocol, number)).or_default();
+            let conflict = same.iter().find(|(known, other)| {
                 // Ports in host mode conflict only on the same node.
-                Some((PublishMode::Host, _)) if port.mode == PublishMode::Host => {}
-                Some((_, other)) if other.spec.annotations.name != service.spec.annotations.name => {
+                let is_meshed = [known.mode, port.mode].contains(&PublishMode::Ingress);
+                is_meshed && known.overlaps(port) && other.spec.annotations.name != service.spec.annotations.name
+            });
+            match conflict {
+                Some((_, other)) => {
                     let text = format!(
                         "the port {number} of the nodes is published by {}, too: give one of them another",
                         other.key
                     );
                     problems.add(service.location, text);
                 }
-                _ => drop(taken.insert((port.protocol, number), (port.mode, service))),
+                None => same.push((port, service)),
             }
         }
     }
@@ -227,7 +232,6 @@ mod tests {
             ("{web: {image: 'nginx:${TAG}'}}", "or registry.example:5000/app; the variable TAG is not set"),
             ("{web: {image: x, networks: [n]}}\nnetworks: {n: {name: '${NET}'}}", "and _; the variable NET is not set"),
             ("{web: {image: x, volumes: ['v:/a']}}\nvolumes: {v: {name: v}}", "volume name is too short"),
-            ("{web-: {image: x}}", "the name \"demo_web-\" of the service is not valid"),
             ("{web: {image: x, tmpfs: /a, volumes: ['/b:/a']}}", "two volumes are mounted at /a"),
             ("{web: {image: x, hostname: '{{.Task.Slto}}'}}", "write literal braces as {{\"{{\"}}"),
             ("{web: {image: x, mem_limit: 1M}}", "at least 4M"),

@@ -92,6 +92,8 @@ pub struct Parts {
     pub services: Vec<StackService>,
     /// It becomes [`Stack::checkout`].
     pub checkout: Option<Checkout>,
+    /// Only Compose files have any.
+    pub directives: super::plan::directives::Directives,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -72,6 +72,7 @@ pub fn decide(
     plan.notes.extend(remarks.notes);
     plan.refusals.extend(remarks.refusals);
     releases::complete(&mut plan, wanted, &observed, state);
+    crate::single_host::check(&mut plan, wanted, state);
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
     answer.refusals = [observe::missing(state, wanted), plan.refusals.clone(), conflicts::find(state, &plan)].concat();

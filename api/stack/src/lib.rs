@@ -15,9 +15,11 @@ mod messages;
 mod observe;
 mod pins;
 mod planner;
+mod pulls;
 mod record;
 mod releases;
 mod revisions;
+mod single_host;
 mod stacks;
 mod storage;
 #[cfg(test)]

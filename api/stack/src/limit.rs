@@ -11,6 +11,7 @@ use skep_backend::state::ClusterState;
 use skep_docker_json::requests::{read_network, read_service_spec};
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
+use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
@@ -229,6 +230,8 @@ impl<'a> Scope<'a> {
         } = task;
         unless(pre_deploy.iter().all(|step| !step.privileged), || "a privileged step".into())?;
         unless(!networks.is_empty(), || "the nodes' default bridge".into())?;
+        // An admin may have given that service more than the token can.
+        unless(task.shared_network().is_none(), || "the network of another service".into())?;
         for network in networks.iter().filter(|network| network.target != "none") {
             self.network_name(&network.target)?;
             unless(network.driver_options.is_empty(), || "driver options of a network".into())?;
@@ -248,7 +251,7 @@ impl<'a> Scope<'a> {
     fn container(&self, container: &ContainerSpec) -> Verdict {
         #[rustfmt::skip]
         let ContainerSpec {
-            labels, mounts, secrets, configs, sysctls, cap_add, ulimits, privileges, pod, oom_score_adj,
+            labels, mounts, secrets, configs, sysctls, cap_add, ulimits, privileges, pod, oom_score_adj, host_options,
             name: _, image: _, command: _, args: _, hostname: _, env: _, dir: _, user: _, groups: _, init: _,
             stop_signal: _, stop_grace: _, tty: _, open_stdin: _, read_only: _, healthcheck: _, hosts: _, dns: _,
             cap_drop: _, registry_auth: _, swap: _, swappiness: _,
@@ -262,6 +265,12 @@ impl<'a> Scope<'a> {
         let plain = privileges.clone().map(|asked| Privileges { no_new_privileges: false, ..asked });
         unless(plain.is_none_or(|asked| asked == Privileges::default()), || {
             "privileges, devices or security options".into()
+        })?;
+        let reaches_node = |options: &HostOptions| {
+            HostOptions { domainname: String::new(), ..options.clone() } != HostOptions::default()
+        };
+        unless(!host_options.as_deref().is_some_and(reaches_node), || {
+            "namespaces of the node, device rules, CPU shares or sets, or annotations".into()
         })?;
         unless(pod.iter().all(|pod| pod.details.is_none()), || "the settings of a pod".into())?;
         sysctls.keys().try_for_each(|key| unless(key.starts_with("net."), || format!("the sysctl {key}")))?;

@@ -37,6 +37,9 @@ pub struct Request {
     pub dry_run: bool,
     /// Only return the plan if it has [`Answer::doubts`], so that the client can ask its user.
     pub stop_at_doubts: bool,
+    /// The request has settings that a manager below cluster version 11 would drop. It refuses this field instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_version_11: bool,
 }
 
 impl Request {
@@ -58,6 +61,13 @@ impl Request {
             source,
             last_revision: last.map_or(0, |last| last.number),
             credentials: credentials.collect(),
+            needs_version_11: stack.parts.services.iter().any(|service| service.spec.single_host_feature().is_some())
+                || stack
+                    .parts
+                    .directives
+                    .pulls
+                    .values()
+                    .any(|pull| *pull == skep_manifest::plan::directives::Pull::Now),
             ..Self::default()
         }
     }

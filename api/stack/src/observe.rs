@@ -49,8 +49,11 @@ pub fn observe(
         let Annotations { name, labels } = &found.spec.annotations;
         for port in &found.endpoint.ports {
             let key = |number| (u64::from(number), service::protocol_word(port.protocol).to_owned());
-            let seen = PortSeen { service: name.clone(), is_mesh: port.mode == PublishMode::Ingress };
-            observed.ports.extend(port.published.filter(|number| *number > 0).map(|number| (key(number), seen)));
+            let seen =
+                PortSeen { service: name.clone(), is_mesh: port.mode == PublishMode::Ingress, address: port.address };
+            if let Some(number) = port.published.filter(|number| *number > 0) {
+                observed.ports.entry(key(number)).or_default().push(seen);
+            }
         }
         if is_of(&found.spec.annotations, stack) {
             add_service(&mut observed, state, &found, wanted, history);
@@ -101,6 +104,7 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
         }
     }
     let spec = json(&shown);
+    observed.stopped.extend(crate::single_host::has_stopped(state, found).then(|| name.clone()));
     let lacks_folder =
         |task: &skep_proto::model::Task| matches!(task.status.reason, Some(Reason::BindSourceMissing { .. }));
     if wanted.services.get(name).is_some_and(|new| creates_another_folder(&spec, new))

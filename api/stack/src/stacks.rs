@@ -78,14 +78,15 @@ impl Stacks {
             .compute(move |state| {
                 decide::check(&request)?;
                 limit.iter().try_for_each(|limit| limit.check_stack(&request.wanted.name))?;
-                let open = OpenImages::of(&request.wanted, state);
+                let open = (OpenImages::of(&request.wanted, state), crate::pulls::due(&request, state));
                 Ok((request, open))
             })
             .await?;
-        let resolve = request.resolve;
+        let (resolve, mut unpulled) = (request.resolve, Vec::new());
         // A revision has the digests that it had.
         if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
-            open.pin(backend, &mut request.wanted, resolve).await;
+            unpulled = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
+            open.0.pin(backend, &mut request.wanted, resolve).await;
         }
         let state = self.control.current_state().await?;
         let resolver =
@@ -108,12 +109,13 @@ impl Stacks {
             })
             .await?;
         answer.refusals.extend(missing);
+        answer.warnings.extend(unpulled);
         if targets.is_empty() {
             return Ok(answer);
         }
         check_managers(&*self.control.state(), self.node)?;
         if resolve != ResolveImage::Never {
-            answer.warnings = self.pin(&mut targets).await;
+            answer.warnings.extend(self.pin(&mut targets).await);
         }
         let recorded = self.compute(move |state| {
             kept_images::record(&mut targets, state);

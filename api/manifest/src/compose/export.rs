@@ -3,11 +3,14 @@
 //! Each field of a spec is removed as it is written. Remaining fields have no equivalent in Compose and are reported,
 //! so nothing is lost silently. The content of secrets cannot be read, so secrets and configs are written as external.
 
+mod single_host;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::dependency::{self, Condition};
+use skep_proto::model::single_host::SHARED_NETWORK;
 use skep_proto::reference::without_digest;
 
 use crate::export::{Export, VNI_OPTION};
@@ -63,6 +66,7 @@ fn network(from: &Export<'_>, key: &str, name: &str) -> Value {
             out.insert(word.into(), json!(true));
         }
     }
+    out.extend(single_host::ipam(from, name, shown).map(|ipam| ("ipam".to_owned(), ipam)));
     // The cluster adds the VNI that it allocated.
     let options: Map<String, Value> = members(&shown["Options"]).filter(|(k, _)| k.as_str() != VNI_OPTION).collect();
     if !options.is_empty() {
@@ -144,9 +148,11 @@ impl Writer<'_> {
         let mut spec = canonical(&crate::plan::without_storage(spec));
         let mut out = json!({});
         drop(take(&mut spec, "Name"));
+        single_host::write_container(&mut spec, &mut out);
         self.labels(&mut spec, &mut out);
         self.container(&mut spec, &mut out);
         self.networks(name, &mut spec, &mut out);
+        single_host::write(&mut spec, &mut out);
         deploy(&mut spec, &mut out);
         ports(&mut spec, &mut out);
         pre_start(&mut spec, &mut out);
@@ -168,6 +174,11 @@ impl Writer<'_> {
     fn labels(&mut self, spec: &mut Value, out: &mut Value) {
         let mut labels: Map<String, Value> = take(spec, "Labels").as_ref().map(members).into_iter().flatten().collect();
         labels.remove(STACK_LABEL);
+        if spec["Mode"]["Replicated"].is_object()
+            && let Some(name) = labels.remove(skep_proto::labels::CONTAINER_NAME_LABEL)
+        {
+            out["container_name"] = name;
+        }
         let written = labels.remove(IMAGE_LABEL).and_then(|v| v.as_str().map(str::to_owned));
         let image = take(spec, "TaskTemplate.ContainerSpec.Image")
             .and_then(|v| v.as_str().map(str::to_owned))
@@ -384,6 +395,10 @@ impl Writer<'_> {
         let own = service.strip_prefix(&format!("{}_", self.from.stack)).unwrap_or(service);
         for (name, mut attachment) in take(spec, "TaskTemplate.Networks").as_ref().map(members).into_iter().flatten() {
             drop(take(&mut attachment, "Target"));
+            if let Some(other) = name.strip_prefix(&format!("{SHARED_NETWORK}{}_", self.from.stack)) {
+                out["network_mode"] = json!(format!("service:{other}"));
+                continue;
+            }
             let key = name.strip_prefix(&format!("{}_", self.from.stack)).unwrap_or(&name).to_owned();
             self.networks.insert(key.clone(), name);
             out["networks"][&key] = json!({});
@@ -395,7 +410,7 @@ impl Writer<'_> {
                 }
             }
             if let Some(options) = take(&mut attachment, "DriverOpts") {
-                out["networks"][&key]["driver_opts"] = options;
+                single_host::write_options(options, &mut out["networks"][&key]);
             }
         }
     }
@@ -519,6 +534,7 @@ fn ports(spec: &mut Value, out: &mut Value) {
             ("TargetPort", "target"),
             ("PublishedPort", "published"),
             ("Protocol", "protocol"),
+            ("HostIP", "host_ip"),
             ("PublishMode", "mode"),
             ("Name", "name"),
         ] {

@@ -193,7 +193,7 @@ fn read_declared(kind: FileKind, entry: &Entry, scope: &Scope<'_>, problems: &mu
     let is_named = name.is_some();
     let default = match source {
         Source::External => entry.key.clone(),
-        _ => format!("{}_{}", scope.stack, entry.key),
+        _ => super::names::of_file(&format!("{}_{}", scope.stack, entry.key)),
     };
     let file = DeclaredFile {
         kind,
@@ -238,7 +238,8 @@ fn content(
     if !problems.spend(content.len(), location) {
         return None;
     }
-    if content.is_empty() || content.len() >= limit {
+    // Compose mounts an empty file, as for a password that is not set.
+    if (content.is_empty() && scope.options.is_swarm) || content.len() >= limit {
         let length = content.len();
         problems.add(
             location,

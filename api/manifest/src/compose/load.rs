@@ -32,8 +32,9 @@ pub fn load(documents: Vec<Document>, options: &Options, disk: &dyn Disk, proble
     variables.insert(PROJECT_NAME.to_owned(), name.clone());
     let documents = documents.into_iter().map(|d| (d.node, d.directory)).collect();
     let tree = loader.merged(documents, &options.directory, &variables).map(|tree| without_resets(&tree));
-    let tree = tree.map(|tree| in_profiles(&tree, &profiles(options, &variables), problems));
-    Project { name, name_location, tree, variables }
+    let mut inactive = Vec::new();
+    let tree = tree.map(|tree| in_profiles(&tree, &profiles(options, &variables), &mut inactive, problems));
+    Project { name, name_location, tree, inactive, variables }
 }
 
 /// The variable with the stack's name.
@@ -69,16 +70,17 @@ fn profiles(options: &Options, variables: &Variables) -> Vec<String> {
 }
 
 /// Removes services whose profiles are not active (Compose Specification, "Profiles").
-fn in_profiles(tree: &Rc<Node>, profiles: &[String], problems: &mut Problems) -> Rc<Node> {
+fn in_profiles(tree: &Rc<Node>, profiles: &[String], inactive: &mut Vec<String>, problems: &mut Problems) -> Rc<Node> {
     let Value::Mapping(top) = &tree.value else { return tree.clone() };
     let is_in_force = |service: &Entry, problems: &mut Problems| {
         let Some(node) = service.value.get("profiles") else { return true };
         let wanted = texts(node, "profiles", problems);
         wanted.is_empty() || wanted.iter().any(|p| profiles.contains(p)) || profiles.iter().any(|p| p == "*")
     };
-    let keep = |entry: &Entry, problems: &mut Problems| match &entry.value.value {
+    let mut keep = |entry: &Entry, problems: &mut Problems| match &entry.value.value {
         Value::Mapping(services) if entry.key == "services" => {
-            let kept = services.iter().filter(|s| is_in_force(s, problems)).cloned().collect();
+            let (kept, others): (Vec<_>, Vec<_>) = services.iter().cloned().partition(|s| is_in_force(s, problems));
+            inactive.extend(others.into_iter().map(|service| service.key));
             Entry { value: Rc::new(Node::new(entry.value.location, Value::Mapping(kept), None)), ..entry.clone() }
         }
         _ => entry.clone(),

@@ -4,12 +4,14 @@
 //! stack deploy`, so that both commands manage the same stack.
 
 pub(crate) mod checkout;
+mod directives;
 pub mod dotenv;
 pub mod export;
 mod files;
 pub mod interpolate;
 mod load;
 mod merge;
+mod names;
 mod network;
 mod paths;
 mod service;
@@ -36,6 +38,8 @@ pub struct Project {
     /// Where the files give the name.
     pub name_location: Option<SourceLocation>,
     tree: Option<Rc<Node>>,
+    /// The keys of the services whose profiles are not active.
+    inactive: Vec<String>,
     /// The caller's variables, which override those of `.env`.
     variables: Variables,
 }
@@ -55,7 +59,7 @@ const TOP_LEVEL: [&str; 7] = ["version", "name", "services", "networks", "volume
 pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Parts {
     let Some(tree) = &project.tree else { return Parts::default() };
     let top = TopLevel::read(tree, problems);
-    let mut networks = network::read_networks(top.networks, scope.stack, problems);
+    let mut networks = network::read_networks(top.networks, scope, problems);
     let volumes = network::read_volumes(top.volumes, scope.stack, problems);
     let mut files = files::Files::of(&project.variables);
     files.declare(FileKind::Secret, top.secrets, scope, problems);
@@ -68,6 +72,9 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     let mut services: Vec<StackService> =
         top.services.iter().map(|entry| service::read(entry, &names, &mut networks, &mut files, problems)).collect();
     service::read_links(top.services, &mut services, problems);
+    if !scope.options.is_swarm {
+        service::read_shared_networks(top.services, &mut services, problems);
+    }
     let volumes = network::declared(names.volumes, &services);
     let checkout = (!scope.options.is_swarm)
         .then(|| checkout::read(top.services, &mut services, &volumes, scope.options, problems));
@@ -76,6 +83,7 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
         service::update_defaults::add(&mut services);
     }
     Parts {
+        directives: directives::read(top.services, &services, &project.inactive, scope),
         networks: networks.specs(),
         external_networks: networks.external(),
         files: files.used(scope, problems),
@@ -124,5 +132,7 @@ mod protection_tests;
 pub mod recorded;
 #[cfg(test)]
 mod release_tests;
+#[cfg(test)]
+mod single_host_tests;
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,12 @@
 //! Networks and volumes of a Compose file.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use skep_proto::model::container::{Driver, VolumeOptions};
 use skep_proto::model::network::IpamConfig;
 use skep_proto::model::protection::{check, is_reserved};
+use skep_proto::model::single_host::{IPV4_OPTION, IPV6_OPTION};
 use skep_proto::model::{Annotations, NetworkSpec, addressing};
 use skep_proto::settings::Object;
 
@@ -14,6 +15,7 @@ use super::settings;
 use crate::Problems;
 use crate::decode::{boolean, entries, items, pairs, parsed, text, unknown_key};
 use crate::problem::SourceLocation;
+use crate::reader::Scope;
 use crate::stack::{DeclaredVolume, STACK_LABEL, StackService};
 use crate::yaml::{Entry, Node, Value};
 
@@ -61,6 +63,43 @@ impl Networks {
         })
     }
 
+    /// Reads `ipv4_address` or `ipv6_address` of a service as a driver option. The network reserves the address, because
+    /// other services may get theirs first.
+    pub fn fix_address(
+        &mut self,
+        key: &str,
+        service: &str,
+        field: &Entry,
+        problems: &mut Problems,
+    ) -> Option<(String, String)> {
+        let (value, is_v4) = (&field.value, field.key == "ipv4_address");
+        if value.is_null() || value.as_text() == Some("") {
+            return None;
+        }
+        let address: IpAddr = match is_v4 {
+            true => parsed::<Ipv4Addr>(value, &field.key, "an address like 10.1.0.9", problems)?.into(),
+            false => parsed::<Ipv6Addr>(value, &field.key, "an address like fd00::9", problems)?.into(),
+        };
+        if let Some(network) = self.declared.get_mut(key) {
+            if !is_v4 && !network.ipv6 {
+                problems.warn(field.location, format!("ipv6_address: it has no effect: the network {key} has no IPv6"));
+                return None;
+            }
+            let config = network.ipam.iter_mut().find(|config| config.subnet.is_some_and(|net| net.contains(&address)));
+            let Some(config) = config else {
+                problems.add(value.location, format!("{address} is in no subnet under ipam of the network {key}"));
+                return None;
+            };
+            let gateway = config.gateway.or_else(|| addressing::first_host(config.subnet?.trunc()));
+            let holder = config.reserved.iter().find(|(_, taken)| **taken == address).map(|(name, _)| name.as_str());
+            if let Some(holder) = holder.or((gateway == Some(address)).then_some("the gateway")) {
+                problems.add(value.location, format!("{address} is the address of {holder}: choose another one"));
+            }
+            config.reserved.insert(service.to_owned(), address);
+        }
+        Some(((if is_v4 { IPV4_OPTION } else { IPV6_OPTION }).to_owned(), address.to_string()))
+    }
+
     /// The external networks that services use.
     pub fn external(self) -> Vec<(String, SourceLocation)> {
         self.external.into_iter().filter(|(key, _)| self.used.contains(key)).map(|(_, network)| network).collect()
@@ -81,7 +120,8 @@ fn empty(name: &str, stack: &str) -> NetworkSpec {
 }
 
 /// Reads `networks`.
-pub fn read_networks(declared: &[Entry], stack: &str, problems: &mut Problems) -> Networks {
+pub fn read_networks(declared: &[Entry], scope: &Scope<'_>, problems: &mut Problems) -> Networks {
+    let (stack, is_swarm) = (scope.stack, scope.options.is_swarm);
     let mut networks = Networks::default();
     for entry in declared {
         let own_name = service_name(stack, &entry.key);
@@ -103,7 +143,7 @@ pub fn read_networks(declared: &[Entry], stack: &str, problems: &mut Problems) -
                     let driver = text(value, "driver", problems);
                     // Files for a single host use `bridge`; in a cluster the network is an overlay.
                     if !matches!(driver.as_str(), "overlay" | "bridge") {
-                        problems.add(value.location, format!("a network's driver is overlay, not {driver:?}"));
+                        problems.add(value.location, format!("a network's driver is bridge or overlay, not {driver:?}: to be on the LAN, use network_mode: host"));
                     }
                 }
                 "driver_opts" => spec.driver.options = driver_options(value, problems),
@@ -125,6 +165,15 @@ pub fn read_networks(declared: &[Entry], stack: &str, problems: &mut Problems) -
             }
         }
         settings::labels(&mut spec.annotations.labels, Object::Network, entry, problems);
+        if !is_swarm {
+            spec.annotations.name = super::names::of_dns(&spec.annotations.name);
+            // Docker ignores them too, and files switch IPv6 with one variable.
+            let count = spec.ipam.len();
+            spec.ipam.retain(|config| spec.ipv6 || config.subnet.is_none_or(|subnet| subnet.addr().is_ipv4()));
+            if spec.ipam.len() < count {
+                problems.warn(ipam_location, "a subnet of IPv6 has no effect without enable_ipv6: true");
+            }
+        }
         if let Some(text) = addressing::contradiction(spec.ipv6, &spec.ipam) {
             problems.add(
                 ipam_location,
@@ -147,6 +196,16 @@ pub fn read_networks(declared: &[Entry], stack: &str, problems: &mut Problems) -
 /// Docker only checks whether `encrypted` is present. skep also accepts `false`.
 fn driver_options(node: &Node, problems: &mut Problems) -> BTreeMap<String, String> {
     let mut options = pairs(node, "driver_opts", problems);
+    for (key, value) in &options {
+        let text = match (key.strip_prefix("com.docker.network.bridge."), value.as_str()) {
+            (None, _) | (Some("enable_icc" | "enable_ip_masquerade"), "true") => continue,
+            (Some("host_binding_ipv4"), "0.0.0.0") => continue,
+            (Some("enable_icc"), _) => "the services of a network reach each other: give them separate networks",
+            (Some("host_binding_ipv4"), _) => "ports without an address are open on all: write it before each port",
+            (Some(_), _) => "a network of the cluster has no bridge on the host",
+        };
+        problems.warn(node.location, format!("{key} has no effect: {text}"));
+    }
     if let Some(value) = options.get_mut("encrypted") {
         let is_off = ["false", "no", "off", "0"].contains(&value.to_ascii_lowercase().as_str());
         *value = if value.is_empty() { String::new() } else { (!is_off).to_string() };

@@ -21,11 +21,14 @@ mod dependencies;
 mod deploy;
 mod environment;
 mod healthcheck;
+mod hooks;
+mod host_options;
 mod hosts;
 mod image_build;
 mod keys;
 mod links;
 mod mounts;
+mod network_mode;
 mod ports;
 mod pre_deploy;
 mod routes;
@@ -35,6 +38,7 @@ pub(crate) mod update_defaults;
 
 pub use dependencies::check as check_dependencies;
 pub use links::read as read_links;
+pub use network_mode::read_shared as read_shared_networks;
 
 pub fn read(
     entry: &Entry,
@@ -163,11 +167,10 @@ impl<'a> Reader<'a> {
             "configs" => container.configs = files.configs(value, problems),
             "dns" | "dns_search" | "dns_opt" => self.dns(field, problems),
             "networks" => {
-                self.attachments =
-                    Some(attachments(value, &self.entry.key, self.names.scope.stack, networks, problems));
+                self.attachments = Some(attachments(value, &self.entry.key, self.names.scope, networks, problems));
             }
             "network_mode" => self.network_mode(value, problems),
-            "ports" => self.endpoint.ports = ports::read(value, &self.entry.key, problems),
+            "ports" => self.endpoint.ports = ports::read(value, self.names.scope.options.is_swarm, problems),
             "healthcheck" => container.healthcheck = Some(healthcheck::read(value, problems)),
             "deploy" => self.deploy = deploy::read(value, problems),
             "depends_on" => self.depends_on = dependencies::read(value, self.names, problems),
@@ -182,7 +185,12 @@ impl<'a> Reader<'a> {
     /// Keys for a single host, and keys for privileges.
     fn single_host_field(&mut self, field: &Entry, problems: &mut Problems) {
         let (value, container, older) = (&field.value, &mut self.container, &mut self.older);
+        let is_swarm = self.names.scope.options.is_swarm;
         match field.key.as_str() {
+            key if !is_swarm && host_options::KEYS.contains(&key) => host_options::read(field, container, problems),
+            // `finish` reads them together with the limits.
+            "memswap_limit" | "cpu_quota" | "cpu_period" if !is_swarm => {}
+            "post_start" | "pre_stop" if !is_swarm => hooks::read(field, container, problems),
             "cap_add" => container.cap_add = security::capabilities(value, problems),
             "cap_drop" => container.cap_drop = security::capabilities(value, problems),
             "sysctls" => container.sysctls = pairs(value, "sysctls", problems),
@@ -200,7 +208,7 @@ impl<'a> Reader<'a> {
             "container_name" => self.other_names.push(text(value, "container_name", problems)),
             // `read_links` needs all services.
             "links" => {}
-            "security_opt" => security::options(value, container, problems),
+            "security_opt" => security::options(value, container, is_swarm, problems),
             "restart" => older.restart = restart(value, problems),
             "scale" => older.replicas = parsed::<u32>(value, "scale", "a number", problems).map(u64::from),
             "cpus" => older.limits.nano_cpus = deploy::cpus(field, problems),
@@ -212,18 +220,18 @@ impl<'a> Reader<'a> {
             "pull_policy" => match text(value, "pull_policy", problems).as_str() {
                 "missing" | "if_not_present" => {}
                 "never" => container.pod.get_or_insert_default().pull = Some(Pull::Never),
-                policy
-                    if matches!(policy, "always" | "build" | "daily" | "weekly" | "refresh")
-                        || policy.starts_with("every_") =>
-                {
-                    let text = format!(
-                        "pull_policy {policy}: it has no effect: a node asks the registry when it lacks the image; name a digest or another tag to get another image"
-                    );
-                    problems.warn(field.location, text);
+                policy if super::directives::pull_period(policy).is_some() || policy == "build" => {
+                    if is_swarm {
+                        let text =
+                            format!("pull_policy {policy}: it has no effect with `stack deploy`: see --resolve-image");
+                        problems.warn(field.location, text);
+                    }
                 }
                 other => problems.add(
                     value.location,
-                    format!("a pull policy is missing or never, not {other:?}: nodes fetch what they lack"),
+                    format!(
+                        "a pull policy is always, missing, never, build, daily, weekly or every_DURATION, not {other:?}"
+                    ),
                 ),
             },
             "ipc" | "pid" => match text(value, &field.key, problems).as_str() {
@@ -247,7 +255,9 @@ impl<'a> Reader<'a> {
                 if of(keys::REFUSED).is_some() && is_default(value) {
                     return;
                 }
-                if let Some(advice) = of(keys::REFUSED) {
+                if let Some(advice) = of(keys::HARMLESS).filter(|_| !is_swarm) {
+                    problems.warn(field.location, format!("{key}: {advice}"));
+                } else if let Some(advice) = of(keys::REFUSED) {
                     problems.add(field.location, format!("{key}: {advice}"));
                 } else if let Some(advice) = of(keys::WITHOUT_EFFECT) {
                     problems.warn(field.location, format!("{key}: {advice}"));
@@ -286,8 +296,12 @@ impl<'a> Reader<'a> {
             }
             // Files for a single host use these; in a cluster they mean the stack's default network.
             "bridge" | "default" => {}
+            // `read_shared_networks` needs all services.
+            other if network_mode::is_shared(other) && !self.names.scope.options.is_swarm => {
+                self.attachments = Some(Vec::new());
+            }
             other => {
-                let advice = "host, none and bridge are; otherwise declare a network under networks";
+                let advice = "host, none, bridge and, with `skep apply`, service:NAME are; otherwise declare a network under networks";
                 problems.add(node.location, format!("the network mode {other:?} is not supported by skep: {advice}"));
             }
         }
@@ -318,8 +332,9 @@ impl<'a> Reader<'a> {
             let target = networks.use_of("default", names.scope.stack, entry.location, problems);
             vec![NetworkAttachmentSpec { target, aliases: vec![key.clone()], ..NetworkAttachmentSpec::default() }]
         });
-        // A key with a dot has another name in the cluster.
-        other_names.push(service_name("", key)[1..].to_owned());
+        // A long key, or one with a dot, has another name in the cluster.
+        let in_cluster = service_name(names.scope.stack, key);
+        other_names.extend(in_cluster.get(names.scope.stack.len() + 1..).map(str::to_owned));
         other_names.retain(|name| !name.is_empty() && name != key);
         for name in other_names.iter().filter(|name| !names.services.contains(name.as_str())) {
             links::add(name, &mut attachments);
@@ -352,6 +367,9 @@ impl<'a> Reader<'a> {
             order: None,
             storage: None,
         };
+        if !names.scope.options.is_swarm {
+            host_options::finish(&mut spec, entry, problems);
+        }
         settings::service(&mut spec, entry, problems);
         let schedule = deploy.schedule.map(|(_, schedule)| schedule);
         StackService {
@@ -369,8 +387,7 @@ impl<'a> Reader<'a> {
 /// The name in the cluster of a service. Characters that DNS does not allow become dashes, and the key becomes an
 /// alias.
 pub fn service_name(stack: &str, key: &str) -> String {
-    let plain = key.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' });
-    format!("{stack}_{}", plain.collect::<String>())
+    super::names::of_dns(&format!("{stack}_{key}"))
 }
 
 /// Whether the value equals the default: null, false or zero.
@@ -464,10 +481,11 @@ const NETWORK_KEYS: [&str; 9] = [
 fn attachments(
     node: &Node,
     key: &str,
-    stack: &str,
+    scope: &crate::reader::Scope<'_>,
     networks: &mut Networks,
     problems: &mut Problems,
 ) -> Vec<NetworkAttachmentSpec> {
+    let (stack, is_swarm) = (scope.stack, scope.options.is_swarm);
     let own = |target: String| {
         // The node's own networks have no aliases.
         let aliases =
@@ -486,7 +504,11 @@ fn attachments(
         for field in entries(&entry.value, "a network of a service", problems) {
             match field.key.as_str() {
                 "aliases" => attachment.aliases.extend(texts(&field.value, "aliases", problems)),
-                "driver_opts" => attachment.driver_options = pairs(&field.value, "driver_opts", problems),
+                "driver_opts" => attachment.driver_options.extend(pairs(&field.value, "driver_opts", problems)),
+                "ipv4_address" | "ipv6_address" if !is_swarm => {
+                    attachment.driver_options.extend(networks.fix_address(&entry.key, key, field, problems));
+                }
+                "mac_address" if !is_swarm => problems.warn(field.location, format!("mac_address: {}", keys::NO_MAC)),
                 "ipv4_address" | "ipv6_address" | "link_local_ips" | "mac_address" => problems.add(
                     field.location,
                     format!("{}: tasks get their addresses from the cluster: remove it, and use the name", field.key),

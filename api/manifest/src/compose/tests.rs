@@ -72,8 +72,8 @@ fn names_of_networks_are_checked() {
     let dotted = stack("services: {web: {image: x, networks: [meet.net]}}\nnetworks: {meet.net: }\n");
     assert_eq!(dotted.parts.networks[0].annotations.name, "demo_meet-net");
     assert_eq!(service(&dotted, "demo_web").task.networks[0].target, "demo_meet-net");
-    let named = problems("services: {web: {image: x, networks: [a]}}\nnetworks: {a: {name: a.b}}\n");
-    assert!(named[0].2.contains("the name \"a.b\" of a network is not valid"), "{named:?}");
+    let named = problems("services: {web: {image: x, networks: [a]}}\nnetworks: {a: {name: _a}}\n");
+    assert!(named[0].2.contains("the name \"_a\" of a network is not valid"), "{named:?}");
 }
 
 #[test]
@@ -94,7 +94,9 @@ fn a_network_may_have_ipv6_with_subnets_of_both_families() {
         assert_eq!((found.len(), found[0].0), (1, 3), "{found:#?}");
         found[0].2.clone()
     };
-    assert!(one("{ipam: {config: [{subnet: 'fd01::/64'}]}}").contains("add enable_ipv6: true"));
+    let off =
+        self::stack("services: {web: {image: x}}\nnetworks: {default: {ipam: {config: [{subnet: 'fd01::/64'}]}}}\n");
+    assert!(off.parts.networks[0].ipam.is_empty() && off.warnings[0].contains("without enable_ipv6: true"));
     assert!(one("{enable_ipv4: false}").contains("without IPv4 is not supported"));
     let outside = one("{enable_ipv6: true, ipam: {config: [{subnet: 'fd01::/64', gateway: 'fd02::1'}]}}");
     assert!(outside.contains("invalid gateway fd02::1"), "{outside}");
@@ -257,10 +259,9 @@ fn default_values_of_unsupported_keys_are_accepted() {
     let spec = service(&stack, "demo_web");
     assert!(spec.task.placement.platforms.is_empty() && spec.task.containers[0].privileges.is_none());
     assert_eq!(spec.task.restart.as_ref().unwrap().condition, skep_proto::model::task::RestartCondition::Any);
-    assert_eq!(stack.warnings.len(), 1, "{:?}", stack.warnings);
-    assert!(stack.warnings[0].contains("pull_policy daily: it has no effect"));
+    assert_eq!(stack.warnings, [""; 0]);
     let wrong =
-        problems("services:\n  web:\n    image: x\n    security_opt:\n    - label=disable\n    - label=user:x\n");
+        problems("services:\n  web:\n    image: x\n    security_opt:\n    - label=disable\n    - seccomp=own.json\n");
     assert_eq!((wrong.len(), wrong[0].0, wrong[0].1), (1, 6, 7), "{wrong:?}");
 }
 

@@ -143,6 +143,7 @@ pub fn read(documents: &[Rc<Node>], earlier: &[Object], scope: &Scope<'_>, probl
         files: files.into_values().collect(),
         volumes: whole.volumes.clone(),
         services: own,
+        ..Parts::default()
     };
     Read { parts, followers, objects: kept }
 }

@@ -166,6 +166,7 @@ fn without_nulls(value: &Value) -> Value {
 fn entry(list: &str, item: &Value) -> Value {
     let mut item = item.clone();
     if list == "Ports" {
+        remove_if(&mut item, "HostIP", &json!("0.0.0.0"));
         remove_if(&mut item, "Protocol", &json!("tcp"));
         remove_if(&mut item, "PublishMode", &json!("ingress"));
     }
@@ -179,7 +180,9 @@ fn key_of(item: &Value, key: &str) -> String {
         // A container port can be published several times.
         Value::Number(port) => {
             let protocol = item["Protocol"].as_str().unwrap_or("tcp");
-            format!("{}:{port}/{protocol}", item["PublishedPort"].as_u64().unwrap_or(0))
+            let address = item["HostIP"].as_str().filter(|address| *address != "0.0.0.0");
+            let address = address.map(|address| format!("{address}:")).unwrap_or_default();
+            format!("{address}{}:{port}/{protocol}", item["PublishedPort"].as_u64().unwrap_or(0))
         }
         _ => String::new(),
     }

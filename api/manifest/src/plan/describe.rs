@@ -1,7 +1,9 @@
 //! Describes a new service: image, tasks, ports, mounts, and the nodes on which it can run.
 
 use serde_json::{Map, Value, json};
-use skep_proto::labels::VOLUME_WRITERS_LABEL;
+use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, VOLUME_WRITERS_LABEL};
+use skep_proto::model::single_host::{IPV4_OPTION, IPV6_OPTION, SHARED_NETWORK};
+use skep_proto::settings::{Writer, find};
 
 use super::canonical;
 use super::diff::{self, Field};
@@ -45,11 +47,20 @@ pub fn lines(spec: &Value, nodes: &[String]) -> Vec<String> {
     let mut lines = vec![format!("image: {}", images.join(", ")), format!("tasks: {}", tasks(&spec["Mode"]))];
     for port in spec["EndpointSpec"]["Ports"].as_array().into_iter().flatten() {
         let of = if port["PublishMode"] == "host" { "the task's node" } else { "every node" };
+        let of = match port["HostIP"].as_str() {
+            Some(address) if address.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback()) => {
+                format!("{address} on {of}")
+            }
+            Some(address) => address.to_owned(),
+            None => of.to_owned(),
+        };
         let published = port["PublishedPort"].as_u64().filter(|n| *n > 0);
         let published = published.map_or_else(|| "a free port".to_owned(), |n| format!("port {n}"));
         let protocol = port["Protocol"].as_str().unwrap_or("tcp");
         lines.push(format!("{published} of {of} -> {}/{protocol}", port["TargetPort"]));
     }
+    lines.extend(of_networks(task));
+    lines.extend(settings(spec).map(|(key, value)| format!("{}: {value}", key.trim_start_matches("skep."))));
     for mount in task["ContainerSpec"]["Mounts"].as_array().into_iter().flatten() {
         lines.push(of_mount(mount, spec, nodes));
     }
@@ -58,6 +69,27 @@ pub fn lines(spec: &Value, nodes: &[String]) -> Vec<String> {
         let constraints: Vec<String> = constraints.iter().map(text).collect();
         let found = if nodes.is_empty() { "no node matches".to_owned() } else { listed(nodes, "and") };
         lines.push(format!("nodes: {} ({found})", constraints.join(", ")));
+    }
+    lines
+}
+
+/// The labels for routes and their guards, schedules, autoscaling and all else that the cluster does for a service.
+fn settings(spec: &Value) -> impl Iterator<Item = (&String, String)> {
+    let labels = spec["Labels"].as_object().into_iter().flatten();
+    let own = labels.filter(|(key, _)| {
+        find(key).is_some_and(|setting| matches!(setting.writer, Writer::Stack | Writer::Admin))
+            && ![DEPENDS_ON_LABEL, CONTAINER_NAME_LABEL].contains(&key.as_str())
+    });
+    own.map(|(key, value)| (key, super::passwords::in_label(key, value.as_str().unwrap_or_default())))
+}
+
+fn of_networks(task: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
+    for network in task["Networks"].as_array().into_iter().flatten() {
+        let target = network["Target"].as_str().unwrap_or_default();
+        lines.extend(target.strip_prefix(SHARED_NETWORK).map(|other| format!("network: that of {other}, on its node")));
+        let fixed = [IPV4_OPTION, IPV6_OPTION].into_iter().filter_map(|key| network["DriverOpts"][key].as_str());
+        lines.extend(fixed.map(|address| format!("address {address} on {target}")));
     }
     lines
 }
@@ -107,6 +139,9 @@ pub fn fields(spec: &Value) -> Vec<Field> {
         if let Some(value) = diff::at(&spec, &path) {
             diff::set(&mut shown, &path, Some(value));
         }
+    }
+    for (key, value) in settings(&spec) {
+        shown["Labels"][key] = json!(value);
     }
     let mounts = shown.pointer_mut("/TaskTemplate/ContainerSpec/Mounts").and_then(Value::as_object_mut);
     for mount in mounts.into_iter().flat_map(Map::values_mut) {

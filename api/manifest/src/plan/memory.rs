@@ -11,6 +11,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
     let mut whole = Wanted {
         scope: Vec::new(),
         is_return: false,
+        directives: wanted.directives.remembered(),
         followers: BTreeMap::new(),
         other_names: BTreeMap::new(),
         unsettled: BTreeMap::new(),
@@ -34,6 +35,9 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
                 continue;
             }
             into.insert(name.clone(), value.clone());
+            if kind == "service" && last.directives.default_restart.contains(name) {
+                whole.directives.default_restart.insert(name.clone());
+            }
             let key = origin_key(kind, name);
             if let Some(files) = last.origins.get(&key) {
                 whole.origins.insert(key, files.clone());

@@ -11,6 +11,7 @@ mod canonical;
 pub mod checkout;
 mod describe;
 mod diff;
+pub mod directives;
 #[cfg(test)]
 mod files_tests;
 mod follow;
@@ -18,9 +19,10 @@ mod images;
 mod memory;
 mod observed;
 mod owner;
+mod passwords;
 mod ports;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod text;
 mod volumes;
 mod wanted;
@@ -154,7 +156,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     plan.networks(wanted, observed);
     plan.files(wanted, observed);
     for (name, spec) in &wanted.services {
-        let spec = with_names(spec, &plan.names);
+        let spec = with_names(&directives::with_default_restart(name, spec, wanted, observed), &plan.names);
         match observed.services.get(name) {
             Some(seen) => plan.change(name, &spec, seen, wanted, observed, how),
             None => plan.create(name, spec, observed),
@@ -168,6 +170,8 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
             plan.followed.insert(name.clone(), spec);
         }
     }
+    plan.default_restarts(wanted);
+    plan.start_stopped(wanted, observed);
     plan.removals(wanted, observed, how.prune);
     plan.ports(observed);
     let specs = plan.steps.iter().filter_map(|step| match step {
@@ -190,6 +194,18 @@ impl Plan {
                 self.steps.push(Step::MakeNetwork { name: name.clone(), body: body.clone() });
                 continue;
             };
+            let subnets = |of: &Value| {
+                Vec::from_iter(
+                    of["IPAM"]["Config"].as_array().into_iter().flatten().map(|config| config["Subnet"].clone()),
+                )
+            };
+            for subnet in
+                subnets(body).iter().filter(|own| !subnets(&seen.shown).contains(own)).filter_map(Value::as_str)
+            {
+                self.notes.push(format!(
+                    "network {name} lacks the subnet {subnet} of the files: networks cannot change; remove the network to have it created again"
+                ));
+            }
             for key in ["Attachable", "Internal", "EnableIPv6"] {
                 let (is, should) = (seen.shown[key] == true, body[key] == true);
                 if is != should {
@@ -262,7 +278,9 @@ impl Plan {
         how: How,
     ) {
         let new = canonical(wanted);
-        let last = observed.last.as_ref().and_then(|last| last.services.get(name)).map(canonical);
+        let of_last =
+            |last: &Wanted| Some(directives::with_default_restart(name, last.services.get(name)?, last, observed));
+        let last = observed.last.as_ref().and_then(of_last).as_ref().map(canonical);
         let has_platforms = |spec: &Value| diff::at(spec, &platforms()).is_some();
         // Otherwise they came with the image.
         let names_platforms = has_platforms(&new) || last.as_ref().is_some_and(has_platforms);
@@ -317,8 +335,14 @@ impl Plan {
             spec = seen.spec.clone();
             spec["Storage"] = wanted.get("Storage").cloned().unwrap_or_else(|| Value::Object(Default::default()));
         } else {
-            // Minor changes are applied together with others.
-            changes.extend(minor);
+            // Minor changes are applied together with others that replace the tasks.
+            if changes.iter().any(directives::replaces_tasks) {
+                changes.extend(minor);
+            } else if !minor.is_empty() {
+                let mut kept = canonical(&spec);
+                minor.iter().for_each(|field| diff::set(&mut kept, &field.path, field.old.as_ref()));
+                spec = plain(&kept);
+            }
             preserve_values(&mut spec, &seen.spec, names_platforms);
         }
         let (id, version) = (seen.id.clone(), seen.version);
@@ -336,6 +360,10 @@ impl Plan {
         };
         let (mut left, mut steps) = (Vec::new(), Vec::new());
         for (name, seen) in observed.services.iter().filter(|(name, _)| !wanted.services.contains_key(*name)) {
+            if wanted.directives.inactive.contains(name) {
+                self.notes.push(format!("service {name} has no active profile, and stays as it is"));
+                continue;
+            }
             let ownership = ownership("service", name);
             if is_removable(ownership) {
                 steps.push(Step::RemoveService { name: name.clone(), id: seen.id.clone() });
@@ -349,8 +377,8 @@ impl Plan {
             }
         }
         self.notes.extend(describe::left_alone(&left));
-        let stay =
-            observed.services.iter().filter(|(name, _)| left.contains(&name.as_str())).map(|(_, seen)| &seen.spec);
+        let stays = |name: &String| left.contains(&name.as_str()) || wanted.directives.inactive.contains(name);
+        let stay = observed.services.iter().filter(|(name, _)| stays(name)).map(|(_, seen)| &seen.spec);
         let used: BTreeSet<&str> = stay
             .flat_map(|spec| spec["TaskTemplate"]["Networks"].as_array().into_iter().flatten())
             .filter_map(|network| network["Target"].as_str())
@@ -442,6 +470,7 @@ fn platforms() -> [String; 3] {
 /// Keeps values that an update must not lose, since tasks would be replaced without a reason: the counter of forced
 /// updates, and the digest and platforms that the same image got when the service was created.
 fn preserve_values(spec: &mut Value, seen: &Value, names_platforms: bool) {
+    ports::mark_removals(spec, seen);
     let force = &seen["TaskTemplate"]["ForceUpdate"];
     if !force.is_null() {
         spec["TaskTemplate"]["ForceUpdate"] = force.clone();

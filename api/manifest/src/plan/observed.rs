@@ -24,7 +24,9 @@ pub struct Observed {
     /// The stack at the last apply, complete or not; `None` without one.
     pub last: Option<Wanted>,
     /// Published ports of services, by number and protocol.
-    pub ports: BTreeMap<(u64, String), PortSeen>,
+    pub ports: BTreeMap<(u64, String), Vec<PortSeen>>,
+    /// Names of services whose tasks have all failed, and whose restart policy is `none`.
+    pub stopped: BTreeSet<String>,
     /// Names of services whose tasks fail because a directory is missing on their node.
     pub lacks_folder: BTreeSet<String>,
     /// Services whose last update failed and was rolled back by the cluster, with their specs in all revisions.
@@ -58,6 +60,7 @@ pub struct PortSeen {
     pub service: String,
     /// Published by the routing mesh on all nodes; otherwise only on the nodes of the service's tasks.
     pub is_mesh: bool,
+    pub address: Option<std::net::IpAddr>,
 }
 
 #[derive(Debug, Clone)]

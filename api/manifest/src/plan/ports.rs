@@ -1,8 +1,10 @@
 //! Published ports that the plan needs and other services have.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use skep_proto::model::service::addresses_overlap;
 
 use super::{Observed, Plan, Refusal, Step};
 
@@ -11,6 +13,7 @@ struct Port {
     /// Number and protocol.
     key: (u64, String),
     is_mesh: bool,
+    address: Option<IpAddr>,
 }
 
 impl Plan {
@@ -26,14 +29,19 @@ impl Plan {
             }
         }
         let (mut first, mut waits) = (BTreeSet::new(), Vec::new());
-        for (name, port) in written.iter().flat_map(|(name, ports)| ports.iter().map(move |port| (*name, port))) {
-            let Some(seen) = observed.ports.get(&port.key) else { continue };
+        let needed = written.iter().flat_map(|(name, ports)| ports.iter().map(move |port| (*name, port)));
+        let held = needed.flat_map(|(name, port)| {
+            observed.ports.get(&port.key).into_iter().flatten().map(move |seen| (name, port, seen))
+        });
+        for (name, port, seen) in held.filter(|(_, port, seen)| addresses_overlap(port.address, seen.address)) {
             let (holder, number) = (&seen.service, port.key.0);
             // Ports in host mode conflict only on the same node.
             if holder == name || !(seen.is_mesh || port.is_mesh) {
                 continue;
             }
-            let conflicts = |kept: &Port| kept.key == port.key && (kept.is_mesh || port.is_mesh);
+            let conflicts = |kept: &Port| {
+                kept.key == port.key && (kept.is_mesh || port.is_mesh) && addresses_overlap(kept.address, port.address)
+            };
             if removed.contains(holder) {
                 first.insert(holder.clone());
             } else if written.get(holder).is_some_and(|ports| !ports.iter().any(conflicts)) {
@@ -75,7 +83,26 @@ fn published(spec: &Value) -> Vec<Port> {
     let read = |port: &Value| {
         let number = port["PublishedPort"].as_u64().filter(|number| *number > 0)?;
         let protocol = port["Protocol"].as_str().unwrap_or("tcp").to_owned();
-        Some(Port { key: (number, protocol), is_mesh: port["PublishMode"] != "host" })
+        Some(Port {
+            key: (number, protocol),
+            is_mesh: port["PublishMode"] != "host",
+            address: port["HostIP"].as_str().and_then(|text| text.parse().ok()),
+        })
     };
     spec["EndpointSpec"]["Ports"].as_array().into_iter().flatten().filter_map(read).collect()
+}
+
+/// An update keeps addresses of ports and host options that it does not mention, so their removal must be explicit.
+pub(super) fn mark_removals(spec: &mut Value, seen: &Value) {
+    if seen["EndpointSpec"]["Ports"].as_array().into_iter().flatten().any(|port| port["HostIP"].is_string()) {
+        let ports = spec.pointer_mut("/EndpointSpec/Ports").and_then(Value::as_array_mut);
+        for port in ports.into_iter().flatten().filter_map(Value::as_object_mut) {
+            port.entry("HostIP").or_insert_with(|| json!("0.0.0.0"));
+        }
+    }
+    if seen["TaskTemplate"]["ContainerSpec"]["HostOptions"].is_object()
+        && let Some(container) = spec.pointer_mut("/TaskTemplate/ContainerSpec").and_then(Value::as_object_mut)
+    {
+        container.entry("HostOptions").or_insert_with(|| json!({}));
+    }
 }

@@ -64,7 +64,7 @@ fn a_change_lists_each_field() {
         "services: {web: {image: 'nginx:2', deploy: {replicas: 3}}, db: {image: mysql:8, environment: {B: 1}}}\n",
     );
     let text = plan(&new, &observed, PRUNE).to_string();
-    let expected = "~ change service demo_db\n    variable A: 1 -> (none)\n    variable B: (none) -> 1\n\
+    let expected = "~ change service demo_db\n    variable A: (hidden) -> (none)\n    variable B: (none) -> (hidden)\n\
         ~ change service demo_web\n    label com.docker.stack.image: nginx -> nginx:2\n    Replicas: 2 -> 3\n    Image: nginx:latest -> nginx:2\n\
         stack demo: 2 to change\n";
     assert_eq!(text, expected);
@@ -189,7 +189,7 @@ fn a_new_service_is_described() {
 #[test]
 fn a_port_of_another_service_is_refused_unless_that_service_is_removed() {
     let (_, mut observed) = applied("services: {old: {image: x, ports: ['80:80']}}\n");
-    let port = PortSeen { service: "demo_old".into(), is_mesh: true };
+    let port = vec![PortSeen { service: "demo_old".into(), is_mesh: true, address: None }];
     observed.ports.insert((80, "tcp".into()), port);
     let new = wanted("services: {new: {image: x, ports: ['80:80']}}\n");
     let renamed = plan(&new, &observed, PRUNE);
@@ -290,7 +290,9 @@ fn ports_may_move_along_a_chain_but_not_in_a_cycle() {
     };
     let (_, mut observed) = applied(&text([1, 2, 3]));
     for (number, name) in [(1, "demo_a"), (2, "demo_b"), (3, "demo_c"), (9, "demo_c")] {
-        observed.ports.insert((number, "tcp".into()), PortSeen { service: name.into(), is_mesh: true });
+        observed
+            .ports
+            .insert((number, "tcp".into()), vec![PortSeen { service: name.into(), is_mesh: true, address: None }]);
     }
     let refusals = |ports| plan(&wanted(&text(ports)), &observed, PRUNE).refusals;
     let refused = |ports| refusals(ports).into_iter().map(|refusal| refusal.about).collect::<Vec<_>>();

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::diff::{shown, value_shown};
+use super::passwords::hidden;
 use super::{Drift, Field, Plan, Step, describe};
 use crate::yaml_text::escaped;
 
@@ -52,7 +53,7 @@ impl fmt::Display for Plan {
                 "! service {} was changed outside of the files and keeps the change; --force undoes it:",
                 drift.service
             )?;
-            for field in &drift.fields {
+            for field in drift.fields.iter().map(hidden) {
                 let (is, should) = (value_shown(field.old.as_ref()), value_shown(field.new.as_ref()));
                 writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", shown(&field.path))))?;
             }
@@ -72,7 +73,7 @@ impl fmt::Display for Plan {
 }
 
 fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
-    for field in fields.iter().filter(|field| !super::volumes::is_record(field)) {
+    for field in fields.iter().filter(|field| !super::volumes::is_record(field)).map(hidden) {
         let (old, new) = (value_shown(field.old.as_ref()), value_shown(field.new.as_ref()));
         writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", shown(&field.path))))?;
     }
@@ -98,12 +99,18 @@ impl Plan {
             let (action, kind, name, fields) = parts(step);
             let (fields, nodes) = match step {
                 Step::MakeService { spec, nodes, .. } => (describe::fields(spec), Some(nodes.clone())),
-                _ => (fields.to_vec(), None),
+                _ => (fields.iter().map(hidden).collect(), None),
             };
             Change { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
         };
         let changes = self.steps.iter().map(change).collect();
-        Report { stack: self.stack.clone(), changes, drift: self.drift.clone(), notes: self.notes.clone() }
+        let drift = |drift: &Drift| Drift { fields: drift.fields.iter().map(hidden).collect(), ..drift.clone() };
+        Report {
+            stack: self.stack.clone(),
+            changes,
+            drift: self.drift.iter().map(drift).collect(),
+            notes: self.notes.clone(),
+        }
     }
 
     /// The numbers of created, changed and removed objects, for the history.

@@ -8,6 +8,7 @@ use skep_docker_json::requests::{self, each_reference};
 use skep_proto::model::FileKind;
 
 use super::checkout::Checkout;
+use super::directives::Directives;
 use crate::stack::{Follower, Object, Stack};
 
 /// A stack in the API's format. Clients send it and revisions store it, so fields may only be added.
@@ -48,6 +49,8 @@ pub struct Wanted {
     /// `None` where mounts have Swarm's meaning, and in revisions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkout: Option<Checkout>,
+    #[serde(default, skip_serializing_if = "Directives::is_empty")]
+    pub directives: Directives,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +90,7 @@ impl From<&Stack> for Wanted {
             files: files.collect(),
             services: services.collect(),
             objects: stack.objects.clone(),
+            directives: stack.parts.directives.clone(),
             origins: stack.origins.clone(),
             scope: stack.scope.clone(),
             is_return: false,

@@ -35,7 +35,12 @@ fn id(node: &str) -> NodeId {
 impl Site {
     fn new() -> Self {
         let mut fake = Fake::default();
-        fake.nodes = World::new(&NODES).nodes;
+        let mut world = World::new(&NODES);
+        for name in NODES {
+            World::node(&mut world, name).description.cluster_version =
+                skep_proto::model::service_storage::COMPOSE_VERSION;
+        }
+        fake.nodes = world.nodes;
         let surveys = NODES.iter().map(|node| (id(node), Default::default())).collect();
         let facts = Facts { surveys, replaced: BTreeMap::new() };
         let (imports, notes) = (Vec::new(), Vec::new());

@@ -1,32 +1,36 @@
 //! Unsupported keys of a service, each with an alternative.
 
-/// Refused, because the service would otherwise differ from the file.
+const ONLY_APPLY: &str = "`stack deploy` does not support it: use `skep apply`";
+pub const NO_MAC: &str = "it has no effect: on networks of the cluster it follows from the task's address";
+
+/// Refused, because the service would otherwise differ from the file. `skep apply` reads some of them before it looks
+/// here, and ignores those in [`HARMLESS`].
 pub const REFUSED: &[(&str, &str)] = &[
-    ("annotations", "OCI annotations are not supported by skep: use labels"),
+    ("annotations", ONLY_APPLY),
     ("blkio_config", "limits of block devices are not supported by skep yet: remove it"),
-    ("cgroup", "the cgroup namespace of a task is its own: remove it"),
+    ("cgroup", ONLY_APPLY),
     ("cgroup_parent", "the cgroups of tasks are the node's: set limits under deploy.resources"),
     ("cpu_count", "use deploy.resources.limits.cpus"),
     ("cpu_percent", "use deploy.resources.limits.cpus"),
-    ("cpu_period", "use deploy.resources.limits.cpus"),
-    ("cpu_quota", "use deploy.resources.limits.cpus"),
+    ("cpu_period", ONLY_APPLY),
+    ("cpu_quota", ONLY_APPLY),
     ("cpu_rt_period", "real-time scheduling is not supported by skep: remove it"),
     ("cpu_rt_runtime", "real-time scheduling is not supported by skep: remove it"),
-    ("cpu_shares", "shares are not supported by skep: use deploy.resources.reservations.cpus"),
-    ("cpuset", "binding to processors is not supported by skep yet: use deploy.resources.limits.cpus"),
+    ("cpu_shares", ONLY_APPLY),
+    ("cpuset", ONLY_APPLY),
     ("credential_spec", "Windows credentials are not supported by skep: remove it"),
-    ("device_cgroup_rules", "name the devices under devices"),
-    ("domainname", "write the whole name under hostname"),
+    ("device_cgroup_rules", ONLY_APPLY),
+    ("domainname", ONLY_APPLY),
     ("external_links", "put both services on one network: they reach each other by name there"),
     ("gpus", "use deploy.resources.reservations.generic_resources"),
     ("isolation", "isolation of Windows containers is not supported by skep: remove it"),
     ("mac_address", "the cluster assigns addresses: remove it"),
-    ("mem_swappiness", "swappiness is not supported in Compose files yet: remove it"),
-    ("memswap_limit", "limits of swap are not supported in Compose files yet: use deploy.resources.limits.memory"),
+    ("mem_swappiness", ONLY_APPLY),
+    ("memswap_limit", ONLY_APPLY),
     ("models", "AI models are not supported by skep: run the model as a service of its own"),
     ("oom_kill_disable", "a task that exceeds its memory is ended: raise deploy.resources.limits.memory"),
-    ("post_start", "hooks are not supported by skep yet: run the command in the entrypoint"),
-    ("pre_stop", "hooks are not supported by skep yet: handle stop_signal in the program"),
+    ("post_start", ONLY_APPLY),
+    ("pre_stop", ONLY_APPLY),
     (
         "provider",
         "services that another program provides are not supported by skep: declare a network or a config for it",
@@ -34,9 +38,19 @@ pub const REFUSED: &[(&str, &str)] = &[
     ("runtime", "the node chooses the runtime: remove it"),
     ("storage_opt", "limits of the writable layer are not supported by skep yet: remove it"),
     ("use_api_socket", "mount the socket under volumes, on managers only (placement.constraints)"),
-    ("userns_mode", "user namespaces are not supported by skep: remove it"),
-    ("uts", "a task has its own host name: remove it"),
+    ("userns_mode", ONLY_APPLY),
+    ("uts", ONLY_APPLY),
     ("volumes_from", "declare a volume under volumes and mount it in both services"),
+];
+
+/// Ignored with a warning by `skep apply`: without them, no data and no protection is lost.
+pub const HARMLESS: &[(&str, &str)] = &[
+    ("cpu_count", "it has no effect on Linux: use cpus"),
+    ("cpu_percent", "it has no effect on Linux: use cpus"),
+    ("external_links", "it has no effect: services on one network reach each other by their own names"),
+    ("isolation", "it has no effect on Linux"),
+    ("mac_address", NO_MAC),
+    ("oom_kill_disable", "it has no effect, as with Docker on cgroup v2: a task that exceeds its memory is ended"),
 ];
 
 /// Ignored with a warning; `docker stack deploy` ignores them as well.
@@ -109,4 +123,18 @@ pub const KNOWN: &[&str] = &[
     "build",
     "container_name",
     "links",
+    "annotations",
+    "cgroup",
+    "cpu_period",
+    "cpu_quota",
+    "cpu_shares",
+    "cpuset",
+    "device_cgroup_rules",
+    "domainname",
+    "mem_swappiness",
+    "memswap_limit",
+    "post_start",
+    "pre_stop",
+    "uts",
+    "userns_mode",
 ];

@@ -1,4 +1,4 @@
-//! Published ports: `8080:80`, `0.0.0.0:53:53/udp`, ranges, and the long form.
+//! Published ports: `8080:80`, `127.0.0.1:53:53/udp`, ranges, and the long form.
 
 use std::net::IpAddr;
 
@@ -13,26 +13,33 @@ use crate::yaml::{Node, Value};
 const MAX_RANGE: usize = 1000;
 const KEYS: [&str; 7] = ["target", "published", "protocol", "mode", "name", "host_ip", "app_protocol"];
 
-/// `service` is the name by which other services reach this one.
-pub fn read(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConfig> {
+pub fn read(node: &Node, is_swarm: bool, problems: &mut Problems) -> Vec<PortConfig> {
     let mut ports: Vec<PortConfig> = Vec::new();
     for item in items(node, "ports", problems) {
         let read = match &item.value {
-            Value::Mapping(_) => long(item, service, problems),
-            _ => short(&text(item, "a port", problems), service).unwrap_or_else(|message| {
+            Value::Mapping(_) => long(item, problems),
+            _ => short(&text(item, "a port", problems)).unwrap_or_else(|message| {
                 problems.add(item.location, message);
                 Vec::new()
             }),
         };
+        if let Some(address) = read.first().and_then(|port| port.address).filter(|_| is_swarm) {
+            let text = format!(
+                "`stack deploy` cannot publish a port on {address} alone: use `skep apply`, or remove the address if the \
+                 network may use the port"
+            );
+            problems.add(item.location, text);
+        }
         for port in read {
-            // Like in Compose, equal entries count once.
-            if ports.contains(&port) {
+            // Like in Compose, equal entries count once. A port on all addresses is also open on each one.
+            let covers = |all: &PortConfig, one: &PortConfig| {
+                all.overlaps(one) && *all == PortConfig { address: None, ..one.clone() }
+            };
+            if ports.iter().any(|other| *other == port || covers(other, &port)) {
                 continue;
             }
-            let is_taken = |other: &PortConfig| {
-                port.published.is_some() && (other.published, other.protocol) == (port.published, port.protocol)
-            };
-            if ports.iter().any(is_taken) {
+            ports.retain(|other| !covers(&port, other));
+            if ports.iter().any(|other| other.overlaps(&port)) {
                 let number = port.published.unwrap_or_default();
                 problems.add(item.location, format!("the port {number} is published twice"));
             }
@@ -42,7 +49,7 @@ pub fn read(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConf
     ports
 }
 
-fn long(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConfig> {
+fn long(node: &Node, problems: &mut Problems) -> Vec<PortConfig> {
     let mut port = PortConfig {
         name: String::new(),
         protocol: Protocol::Tcp,
@@ -51,7 +58,7 @@ fn long(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConfig> 
         mode: PublishMode::Ingress,
         address: None,
     };
-    let (mut published, mut address) = (None, None);
+    let mut published = None;
     for field in entries(node, "a port", problems) {
         let value = &field.value;
         match field.key.as_str() {
@@ -74,7 +81,10 @@ fn long(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConfig> 
                 "host" => port.mode = PublishMode::Host,
                 other => problems.add(value.location, format!("the mode of a port is ingress or host, not {other:?}")),
             },
-            "host_ip" => address = Some((text(value, "host_ip", problems), value.location)),
+            "host_ip" => match address(&text(value, "host_ip", problems)) {
+                Ok(address) => port.address = address,
+                Err(message) => problems.add(value.location, message),
+            },
             // A comment for the reader (Compose Specification, "ports", long syntax).
             "app_protocol" => {}
             key if key.starts_with("x-") => settings::foreign_extension(field, problems),
@@ -84,11 +94,6 @@ fn long(node: &Node, service: &str, problems: &mut Problems) -> Vec<PortConfig> 
     if port.target == 0 {
         problems.add(node.location, "a port needs a target from 1 to 65535");
         return Vec::new();
-    }
-    if let Some((address, location)) = address
-        && let Err(message) = all_addresses(&address, service, port.target)
-    {
-        problems.add(location, message);
     }
     match published {
         None => vec![port],
@@ -104,36 +109,27 @@ fn protocol(text: &str) -> Option<Protocol> {
     }
 }
 
-/// Ports are published on all addresses of all nodes, so an entry may have no address or an unspecified one.
-fn all_addresses(address: &str, service: &str, target: u16) -> Result<(), String> {
-    let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
-    match bare.parse::<IpAddr>() {
-        Ok(address) if address.is_unspecified() => Ok(()),
-        Ok(_) => Err(format!(
-            "a port cannot be published on {bare} alone: skep publishes it on all addresses of all nodes. Services of the \
-             stack reach it as {service}:{target} without it: remove the port, or the address if the network may use it"
-        )),
-        Err(_) if bare.is_empty() => Ok(()),
-        Err(_) => Err(format!("{address:?} is not an IP address")),
+/// `None` for all addresses, of both IP versions.
+fn address(written: &str) -> Result<Option<IpAddr>, String> {
+    let bare = written.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(written);
+    match bare.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(address) if address.is_multicast() => Err(format!("{address} is no address of a node")),
+        Ok(address) => Ok(Some(address).filter(|address| !address.is_unspecified())),
+        Err(_) if bare.is_empty() => Ok(None),
+        Err(_) => Err(format!("{written:?} is not an IP address")),
     }
 }
 
-fn short(line: &str, service: &str) -> Result<Vec<PortConfig>, String> {
-    let wrong = || format!("a port is [PUBLISHED:]TARGET[/PROTOCOL], not {line:?}");
+fn short(line: &str) -> Result<Vec<PortConfig>, String> {
+    let wrong = || {
+        format!("a port is [[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL], with at most {MAX_RANGE} in a range, not {line:?}")
+    };
     let (numbers, protocol_name) = line.split_once('/').unwrap_or((line, "tcp"));
     let protocol = protocol(protocol_name).ok_or_else(|| format!("a protocol is tcp or udp, not {protocol_name:?}"))?;
     // IPv6 addresses contain colons.
-    let (published, target) = match numbers.rsplit_once(':') {
-        None => ("", numbers),
-        Some((before, target)) => match before.rsplit_once(':') {
-            None => (before, target),
-            Some((address, published)) => {
-                let first = range(target).and_then(|targets| targets.first().copied()).ok_or_else(wrong)?;
-                all_addresses(address, service, first)?;
-                (published, target)
-            }
-        },
-    };
+    let (before, target) = numbers.rsplit_once(':').unwrap_or(("", numbers));
+    let (written, published) = before.rsplit_once(':').unwrap_or(("", before));
+    let address = address(written)?;
     let targets = range(target).ok_or_else(wrong)?;
     let published = match published {
         // Like in Docker, the node chooses a free port.
@@ -146,7 +142,7 @@ fn short(line: &str, service: &str) -> Result<Vec<PortConfig>, String> {
         target,
         published,
         mode: PublishMode::Ingress,
-        address: None,
+        address,
     };
     match (published, targets.as_slice()) {
         (None, targets) => Ok(targets.iter().map(|target| port(None, *target)).collect()),
@@ -171,7 +167,7 @@ mod tests {
     use super::*;
 
     fn pairs(line: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
-        short(line, "web").map(|ports| ports.iter().map(|p| (p.published, p.target)).collect())
+        short(line).map(|ports| ports.iter().map(|p| (p.published, p.target)).collect())
     }
 
     #[test]
@@ -179,21 +175,22 @@ mod tests {
         assert_eq!(pairs("8000-8001:80-81/udp"), Ok(vec![(Some(8000), 80), (Some(8001), 81)]));
         assert_eq!(pairs("8000-8001:80"), Ok(vec![(Some(8000), 80), (Some(8001), 80)]));
         for wrong in ["", "0", "70000", "80/icmp", "1-2:1-3", "1-5000", "a:b", "x:80:80"] {
-            assert!(short(wrong, "web").is_err(), "{wrong}");
+            assert!(short(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn only_unspecified_addresses_are_accepted() {
+    fn an_unspecified_address_stands_for_all() {
         for all in ["0.0.0.0:80:81", ":80:81", "[::]:80:81", ":::80:81"] {
             assert_eq!(pairs(all), Ok(vec![(Some(80), 81)]), "{all}");
         }
         for free in [":81", "81", "0:81", "0.0.0.0::81"] {
             assert_eq!(pairs(free), Ok(vec![(None, 81)]), "{free}");
         }
-        for single in ["127.0.0.1:5432:5432", "[::1]:5432:5432", "::1:5432:5432", "10.0.0.1::5432"] {
-            let error = pairs(single).unwrap_err();
-            assert!(error.contains("reach it as web:5432 without it: remove the port"), "{single}: {error}");
+        for (line, address) in
+            [("127.0.0.1:1:2", "127.0.0.1"), ("[::1]:1:2", "::1"), ("::1:1:2", "::1"), ("10.0.0.1::2", "10.0.0.1")]
+        {
+            assert_eq!(short(line).unwrap()[0].address, address.parse().ok(), "{line}");
         }
     }
 }

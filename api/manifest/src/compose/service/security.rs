@@ -54,7 +54,7 @@ pub fn devices(node: &Node, problems: &mut Problems) -> Vec<DeviceMapping> {
 }
 
 /// Parses `no-new-privileges[:true]`, `seccomp:unconfined`, and options that turn off AppArmor and SELinux.
-pub fn options(node: &Node, container: &mut ContainerSpec, problems: &mut Problems) {
+pub fn options(node: &Node, container: &mut ContainerSpec, is_swarm: bool, problems: &mut Problems) {
     for item in items(node, "security_opt", problems) {
         let option = text(item, "a security option", problems);
         let (name, value) = option.split_once([':', '=']).unwrap_or((&option, ""));
@@ -65,6 +65,13 @@ pub fn options(node: &Node, container: &mut ContainerSpec, problems: &mut Proble
             ("apparmor", "unconfined") => container.privileges.get_or_insert_default().apparmor_unconfined = true,
             // Containers have no SELinux labels.
             ("label", "disable") => {}
+            ("label", _) if !is_swarm => {
+                problems.warn(item.location, format!("{option} has no effect: containers have no SELinux labels"));
+            }
+            ("apparmor", "docker-default") | ("seccomp", "builtin") => {}
+            ("systempaths", "unconfined") if !is_swarm => {
+                container.host_options.get_or_insert_default().system_paths_unconfined = true;
+            }
             _ => {
                 let known = "no-new-privileges, seccomp:unconfined, label:disable and apparmor:unconfined are";
                 let message = format!("the security option {option:?} is not supported by skep: {known}");

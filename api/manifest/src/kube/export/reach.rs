@@ -46,7 +46,8 @@ impl Services {
         let (host, ingress): (Vec<PortConfig>, Vec<PortConfig>) = endpoint
             .ports
             .iter()
-            .filter(|port| port.protocol != Protocol::Sctp)
+            // Kubernetes would open a port with an address on all of them. The annotation keeps it.
+            .filter(|port| port.protocol != Protocol::Sctp && port.address.is_none())
             .cloned()
             .partition(|port| port.mode == PublishMode::Host);
         // Kubernetes does not choose node ports for pods.

@@ -39,6 +39,19 @@ pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::
     Ok(())
 }
 
+/// The note of a plan for which nothing was built.
+pub fn not_compared(stack: &Stack) -> Option<String> {
+    let is_built =
+        |service: &&StackService| service.build.as_ref().is_some_and(|build| missing_source(build).is_none());
+    let built = Vec::from_iter(stack.parts.services.iter().filter(is_built).map(|s| s.spec.annotations.name.as_str()));
+    (!built.is_empty()).then(|| {
+        format!(
+            "builds were not compared: an apply builds {}, and changes those whose sources changed",
+            built.join(", ")
+        )
+    })
+}
+
 /// The folder or Dockerfile that this machine lacks. Manifests are often applied where the sources are not.
 fn missing_source(build: &ImageBuild) -> Option<PathBuf> {
     if build.is_remote() {

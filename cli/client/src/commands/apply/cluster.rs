@@ -27,7 +27,8 @@ fn is_unknown(error: &anyhow::Error) -> bool {
 }
 
 fn explained(error: anyhow::Error) -> anyhow::Error {
-    if !is_unknown(&error) {
+    let is_new_field = |error: &ApiError| error.message.contains("unknown field `needs_version_11`");
+    if !is_unknown(&error) && !error.downcast_ref::<ApiError>().is_some_and(is_new_field) {
         return error;
     }
     anyhow::anyhow!(

@@ -32,6 +32,9 @@ pub struct InputFlags {
     /// Turn this relative path from a folder of a node into storage of the stack, with its content; may be repeated
     #[arg(long, value_name = "PATH")]
     pub(super) import: Vec<String>,
+    /// Ask the registries what the tags of all images stand for now; a moved tag is a change
+    #[arg(long)]
+    pub(super) pull: bool,
     /// Read no other files, and no variables of the environment
     #[arg(long, hide = true)]
     isolated: bool,

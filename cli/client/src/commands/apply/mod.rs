@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
 use skep_manifest::Stack;
+use skep_manifest::plan::directives::Pull;
 use skep_manifest::plan::{How, Prune};
 use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision};
 
@@ -170,7 +171,12 @@ pub async fn show_rollback(client: &Client, request: Request, flags: &ApplyOptio
 }
 
 async fn print_plan(client: &Client, request: Request, files: Option<&Stack>, output: Output) -> anyhow::Result<()> {
-    let answer = cluster::submit(client, &Request { dry_run: true, ..request }).await?;
+    let mut answer = cluster::submit(client, &Request { dry_run: true, ..request }).await?;
+    if let Some(note) = files.and_then(builds::not_compared) {
+        answer.text.push_str(&format!("note: {note}\n"));
+        answer.plan.notes.push(note);
+    }
+    answer.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
     print(&answer, output)?;
     refuse(files, &answer)
 }
@@ -192,6 +198,9 @@ async fn read(
     // Problems in the files are reported before those of reaching the cluster.
     let mut stack = opened.read(objects.unwrap_or_default()).map_err(|problems| reading_error(&problems))?;
     checkout::inspect(&mut stack, client, &inputs.import)?;
+    for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
+        stack.parts.directives.pulls.insert(service.spec.annotations.name.clone(), Pull::Now);
+    }
     stack.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     Ok((stack, last?))
 }

@@ -1,0 +1,71 @@
+//! Reads what a Compose file says about the apply itself: profiles, pulls, and the absence of a restart policy.
+
+use skep_proto::units::parse_duration;
+
+use super::service::service_name;
+use crate::plan::directives::{Directives, Pull};
+use crate::reader::Scope;
+use crate::stack::StackService;
+use crate::yaml::Entry;
+
+const DAY: u64 = 24 * 3600;
+
+/// `services` belongs to `declared`, and `inactive` has the keys of the other services.
+pub fn read(declared: &[Entry], services: &[StackService], inactive: &[String], scope: &Scope<'_>) -> Directives {
+    let mut directives = Directives::default();
+    if scope.options.is_swarm {
+        return directives;
+    }
+    directives.inactive = inactive.iter().map(|key| service_name(scope.stack, key)).collect();
+    for (entry, service) in declared.iter().zip(services) {
+        let word = |key: &str| entry.value.get(key).and_then(|node| node.as_text()).filter(|word| !word.is_empty());
+        let name = &service.spec.annotations.name;
+        if let Some(seconds) = word("pull_policy").and_then(pull_period) {
+            directives.pulls.insert(name.clone(), Pull::After(seconds));
+        }
+        if word("restart").is_none() && service.spec.task.restart.is_none() && !service.spec.mode.is_job() {
+            directives.default_restart.insert(name.clone());
+        }
+    }
+    directives
+}
+
+/// The seconds after which a policy pulls again (Compose Specification, `pull_policy`); `None` for other words.
+pub fn pull_period(policy: &str) -> Option<u64> {
+    match policy {
+        "always" | "refresh" => Some(0),
+        "daily" => Some(DAY),
+        "weekly" => Some(7 * DAY),
+        _ => {
+            let mut rest = policy.strip_prefix("every_").filter(|rest| !rest.is_empty())?;
+            let mut seconds = 0_u64;
+            for (unit, length) in [('w', 7 * DAY), ('d', DAY)] {
+                if let Some((count, after)) = rest.split_once(unit) {
+                    seconds = seconds.checked_add(count.parse::<u64>().ok()?.checked_mul(length)?)?;
+                    rest = after;
+                }
+            }
+            if rest.is_empty() { Some(seconds) } else { seconds.checked_add(parse_duration(rest)?.as_secs()) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn periods_have_weeks_and_days() {
+        let periods = ["always", "daily", "every_12h", "every_1w2d3m", "every_", "every_d", "missing"].map(pull_period);
+        assert_eq!(periods, [Some(0), Some(DAY), Some(DAY / 2), Some(9 * DAY + 180), None, None, None]);
+    }
+
+    proptest! {
+        #[test]
+        fn no_period_panics(text in "every_([0-9]{0,20}[wdhmsé]?){0,4}") {
+            let _ = pull_period(&text);
+        }
+    }
+}

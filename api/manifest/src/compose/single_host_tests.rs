@@ -1,0 +1,169 @@
+//! Files that were written for one host, under `skep apply` and under `stack deploy`.
+
+use serde_json::{Value, json};
+
+use super::export::export;
+use crate::export::Export;
+use crate::fake::{self, FakeDisk};
+use crate::plan::tests::carried_out;
+use crate::plan::{How, Observed, Plan, Prune, Step, Wanted, canonical, plan};
+use crate::reader::Options;
+
+const PRUNE: How = How { force: false, prune: Prune::Owned };
+const FILE: &str = "
+services:
+  vpn:
+    image: x
+    container_name: gluetun
+    ports: ['127.0.0.1:80:80', '[::1]:80:80', '0.0.0.0:53:53/udp', '[::]:53:53/udp', '127.0.0.1:53:53/udp']
+    networks: {net: {ipv4_address: 10.9.0.2, ipv6_address: 'fd09::2'}}
+  client: {image: x, network_mode: 'container:gluetun', pid: host, cpu_shares: 512, userns_mode: host}
+  mail:
+    image: x
+    mem_limit: 1g
+    memswap_limit: 3g
+    cpu_quota: 50000
+    post_start: [{command: touch /up}]
+    security_opt: [systempaths=unconfined]
+  a-name-that-is-too-long-for-a-label-of-dns-with-the-name-of-its-stack: {image: x}
+networks:
+  net: {enable_ipv6: true, ipam: {config: [{subnet: 10.9.0.0/24}, {subnet: 'fd09::/64'}]}}
+";
+
+fn read(text: &str, options: &Options) -> Result<Wanted, String> {
+    let stack = fake::read(&[("f.yml", text)], options, &FakeDisk::default());
+    stack.map(|stack| Wanted::from(&stack)).map_err(|problems| problems.to_string())
+}
+
+fn wanted(text: &str) -> Wanted {
+    read(text, &fake::options()).unwrap_or_else(|problems| panic!("{problems}"))
+}
+
+fn applied(wanted: &Wanted, observed: Observed) -> Observed {
+    carried_out(&plan(wanted, &observed, PRUNE), wanted, observed)
+}
+
+fn written(plan: &Plan) -> &Value {
+    match &plan.steps[..] {
+        [.., Step::MakeService { spec, .. } | Step::ChangeService { spec, .. }] => spec,
+        _ => panic!("{plan}"),
+    }
+}
+
+#[test]
+fn the_keys_of_a_single_host_reach_the_specs() {
+    let wanted = wanted(FILE);
+    let [vpn, client, mail] = ["demo_vpn", "demo_client", "demo_mail"].map(|name| canonical(&wanted.services[name]));
+    let ports = Vec::from_iter(vpn["EndpointSpec"]["Ports"].as_object().unwrap().keys().cloned());
+    assert_eq!(ports, ["127.0.0.1:80:80/tcp", "53:53/udp", "::1:80:80/tcp"]);
+    let options = json!({"skep.ipv4-address": "10.9.0.2", "skep.ipv6-address": "fd09::2"});
+    assert_eq!(vpn["TaskTemplate"]["Networks"]["demo_net"]["DriverOpts"], options);
+    assert_eq!(wanted.networks["demo_net"]["IPAM"]["Config"][0]["AuxiliaryAddresses"], json!({"vpn": "10.9.0.2"}));
+    assert_eq!(vpn["Labels"]["skep.container-name"], "gluetun");
+    assert_eq!(client["TaskTemplate"]["Networks"], json!({"service:demo_vpn": {"Target": "service:demo_vpn"}}));
+    assert_eq!(client["Labels"]["skep.depends-on"], "demo_vpn:service_started");
+    assert_eq!(client["TaskTemplate"]["ContainerSpec"]["HostOptions"], json!({"HostPid": true, "CpuShares": 512}));
+    let resources = &mail["TaskTemplate"]["Resources"];
+    assert_eq!((&resources["SwapBytes"], &resources["Limits"]["NanoCPUs"]), (&json!(2_u64 << 30), &json!(500_000_000)));
+}
+
+#[test]
+fn an_export_has_them_too() {
+    let first = wanted(FILE);
+    let observed = applied(&first, Observed::default());
+    let services = observed.services.iter().map(|(name, seen)| (name.clone(), seen.spec.clone())).collect();
+    let text = export(&Export { stack: "demo", services, networks: first.networks, ..Export::default() }).unwrap();
+    assert_eq!(plan(&wanted(&text), &observed, PRUNE).to_string(), "stack demo: no changes\n", "{text}");
+}
+
+#[test]
+fn stack_deploy_keeps_refusing_them() {
+    let problems = read(FILE, &Options { is_swarm: true, ..fake::options() }).unwrap_err();
+    for word in ["127.0.0.1 alone", "ipv4_address", "container:gluetun", "pid \"host\"", "memswap_limit", "post_start"]
+    {
+        assert!(problems.contains(word), "{word}: {problems}");
+    }
+}
+
+#[test]
+fn what_docker_refuses_is_refused_with_a_reason() {
+    let net = "networks: {default: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}";
+    let fixed = |address: &str| format!("image: x, networks: {{default: {{ipv4_address: {address}}}}}");
+    for (services, why) in [
+        (format!("a: {{{}}}", fixed("10.8.0.2")), "in no subnet"),
+        (format!("a: {{{}}}", fixed("10.9.0.1")), "the address of the gateway"),
+        (format!("a: {{{0}}}, b: {{{0}}}", fixed("10.9.0.2")), "the address of a"),
+        (format!("a: {{{}, scale: 2}}", fixed("10.9.0.2")), "has one task"),
+        ("a: {image: x, network_mode: 'service:a'}".into(), "no other active service"),
+        (
+            "a: {image: x, network_mode: 'service:b'}, b: {image: x, network_mode: 'service:a'}".into(),
+            "waits for itself",
+        ),
+        ("a: {image: x, network_mode: 'service:b', ports: [80]}, b: {image: x}".into(), "give them to demo_b"),
+        ("a: {image: x, ports: ['127.0.0.1:80:80']}, b: {image: x, ports: ['80:80']}".into(), "published by a, too"),
+    ] {
+        let problems = read(&format!("services: {{{services}}}\n{net}"), &fake::options()).unwrap_err();
+        assert!(problems.contains(why), "{services}: {problems}");
+    }
+    wanted("services: {a: {image: x, ports: ['127.0.0.1:80:80']}, b: {image: x, ports: ['127.0.0.2:80:80']}}");
+}
+
+#[test]
+fn a_port_that_loses_its_address_says_so_to_the_manager() {
+    let observed =
+        applied(&wanted("services: {a: {image: x, pid: host, ports: ['127.0.0.1:80:80']}}"), Observed::default());
+    let widening = plan(&wanted("services: {a: {image: x, ports: ['80:80']}}"), &observed, PRUNE);
+    assert_eq!(written(&widening)["EndpointSpec"]["Ports"][0]["HostIP"], "0.0.0.0");
+    assert_eq!(written(&widening)["TaskTemplate"]["ContainerSpec"]["HostOptions"], json!({}));
+}
+
+#[test]
+fn services_of_inactive_profiles_stay_with_what_they_use() {
+    let text = "services: {a: {image: x}, ops: {image: x, profiles: [ops], networks: [n], configs: [c]}}\n\
+                networks: {n: }\nconfigs: {c: {content: x}}";
+    let all = read(text, &Options { profiles: vec!["ops".into()], ..fake::options() }).unwrap();
+    let observed = Observed { held: [].into(), ..applied(&all, Observed::default()) };
+    assert_eq!(plan(&wanted(text), &observed, How { prune: Prune::Labelled, ..PRUNE }).steps, []);
+    assert_eq!(plan(&wanted("services: {a: {image: x}}"), &observed, PRUNE).steps.len(), 3);
+}
+
+#[test]
+fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
+    let condition = |plan: &Plan| written(plan)["TaskTemplate"]["RestartPolicy"]["Condition"].clone();
+    let first = wanted("services: {a: {image: x}}");
+    assert_eq!(condition(&plan(&first, &Observed::default(), PRUNE)), "on-failure");
+    assert_eq!(plan(&first, &applied(&first, Observed::default()), PRUNE).to_string(), "stack demo: no changes\n");
+    let earlier = applied(&Wanted { directives: Default::default(), ..first.clone() }, Observed::default());
+    assert!(plan(&first, &earlier, PRUNE).is_empty());
+    assert_eq!(condition(&plan(&wanted("services: {a: {image: x, scale: 2}}"), &earlier, PRUNE)), Value::Null);
+    assert_eq!(condition(&plan(&wanted("services: {a: {image: y}}"), &earlier, PRUNE)), "on-failure");
+    assert_eq!(condition(&plan(&wanted("services: {a: {image: y, restart: always}}"), &earlier, PRUNE)), Value::Null);
+}
+
+#[test]
+fn a_plan_shows_routes_guards_and_schedules_and_no_variable() {
+    let text = |password: &str| {
+        format!(
+            "services:\n  a: {{image: x, environment: {{A: {password}}}, x-route: {{host: a.example, allow: 10.0.0.0/8}}}}\n  \
+             b: {{image: x, deploy: {{mode: replicated-job, x-schedule: '@daily'}}}}"
+        )
+    };
+    let first = plan(&wanted(&text("hunter1")), &Observed::default(), PRUNE);
+    for shown in [first.to_string(), serde_json::to_string(&first.report()).unwrap()] {
+        assert!(["a.example", "10.0.0.0/8", "@daily"].iter().all(|word| shown.contains(word)), "{shown}");
+    }
+    let mut observed = applied(&wanted(&text("hunter1")), Observed::default());
+    let change = plan(&wanted(&text("hunter2")), &observed, PRUNE);
+    observed.services.get_mut("demo_a").unwrap().spec["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["A=hunter3"]);
+    for plan in [change, plan(&wanted(&text("hunter1")), &observed, PRUNE)] {
+        let shown = format!("{plan}{}", serde_json::to_string(&plan.report()).unwrap());
+        assert!(shown.contains("variable A: (hidden)") && !shown.contains("hunter"), "{shown}");
+    }
+}
+
+#[test]
+fn an_apply_starts_a_failed_service_that_is_never_restarted() {
+    let wanted = wanted("services: {a: {image: x, restart: 'no'}}");
+    let observed = Observed { stopped: ["demo_a".to_owned()].into(), ..applied(&wanted, Observed::default()) };
+    assert_eq!(written(&plan(&wanted, &observed, PRUNE))["TaskTemplate"]["ForceUpdate"], 1);
+}
