@@ -33,6 +33,7 @@ use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
+use skep_proto::model::sent_files::{Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
@@ -99,6 +100,18 @@ impl Engine for NodeEngine {
 
     async fn snapshots(&self, call: SnapshotCall) -> Result<Vec<Snapshot>, EngineError> {
         self.snapshots(call).await
+    }
+
+    async fn ask_volume(&self, question: VolumeQuestion) -> Result<VolumeAnswer, EngineError> {
+        self.ask_volume(question).await
+    }
+
+    async fn receive_files(&self, repository: &str, base: Option<&str>, files: Archive) -> Result<String, EngineError> {
+        self.runner.images.receive_sent(repository, base, files).await.map_err(errors::image)
+    }
+
+    async fn sent_listing(&self, image: &Reference) -> Result<Listing, EngineError> {
+        self.runner.images.sent_listing(image).await.map_err(errors::image)
     }
 
     async fn node_load(&self, query: LoadQuery) -> Result<LoadReport, EngineError> {

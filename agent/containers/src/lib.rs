@@ -21,6 +21,7 @@ pub mod networks;
 mod recovery;
 mod resources;
 mod root_binds;
+mod sent_files;
 mod snapshots;
 mod storage;
 mod streams;

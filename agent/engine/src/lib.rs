@@ -8,4 +8,5 @@ pub mod images;
 pub mod log_drivers;
 pub mod logs;
 pub mod runtime;
+pub mod sent_files;
 pub mod volumes;

@@ -22,6 +22,7 @@ use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
+use skep_proto::model::sent_files::{Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
@@ -76,6 +77,22 @@ pub trait Engine: Send + Sync + 'static {
     /// Creates, lists or removes snapshots of this node's volumes.
     async fn snapshots(&self, _call: SnapshotCall) -> Result<Vec<Snapshot>, EngineError> {
         Err(EngineError::Unsupported("this engine has no snapshots".into()))
+    }
+
+    /// Compares the files of an apply with one of this node's volumes.
+    async fn ask_volume(&self, _question: VolumeQuestion) -> Result<VolumeAnswer, EngineError> {
+        Err(EngineError::Unsupported("sending files".into()))
+    }
+
+    /// Makes an image in `repository` of the files that a client uploads; returns its reference. The upload leaves out
+    /// the content that the image `base` has.
+    async fn receive_files(&self, _repository: &str, _base: Option<&str>, _: Archive) -> Result<String, EngineError> {
+        Err(EngineError::Unsupported("sending files".into()))
+    }
+
+    /// The files in such an image.
+    async fn sent_listing(&self, _image: &Reference) -> Result<Listing, EngineError> {
+        Err(EngineError::Unsupported("sending files".into()))
     }
 
     /// What this node and its containers used in the last hour.

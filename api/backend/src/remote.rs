@@ -13,6 +13,7 @@ use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
+use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
@@ -112,6 +113,9 @@ pub trait RemoteEngines: RemoteImages {
 
     /// Creates, lists or removes snapshots on a node.
     async fn snapshots(&self, node: NodeId, call: &SnapshotCall) -> Result<Vec<Snapshot>, RemoteError>;
+
+    /// Compares the files of an apply with a volume on a node.
+    async fn ask_volume(&self, node: NodeId, question: &VolumeQuestion) -> Result<VolumeAnswer, RemoteError>;
 
     /// Has a node fetch an image from others; returns when it is there.
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError>;

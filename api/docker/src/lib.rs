@@ -65,6 +65,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::nodes::routes())
         .merge(routes::services::routes())
         .merge(routes::stacks::routes())
+        .merge(routes::sent_files::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())
         .merge(routes::volumes::routes())
@@ -81,6 +82,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(builds)
         .merge(routes::volume_copies::node_routes().with_state(local.clone()))
         .merge(routes::snapshots::node_routes().with_state(local.clone()))
+        .merge(routes::sent_files::node_routes().with_state(local.clone()))
         .merge(routes::doctor::node_routes().with_state(local))
         .merge(proxied);
     api_version::layer(with_not_found(routes), &version)
@@ -95,6 +97,7 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     let routes = routes.merge(routes::build::routes(None));
     let routes = routes.merge(routes::doctor::node_routes()).merge(routes::images::content::node_routes());
     let routes = routes.merge(routes::volume_copies::node_routes()).merge(routes::snapshots::node_routes());
+    let routes = routes.merge(routes::sent_files::node_routes());
     let routes = routes.with_state(local);
     api_version::layer(with_not_found(routes), version)
 }

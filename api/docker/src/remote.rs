@@ -27,6 +27,7 @@ use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output, OutputStr
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
+use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
@@ -253,6 +254,10 @@ impl RemoteEngines for HttpEngines {
 
     async fn snapshots(&self, node: NodeId, call: &SnapshotCall) -> Result<Vec<Snapshot>, RemoteError> {
         self.ask(node, "/skep/snapshots/node", call, "snapshots").await
+    }
+
+    async fn ask_volume(&self, node: NodeId, question: &VolumeQuestion) -> Result<VolumeAnswer, RemoteError> {
+        self.ask(node, "/skep/files/node", question, "sent files").await
     }
 
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError> {

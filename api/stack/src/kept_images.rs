@@ -10,7 +10,7 @@ use skep_manifest::plan::{Refusal, Wanted, each_image, full_image};
 use skep_manifest::stack::STACK_LABEL;
 use skep_operations::Backend;
 use skep_proto::labels::REVISION_LABEL;
-use skep_proto::model::ServiceSpec;
+use skep_proto::model::{ServiceSpec, sent_files};
 
 use crate::record::{Object, Target};
 use crate::revisions::{self, History};
@@ -78,7 +78,10 @@ pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterSt
             |image: &str| task.is_some_and(|task| task.images().any(|own| full_image(own) == full_image(image)));
         // Steps do not run in a rollback.
         let needed = skep_proto::model::TaskSpec { pre_deploy: Vec::new(), ..spec.task.clone() };
-        for image in needed.images().filter(|image| !is_in_use(image)).map(str::to_owned) {
+        // No registry is asked for sent files: their own stage looks for them.
+        for image in
+            needed.images().filter(|image| !is_in_use(image) && !sent_files::is_image(image)).map(str::to_owned)
+        {
             let kept = || task.and_then(|task| task.containers.first()?.registry_auth.clone());
             let auth = credentials.as_ref().and_then(|all| all.for_image(&image)).or_else(kept);
             let name = name.clone();

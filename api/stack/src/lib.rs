@@ -9,6 +9,7 @@ mod conflicts;
 mod decide;
 #[cfg(test)]
 mod fake;
+pub mod files;
 mod kept_images;
 mod limit;
 mod messages;

@@ -13,6 +13,7 @@ use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::protection::is_name;
+use skep_proto::model::sent_files::{SentFiles, is_image_of};
 use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
 use skep_proto::settings::{self, Setting, mistakes};
@@ -289,6 +290,19 @@ impl<'a> Scope<'a> {
         mounts.any(|mount| mount.kind == wanted.kind && mount.source == wanted.source)
     }
 
+    /// Paths on nodes stay where an admin's apply has put them.
+    fn sent_files(&self, files: &SentFiles) -> Verdict {
+        let SentFiles { parts: _, node, original, import } = files;
+        unless(files.images().all(|image| is_image_of(image, self.stack)), || "the files of another stack".into())?;
+        let services = self.state.services();
+        let own = services.iter().filter(|service| observe::is_of(&service.spec.annotations, self.stack));
+        let mounts = own.flat_map(|service| &service.spec.task.containers).flat_map(|container| &container.mounts);
+        let is_same = |known: &SentFiles| (&known.node, &known.original, &known.import) == (node, original, import);
+        let is_allowed =
+            (original.is_empty() && import.is_empty()) || mounts.filter_map(Mount::sent_files).any(is_same);
+        unless(is_allowed, || format!("the path {original}{import} of a node"))
+    }
+
     fn mount(&self, mount: &Mount) -> Verdict {
         if mount.kind == MountKind::Tmpfs {
             let is_plain = |option: &String| {
@@ -299,9 +313,10 @@ impl<'a> Scope<'a> {
             return unless(options.all(is_plain), || format!("options of a tmpfs but {}", TMPFS_OPTIONS.join(", ")));
         }
         unless(mount.kind == MountKind::Volume, || format!("the mount of {}: take a volume", mount.source))?;
-        let VolumeOptions { labels, driver, no_copy: _, subpath: _, scratch: _, pinned: _, gid: _ } =
+        let VolumeOptions { labels, driver, no_copy: _, subpath: _, scratch: _, pinned: _, gid: _, files } =
             mount.volume.clone().unwrap_or_default();
         self.labels(&labels)?;
+        files.iter().try_for_each(|files| self.sent_files(files))?;
         let is_plain = driver.is_none_or(|driver| ["", "local"].contains(&&*driver.name) && driver.options.is_empty());
         unless(is_plain, || "a volume with a driver or its options".into())?;
         let name = mount.source.replace("{{.Task.Slot}}", "1");

@@ -12,6 +12,7 @@ use skep_manifest::plan::{FileWanted, How, Refusal, Report, Wanted};
 use skep_proto::model::Labels;
 
 use crate::Revision;
+use crate::files::{Need, Offers};
 
 /// Among [`Progress::failures`] of an apply that a client has stopped.
 pub const CANCELLED: &str = "the apply was cancelled";
@@ -40,6 +41,9 @@ pub struct Request {
     /// The request has settings that a manager below cluster version 11 would drop. It refuses this field instead.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_version_11: bool,
+    /// The files beside a Compose file.
+    #[serde(skip_serializing_if = "Offers::is_empty")]
+    pub offers: Offers,
 }
 
 impl Request {
@@ -141,6 +145,9 @@ pub struct Answer {
     pub warnings: Vec<String>,
     /// `None` if the plan was only returned.
     pub accepted: Option<Accepted>,
+    /// By relative path. The client adds it to [`Request::offers`], and asks again.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub needs: BTreeMap<String, Need>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,7 @@ use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision};
+use crate::files;
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::revisions::{self, History};
@@ -94,6 +95,13 @@ impl Stacks {
         let (mut request, remarks) = resolver.run(request).await?;
         let missing = self.check_images(&request).await;
         request.dry_run |= !missing.is_empty();
+        let attached = match &self.backend {
+            Some(backend) => files::attach(backend, &mut request).await?,
+            None => files::Attached::default(),
+        };
+        if let Some(question) = attached.question() {
+            return Ok(question);
+        }
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_limited = self.limit.is_some();
         let (Decision { mut answer, mut targets }, index) = self
@@ -110,6 +118,7 @@ impl Stacks {
             .await?;
         answer.refusals.extend(missing);
         answer.warnings.extend(unpulled);
+        attached.add_to(&mut answer);
         if targets.is_empty() {
             return Ok(answer);
         }

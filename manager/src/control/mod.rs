@@ -27,6 +27,7 @@ mod readings;
 mod refusal;
 mod routes;
 mod secrets;
+mod sent_files;
 mod services;
 mod single_host;
 mod state;

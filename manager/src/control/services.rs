@@ -213,6 +213,7 @@ pub(crate) fn changed_for(
         update.spec
     };
     if !update.rollback {
+        super::sent_files::preserve(&mut spec, &old.spec);
         pods::preserve(&mut spec, &old.spec);
         if applied.is_none() && spec.task.pre_deploy.is_empty() {
             spec.task.pre_deploy.clone_from(&old.spec.task.pre_deploy);

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::host_options::HostOptions;
 use super::isolation::DeviceMapping;
 use super::pod::PodContainer;
+use super::sent_files::SentFiles;
 use super::{ConfigId, Labels, SecretId};
 
 /// Placeholder for the node's address in [`hosts`](ContainerSpec::hosts), as in Docker.
@@ -112,6 +113,11 @@ impl ContainerSpec {
     pub fn is_of_pod(&self) -> bool {
         self.pod.is_some() && !self.name.is_empty()
     }
+
+    /// The images with the files that an apply has sent for its mounts, as references with a digest.
+    pub fn sent_images(&self) -> impl Iterator<Item = &str> {
+        self.mounts.iter().filter_map(Mount::sent_files).flat_map(SentFiles::images)
+    }
 }
 
 /// The value of an `X-Registry-Auth` header. Hidden by `Debug`.
@@ -141,6 +147,12 @@ pub struct Mount {
     pub bind: Option<BindOptions>,
     pub volume: Option<VolumeOptions>,
     pub tmpfs: Option<TmpfsOptions>,
+}
+
+impl Mount {
+    pub fn sent_files(&self) -> Option<&SentFiles> {
+        self.volume.as_ref()?.files.as_deref()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +197,9 @@ pub struct VolumeOptions {
     pub pinned: bool,
     /// Group that owns the volume's root directory and may write to it; `None` to leave it unchanged.
     pub gid: Option<u32>,
+    /// Stored since cluster version 11.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<Box<SentFiles>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -35,6 +35,7 @@ pub mod role;
 pub mod route;
 pub mod schedule;
 pub mod secret;
+pub mod sent_files;
 pub mod service;
 pub mod service_storage;
 pub mod session;

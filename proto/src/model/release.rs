@@ -148,7 +148,8 @@ impl TaskSpec {
     /// All images that its tasks need.
     pub fn images(&self) -> impl Iterator<Item = &str> {
         let of_steps = self.pre_deploy.iter().map(|step| step.image.as_str()).filter(|image| !image.is_empty());
-        self.containers.iter().map(|container| container.image.as_str()).chain(of_steps)
+        let sent = self.containers.iter().flat_map(|container| container.sent_images());
+        self.containers.iter().map(|container| container.image.as_str()).chain(of_steps).chain(sent)
     }
 }
 

@@ -74,6 +74,7 @@ mod routes;
 mod same_requests;
 mod schedule;
 mod secrets;
+mod sent_files;
 mod services;
 mod sharing;
 mod sidecars;

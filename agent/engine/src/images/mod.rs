@@ -32,6 +32,7 @@ mod remove;
 mod resolve;
 mod retire;
 mod save;
+mod sent;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,6 +57,7 @@ pub use registry::{Distribution, LayerSource, Mirror, PullStream, PushStream};
 pub use remove::ImageUse;
 pub use resolve::{ImageRef, PullPolicy};
 pub use save::Download;
+pub use sent::{SentImage, SentLayer};
 pub use skep_archive::{ArchiveError, Limits};
 pub use skep_proto::digest::{Digest, DigestError};
 pub use skep_proto::reference::{Reference, ReferenceError};

@@ -110,6 +110,9 @@ impl Images {
     async fn local(&self, reference: &str) -> Result<ImageRef, ImageError> {
         let state = self.0.catalog.state();
         let stored = state.find(reference)?;
+        if super::sent::is_sent(stored) {
+            return Err(ImageError::Invalid(format!("{reference} holds the files of a stack, and is no image to run")));
+        }
         let image = self.lease_of(stored).ok_or_else(|| ImageError::NotFound(reference.to_owned()))?;
         if let Some(record) = with_use_at(stored, (self.0.clock)()) {
             let inner = self.0.clone();
@@ -127,7 +130,7 @@ impl Images {
     }
 
     /// Takes the lease first, then checks that the image still exists: see `lease`.
-    fn lease_of(&self, stored: &StoredImage) -> Option<ImageRef> {
+    pub(super) fn lease_of(&self, stored: &StoredImage) -> Option<ImageRef> {
         let lease = self.0.pins.lease();
         stored.content().for_each(|digest| lease.hold(digest));
         if !self.0.catalog.state().images.contains_key(&stored.record.id) {

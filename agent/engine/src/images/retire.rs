@@ -18,6 +18,8 @@ use super::{ImagePeers, ImageRef, Images};
 
 /// An image that was used this recently stays: the apply that names it may not be stored yet.
 const GRACE: Duration = Duration::from_secs(60);
+/// The same for sent files: an apply may upload others for long after them.
+const UPLOAD_GRACE: Duration = Duration::from_secs(3600);
 /// Keys in one request to the managers.
 const KEYS_PER_REQUEST: usize = 10_000;
 
@@ -61,7 +63,7 @@ impl Images {
         let records = state.images.values().map(|stored| &stored.record);
         let needed = records.filter(|record| match &named {
             Some(named) => keys(&state, record).any(|key| named.contains(&key)),
-            None => record.cluster_use.is_some(),
+            None => record.cluster_use.is_some() || has_sent_files(&state, record),
         });
         needed.filter_map(|record| self.hold(&record.id.to_string()).ok()).collect()
     }
@@ -133,8 +135,16 @@ fn keys<'a>(state: &'a State, record: &ImageRecord) -> impl Iterator<Item = Stri
     digests.map(|digest| digest.to_string()).chain(state.names_of(record.id).map(name))
 }
 
+fn has_sent_files(state: &State, record: &ImageRecord) -> bool {
+    state.images.get(&record.id).is_some_and(|stored| super::sent::is_sent(stored))
+}
+
 /// Whether stacks have used the image a while ago, and nobody has given it another tag, or its tag again.
 fn is_of_stacks(state: &State, record: &ImageRecord, now: Timestamp) -> bool {
+    if has_sent_files(state, record) {
+        let is_untagged = state.names_of(record.id).all(|name| name.digest().is_some());
+        return is_untagged && now.since(Timestamp(record.used_at)) >= UPLOAD_GRACE;
+    }
     let Some(used) = record.cluster_use.as_ref().filter(|used| !used.stack_names.is_empty()) else { return false };
     let is_theirs = |tag: &Reference| {
         used.stack_names.contains(&tag.to_string()) && state.tagged.get(tag).is_none_or(|at| *at <= used.at)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
-use skep_engine::images::{CollectPolicy, ImagePeers, ImageRef, Images, PullPolicy};
+use skep_engine::images::{CollectPolicy, ImagePeers, ImageRef, Images, PullPolicy, SentImage};
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::transfer::TaskImage;
@@ -101,6 +101,20 @@ impl NodeExecutor {
             }
             Err(error) => Err(failed(error)),
         }
+    }
+
+    /// An image with files that an apply has sent. Only nodes have it, and no registry learns its name.
+    pub(super) async fn sent_image(&self, reference: &str) -> Option<SentImage> {
+        if self.runner.images.sent(reference).is_err() {
+            let (images, peers, image) = (self.runner.images.clone(), self.peers.clone(), reference.to_owned());
+            let fetch = async move {
+                if let Err(error) = images.fetch_from_peers(&*peers, &image).await {
+                    warn!(image, error = %skep_proto::chain(&error), "other nodes do not provide sent files");
+                }
+            };
+            self.fetches.join(reference, || fetch.boxed()).await;
+        }
+        self.runner.images.sent(reference).ok()
     }
 
     /// Gets an image from other nodes, or else from its registry. The caller sees whether it is there, and why not.

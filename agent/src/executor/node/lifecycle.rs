@@ -166,6 +166,7 @@ impl NodeExecutor {
     ) -> Result<(), ExecutorError> {
         self.refuse_root(unit, index)?;
         self.fill_folders(unit, index, &prepared.containers[index].0).await?;
+        self.write_sent_files(unit, prepared, index).await?;
         let lock = self.runner.lock(Owner::Task(unit.task.id)).await;
         let permit = Arc::clone(&self.starts).acquire_owned().await.map_err(|_| RunError::Stopping)?;
         let start = Start {

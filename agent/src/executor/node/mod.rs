@@ -13,6 +13,7 @@ mod pod_files;
 mod resources;
 mod restart;
 mod scratch;
+mod sent_files;
 mod single_host;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +83,7 @@ pub struct NodeExecutor {
 /// The result of preparing a task. It exists only in this process: another one prepares again and finds the same.
 #[derive(Clone)]
 struct Prepared {
-    /// One for each container, which holds its layers.
+    /// One for each container, which holds its layers; then those with sent files.
     images: Vec<ImageRef>,
     connection: Connection,
     /// The containers with their templates expanded, and the files for each.
@@ -198,7 +199,12 @@ impl Executor for NodeExecutor {
         let contents = self.files.get(&files::ids(unit)).await.map_err(|id| files::missing(unit, id))?;
         let context = plan::context(unit, self.node, &self.description);
         let sent = self.files.arrived(&pod::contents::ids(unit.task.id, &unit.spec.task)).await;
-        let expanded = self.expanded(unit, &sent)?;
+        let mut expanded = self.expanded(unit, &sent)?;
+        let mut held = Vec::new();
+        for spec in &mut expanded {
+            sent_files::place_copies(spec, self.node).await;
+            held.extend(self.fetch_sent_files(unit, spec).await?);
+        }
         for pod in expanded.iter().filter_map(PodDetails::of) {
             pod.folders.iter().try_for_each(|folder| pod_files::sources(unit, &sent).tree(pod, folder).map(drop))?;
         }
@@ -206,7 +212,8 @@ impl Executor for NodeExecutor {
             .into_iter()
             .map(|spec| files::of_container(&spec, &context, &contents).map(|files| (spec, files)))
             .collect::<Result<_, _>>()?;
-        let images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec.into()))).await?;
+        let mut images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec.into()))).await?;
+        images.append(&mut held);
         self.mark_images(unit).await;
         let connection = match unit.spec.task.connects_at_start() {
             // The managers name the recorded volumes only until the task is ready.

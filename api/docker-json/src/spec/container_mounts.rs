@@ -48,6 +48,7 @@ fn read_structured(given: service::Mount) -> Result<Mount, RequestError> {
     let problem = match kind {
         _ if given.target.is_empty() => missing("Target"),
         "bind" if given.source.is_empty() => missing("Source"),
+        _ if given.volume_options.as_ref().is_some_and(|options| options.files.is_some()) => extra("Files"),
         "bind" if given.volume_options.is_some() => extra("VolumeOptions"),
         "volume" | "tmpfs" if given.bind_options.is_some() => extra("BindOptions"),
         "tmpfs" if !given.source.is_empty() => extra("Source"),

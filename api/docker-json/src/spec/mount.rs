@@ -56,9 +56,9 @@ fn read_bind_options(options: json::BindOptions, read_only: bool) -> Result<Bind
 }
 
 fn read_volume_options(options: json::VolumeOptions) -> VolumeOptions {
-    let json::VolumeOptions { no_copy, labels, subpath, driver_config, scratch, pinned, gid } = options;
+    let json::VolumeOptions { no_copy, labels, subpath, driver_config, scratch, pinned, gid, files } = options;
     let driver = driver_config.map(|json::Driver { name, options }| Driver { name, options });
-    VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid }
+    VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid, files }
 }
 
 /// An absolute path without `.`, `..` and doubled or trailing slashes. Other paths stay as they are.
@@ -88,6 +88,7 @@ pub fn show(mount: &Mount) -> json::Mount {
             scratch: o.scratch,
             pinned: o.pinned,
             gid: o.gid,
+            files: o.files.clone(),
         }),
         tmpfs_options: mount.tmpfs.as_ref().map(|o| json::TmpfsOptions {
             size_bytes: o.size,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_proto::model::sent_files::SentFiles;
 use skep_proto::model::service_storage::ServiceStorage;
 
 use super::host_config::DeviceRequest;
@@ -329,6 +330,9 @@ pub struct VolumeOptions {
     /// skep's extension: the group that owns the volume's root directory.
     #[serde(rename = "GID", skip_serializing_if = "Option::is_none")]
     pub gid: Option<u32>,
+    /// skep's extension: the files that `skep apply` has sent for the mount.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<Box<SentFiles>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

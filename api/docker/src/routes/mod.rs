@@ -23,6 +23,7 @@ pub(crate) mod logs;
 pub(crate) mod networks;
 pub(crate) mod nodes;
 pub(crate) mod secrets;
+pub(crate) mod sent_files;
 pub(crate) mod services;
 pub(crate) mod snapshots;
 pub(crate) mod stacks;

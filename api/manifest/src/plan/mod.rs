@@ -21,6 +21,7 @@ mod observed;
 mod owner;
 mod passwords;
 mod ports;
+mod sent_files;
 #[cfg(test)]
 pub(crate) mod tests;
 mod text;

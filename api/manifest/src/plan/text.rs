@@ -74,6 +74,10 @@ impl fmt::Display for Plan {
 
 fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
     for field in fields.iter().filter(|field| !super::volumes::is_record(field)).map(hidden) {
+        if let Some(line) = super::sent_files::line(&field) {
+            writeln!(f, "    {}", escaped(&line))?;
+            continue;
+        }
         let (old, new) = (value_shown(field.old.as_ref()), value_shown(field.new.as_ref()));
         writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", shown(&field.path))))?;
     }

@@ -5,13 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_manifest::plan::checkout::{ClientPath, PathKind};
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
+use skep_proto::model::sent_files::CONTENT;
 use skep_proto::model::service_storage::{RelativeMount, is_spread};
 use skep_proto::model::{Availability, ServiceSpec};
 
 use super::{Project, below, overlap, slug};
-
-/// The subpath of a tree in its volume. The record of sent files is beside it.
-const CONTENT: &str = "content";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Place {

@@ -13,7 +13,7 @@ use skep_backend::image_transfer::SharedManifest;
 use skep_backend::remote::{NodeImage, RemoteImages};
 use skep_proto::model::image_transfer::{ImagePeer, OfferedImage};
 use skep_proto::model::view::FULL_MESH;
-use skep_proto::model::{Node, NodeId, NodeState, TaskSpec, TaskState};
+use skep_proto::model::{ContainerSpec, Node, NodeId, NodeState, TaskSpec, TaskState};
 use skep_proto::platform::go_architecture;
 use tokio::time::{Instant, timeout};
 
@@ -188,9 +188,14 @@ async fn search(
     ask(remote, state.nodes().values().filter(is_ready).map(of_kind).collect(), reference).await
 }
 
+/// Whether the container runs on the image, or has its files mounted.
+pub fn needs(container: &ContainerSpec, reference: &str) -> bool {
+    container.image == reference || container.sent_images().any(|image| image == reference)
+}
+
 /// The nodes with a task that has the image and is not over; first those on which it runs.
 pub fn users(state: &State, reference: &str) -> Vec<NodeId> {
-    let has_image = |spec: &TaskSpec| spec.containers.iter().any(|container| container.image == reference);
+    let has_image = |spec: &TaskSpec| spec.containers.iter().any(|container| needs(container, reference));
     let services = state.services().iter().filter(|(_, service)| {
         has_image(&service.spec.task)
             || service.previous.as_ref().is_some_and(|previous| has_image(&previous.spec.task))

@@ -95,7 +95,7 @@ fn needs(state: &State, node: NodeId, reference: &str) -> bool {
 }
 
 fn uses(task: &Task, reference: &str) -> bool {
-    !task.status.state.is_terminal() && task.spec.containers.iter().any(|container| container.image == reference)
+    !task.status.state.is_terminal() && task.spec.containers.iter().any(|container| finder::needs(container, reference))
 }
 
 impl Inner {

@@ -11,6 +11,7 @@ use skep_proto::model::container::{
 };
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::isolation::DeviceMapping;
+use skep_proto::model::sent_files::{SentFiles, SentPart};
 
 record!(ContainerSpec {
     name,
@@ -68,7 +69,9 @@ record!(BindOptions {
     read_only_non_recursive,
     read_only_force_recursive
 });
-record!(VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid });
+record!(VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid, files });
+record!(SentFiles { parts, node, original, import });
+record!(SentPart { path, at, listing, image, overwrite });
 record!(TmpfsOptions { size, mode, options });
 record!(Healthcheck { test, interval, timeout, start_period, start_interval, retries });
 record!(DnsConfig { nameservers, search, options });

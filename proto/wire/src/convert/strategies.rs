@@ -28,6 +28,7 @@ use skep_proto::model::recovery::*;
 use skep_proto::model::release::*;
 use skep_proto::model::repository::*;
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::sent_files::{SentFiles, SentPart};
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::*;
 use skep_proto::model::service_storage::{RelativeMount, ServiceStorage};
@@ -262,7 +263,9 @@ structs! {
     PortRedirect { protocol, port, target }
     Mount { kind, source, target, read_only, consistency, bind, volume, tmpfs }
     BindOptions { propagation, non_recursive, create_mountpoint, read_only_non_recursive, read_only_force_recursive }
-    VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid }
+    VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid, files }
+    SentFiles { parts, node, original, import }
+    SentPart { path, at, listing, image, overwrite }
     TmpfsOptions { size, mode, options }
     Healthcheck { test, interval, timeout, start_period, start_interval, retries }
     DnsConfig { nameservers, search, options }

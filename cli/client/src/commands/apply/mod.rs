@@ -1,11 +1,13 @@
 //! `skep apply`: changes the cluster to match files.
 //!
 //! `inputs` reads the files into a stack, and `builds` makes its images. `cluster` sends it to a manager, which plans and
-//! stores it, and follows the leader's progress. `wait` waits for the services. `watch` repeats all of it.
+//! stores it, and follows the leader's progress; `files` adds the mounted files. `wait` waits for the services. `watch`
+//! repeats all of it.
 mod builds;
 mod checkout;
 pub mod cluster;
 pub mod export;
+mod files;
 mod inputs;
 mod interrupt;
 mod wait;
@@ -22,6 +24,7 @@ use skep_manifest::plan::{How, Prune};
 use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision};
 
 use crate::client::Client;
+use files::FileFlags;
 pub use inputs::InputFlags;
 use inputs::reading_error;
 use interrupt::Interrupt;
@@ -34,13 +37,15 @@ pub struct ApplyCommand {
     inputs: InputFlags,
     #[command(flatten)]
     how: ApplyOptions,
+    #[command(flatten)]
+    files: FileFlags,
     /// Build no images: those of `build` sections must exist
     #[arg(long)]
     no_build: bool,
     /// Only show what would be changed
     #[arg(long)]
     dry_run: bool,
-    /// Build and apply again when the files or the sources of builds change, until Ctrl-C
+    /// Build and apply again when the files, the sources of builds or mounted files change, until Ctrl-C
     #[arg(long, conflicts_with = "dry_run")]
     watch: bool,
 }
@@ -48,7 +53,7 @@ pub struct ApplyCommand {
 impl ApplyCommand {
     /// As `docker stack deploy`, which builds nothing.
     pub fn of_deploy(inputs: InputFlags, how: ApplyOptions) -> Self {
-        Self { inputs, how, no_build: true, dry_run: false, watch: false }
+        Self { inputs, how, files: FileFlags::default(), no_build: true, dry_run: false, watch: false }
     }
 }
 
@@ -149,19 +154,26 @@ pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
     }
     let ApplyCommand { inputs, how: flags, .. } = &command;
     if command.dry_run {
-        return show_plan(client, inputs, flags.how(), flags.output).await;
+        return show_plan(client, (inputs, &command.files), flags.how(), flags.output).await;
     }
     let (stack, last) = read(inputs, client, flags.how(), Some(flags)).await?;
     build_and_apply(&command, client, stack, last).await
 }
 
 pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
-    show_plan(client, &flags.inputs, How { force: false, prune: Prune::Owned }, flags.output).await
+    show_plan(client, (&flags.inputs, &FileFlags::default()), How { force: false, prune: Prune::Owned }, flags.output)
+        .await
 }
 
-async fn show_plan(client: &Client, inputs: &InputFlags, how: How, output: Output) -> anyhow::Result<()> {
+async fn show_plan(
+    client: &Client,
+    (inputs, sent): (&InputFlags, &FileFlags),
+    how: How,
+    output: Output,
+) -> anyhow::Result<()> {
     let (stack, last) = read(inputs, client, how, None).await?;
-    let request = Request { how, ..Request::of(&stack, String::new(), last.as_ref()) };
+    let offers = sent.offers(stack.checkout.as_ref())?;
+    let request = Request { how, offers, ..Request::of(&stack, String::new(), last.as_ref()) };
     print_plan(client, request, Some(&stack), output).await
 }
 
@@ -171,7 +183,7 @@ pub async fn show_rollback(client: &Client, request: Request, flags: &ApplyOptio
 }
 
 async fn print_plan(client: &Client, request: Request, files: Option<&Stack>, output: Output) -> anyhow::Result<()> {
-    let mut answer = cluster::submit(client, &Request { dry_run: true, ..request }).await?;
+    let mut answer = files::submit(client, &mut Request { dry_run: true, ..request }, true).await?;
     if let Some(note) = files.and_then(builds::not_compared) {
         answer.text.push_str(&format!("note: {note}\n"));
         answer.plan.notes.push(note);
@@ -222,11 +234,12 @@ async fn build_and_apply(
     mut stack: Stack,
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
+    let offers = command.files.offers(stack.checkout.as_ref())?;
     if !command.no_build {
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
     let request = Request::of(&stack, command.inputs.names().join(", "), last.as_ref());
-    apply(client, request, Some(&stack), &command.how).await
+    apply(client, Request { offers, ..request }, Some(&stack), &command.how).await
 }
 
 /// Has the cluster apply a stack, and waits for it and for the services. `files` is `None` for a rollback.
@@ -252,11 +265,11 @@ pub async fn apply(
         stop_at_doubts: how.prune == Prune::Owned && flags.output == Output::Text && crate::terminal::can_ask(),
         ..request
     };
-    let mut answer = cluster::submit(client, &request).await?;
+    let mut answer = files::submit(client, &mut request, flags.quiet).await?;
     if answer.accepted.is_none() && answer.refusals.is_empty() {
         request.how.prune = if may_remove(&answer.doubts)? { Prune::Doubtful } else { Prune::Owned };
         request.stop_at_doubts = false;
-        answer = cluster::submit(client, &request).await?;
+        answer = files::submit(client, &mut request, flags.quiet).await?;
     }
     refuse(files, &answer)?;
     let mut interrupt = Interrupt::new()?;

@@ -1,4 +1,4 @@
-//! `skep apply --watch`: applies again when the manifests or the sources of their builds change.
+//! `skep apply --watch`: applies again when the manifests, the sources of their builds or the sent files change.
 //!
 //! Sources are compared by the names, sizes and times of their files. That needs no support of the file system, so it also
 //! works for network shares and folders of virtual machines.
@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use http::StatusCode;
 use skep_manifest::Stack;
+use skep_manifest::plan::checkout::PathKind;
 use skep_proto::glob::Ignore;
+use skep_stack::Request;
 
 use super::interrupt::{self, Interrupt};
-use super::{ApplyCommand, build_and_apply, builds, read};
+use super::{ApplyCommand, build_and_apply, builds, files, read};
 use crate::client::{ApiError, Client};
 use crate::commands::build::ignored;
 use crate::output::Status;
@@ -30,6 +32,7 @@ struct Sources {
     files: Vec<PathBuf>,
     /// Build contexts with the paths of their Dockerfiles.
     folders: Vec<(PathBuf, String)>,
+    sent: Vec<files::Source>,
 }
 
 /// Applies until the user stops it. What goes wrong is printed: the next change may mend it.
@@ -39,13 +42,16 @@ struct Sources {
 pub async fn run(command: &ApplyCommand, client: &Client) -> anyhow::Result<()> {
     let files = command.inputs.paths()?;
     ensure!(!files.contains(&PathBuf::from("-")), "--watch needs files: standard input is read only once");
+    ensure!(command.files.is_empty(), "--send-files and --keep-data decide one apply: run that without --watch");
     let mut interrupt = Interrupt::new()?;
     let stopped = || "stopped watching; the services continue to run".to_owned();
-    let mut sources = Sources { files, folders: Vec::new() };
+    let mut sources = Sources { files, ..Sources::default() };
     loop {
         let read = interrupt.or(read(&command.inputs, client, command.how.how(), Some(&command.how)), stopped).await;
-        if let Ok((stack, _)) = &read {
-            sources = Sources::of(command.inputs.paths()?, stack);
+        if let Ok((stack, last)) = &read {
+            // The apply reports what goes wrong here.
+            let sent = files::watched(client, Request::of(stack, String::new(), last.as_ref())).await;
+            sources = Sources { sent: sent.unwrap_or(sources.sent), ..Sources::of(command.inputs.paths()?, stack) };
         }
         // From before the build, so that a change during it counts.
         let before = sources.look().await?.0;
@@ -85,7 +91,9 @@ impl Sources {
                 folders.push((context, build.dockerfile.clone()));
             }
         }
-        Self { files, folders }
+        let paths = stack.checkout.iter().flat_map(|checkout| checkout.paths.values());
+        files.extend(paths.filter(|path| path.kind == PathKind::Missing).map(|path| PathBuf::from(&path.absolute)));
+        Self { files, folders, sent: Vec::new() }
     }
 
     /// Waits until the sources differ from `before`, and then until they rest.
@@ -113,6 +121,7 @@ impl Sources {
                 let ignore = ignored(folder, dockerfile).unwrap_or_default();
                 walk(folder, Path::new(""), &ignore, &mut seen);
             }
+            sources.sent.iter().for_each(|source| source.look(&mut seen));
             (seen.finish(), begun.elapsed())
         };
         tokio::task::spawn_blocking(look).await.context("looking at the sources")
@@ -161,7 +170,7 @@ mod tests {
         fs::create_dir_all(path("logs/deep")).unwrap();
         fs::write(path(".dockerignore"), "logs\n!logs/deep/keep\n").unwrap();
         fs::write(path("a"), "1").unwrap();
-        let sources = Sources { files: Vec::new(), folders: vec![(folder.path().to_owned(), String::new())] };
+        let sources = Sources { folders: vec![(folder.path().to_owned(), String::new())], ..Sources::default() };
         let look = async || sources.look().await.unwrap().0;
         let first = look().await;
         fs::write(path("logs/x"), "1").unwrap();

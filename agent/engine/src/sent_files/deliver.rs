@@ -1,0 +1,206 @@
+//! Writes one part into a volume: stages the new files, records the intent, moves them into place, and commits.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{self, AtFlags, FileType, RenameFlags};
+use rustix::io::Errno;
+use skep_archive::Node;
+use skep_proto::model::sent_files::compare::{Difference, Found, Verdict, compare, verdict, would_mix};
+use skep_proto::model::sent_files::{Content, Entry, Listing, SentPart, join};
+
+use super::Scope;
+use super::disk::{Disk, FOLDER_MODE, create, find, make_folder, mode_of, set_metadata, set_mode};
+use super::record::{Record, State};
+use crate::images::SentLayer;
+
+/// Listings and decisions that a location remembers: more than a stack has revisions.
+const MEMORY: usize = 32;
+
+#[derive(Debug, Clone)]
+pub struct Delivery {
+    pub service: String,
+    pub part: SentPart,
+    pub scope: Scope,
+    /// The volume belongs to one container, which cannot write to it. It shares the inodes of the image.
+    pub is_copy: bool,
+}
+
+impl Delivery {
+    fn is_in(&self, state: &State) -> bool {
+        let known = state.locations.get(&self.scope.location).and_then(|known| known.services.get(&self.service));
+        known.is_some_and(|(listing, overwrite)| (listing, overwrite) == (&self.part.listing, &self.part.overwrite))
+    }
+}
+
+/// Whether the volume has dealt with these files, so that a start does not need their image.
+pub fn is_delivered(volume: &Path, delivery: &Delivery) -> io::Result<bool> {
+    Ok(delivery.is_in(&State::read(&Disk::open(volume)?)?))
+}
+
+/// Returns false if the location is data, and has got nothing. Files that it has had before are a rollback: they
+/// replace those that containers have not changed.
+pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayer) -> io::Result<bool> {
+    let disk = Disk::open(volume)?;
+    let mut record = Record::lock(&disk)?;
+    record.is_durable = !delivery.is_copy;
+    let (Delivery { part, service, .. }, scope) = (delivery, delivery.scope.without_data(&record.state));
+    let known = record.state.at(&scope.location);
+    if delivery.is_in(&record.state) {
+        return Ok(!known.is_withheld);
+    }
+    let decision = part.overwrite.filter(|decision| !known.overwrites.contains(decision));
+    let ((sent, others), new) = (scope.split(record.sent(&disk)?), scope.place(&layer.listing));
+    let differences = compare(&sent, &new, |path, sent, new| disk.look(path, sent, new))?;
+    let is_rollback = known.listings.contains(&part.listing);
+    let is_data = known.is_data && !differences.is_empty();
+    let is_withheld = decision.is_none() && (is_data || (!is_rollback && would_mix(&differences)));
+    if !is_withheld && !differences.is_empty() {
+        let stage = record.new_stage()?;
+        let mut writer = Writer { disk: &disk, record: &mut record, stage, delivery, overwrites: decision.is_some() };
+        writer.write(&differences, layer, &next(others, &sent, &new))?;
+    }
+    let known = record.state.at_mut(&scope.location);
+    known.is_withheld = is_withheld;
+    known.services.insert(service.clone(), (part.listing.clone(), part.overwrite));
+    if !is_withheld {
+        remember(&mut known.listings, part.listing.clone());
+    }
+    if let Some(decision) = decision {
+        known.is_data = false;
+        remember(&mut known.overwrites, decision);
+    }
+    record.save_state()?;
+    Ok(!is_withheld)
+}
+
+fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
+    list.retain(|known| *known != item);
+    list.push(item);
+    list.drain(..list.len().saturating_sub(MEMORY));
+}
+
+/// The record after the delivery. A file that is not written again keeps its time.
+fn next(mut others: Listing, sent: &Listing, new: &Listing) -> Listing {
+    others.0.extend(new.0.iter().map(|(path, entry)| {
+        let mtime = sent.0.get(path).filter(|sent| sent.content == entry.content).unwrap_or(entry).mtime;
+        (path.clone(), Entry { mtime, ..entry.clone() })
+    }));
+    others
+}
+
+struct Writer<'a> {
+    disk: &'a Disk,
+    record: &'a mut Record,
+    /// Has each new file and link under the number of its difference.
+    stage: Node,
+    delivery: &'a Delivery,
+    overwrites: bool,
+}
+
+impl Writer<'_> {
+    fn write(&mut self, differences: &[Difference<'_>], layer: &SentLayer, next: &Listing) -> io::Result<()> {
+        let overwrites = self.overwrites;
+        let is_due = |verdict| verdict == Verdict::Send || (overwrites && verdict == Verdict::Conflict);
+        let due: Vec<_> = differences.iter().enumerate().filter(|(_, one)| is_due(one.verdict)).collect();
+        let location = self.delivery.scope.location.as_bytes();
+        let positions: HashMap<_, _> = layer.listing.files().map(|(path, ..)| join(location, path)).zip(0..).collect();
+        for (number, one) in &due {
+            match one.new.map(|entry| &entry.content) {
+                Some(Content::File { .. }) => self.stage_file(&layer.file(positions[one.path])?, *number)?,
+                Some(Content::Link(target)) => fs::symlinkat(&target[..], &self.stage, number.to_string())?,
+                Some(Content::Directory) | None => {}
+            }
+        }
+        self.record.begin(next)?;
+        // Running containers may have written since the comparison.
+        let disk = self.disk;
+        let look_again = |one: &Difference<'_>| {
+            let found = disk.look(one.path, one.sent, one.new)?;
+            let verdict = verdict(one.sent.map(|entry| &entry.content), one.new.map(|entry| &entry.content), &found);
+            Ok::<_, io::Error>(is_due(verdict).then_some(found))
+        };
+        for (_, one) in due.iter().rev().filter(|(_, one)| one.new.is_none()) {
+            if look_again(one)?.is_some() {
+                disk.remove(one.path)?;
+            }
+        }
+        for (number, one) in &due {
+            if let Some(entry) = one.new
+                && let Some(found) = look_again(one)?
+            {
+                self.put(one, entry, &found, &number.to_string())?;
+            }
+        }
+        differences.iter().filter(|one| one.verdict == Verdict::Agreed).try_for_each(|one| self.adjust(one))?;
+        self.record.commit()
+    }
+
+    fn stage_file(&self, from: &Node, number: usize) -> io::Result<()> {
+        let name = number.to_string();
+        let link = || fs::linkat(fs::CWD, from.path(), &self.stage, &name, AtFlags::SYMLINK_FOLLOW);
+        if self.delivery.is_copy && link().is_ok() {
+            return Ok(());
+        }
+        io::copy(&mut from.read()?, &mut create(&self.stage, name.as_bytes())?).map(drop)
+    }
+
+    fn put(&mut self, one: &Difference<'_>, entry: &Entry, found: &Found, staged: &str) -> io::Result<()> {
+        let Some((parent, name)) = self.disk.parent(one.path)? else { return Ok(()) };
+        if entry.content == Content::Directory {
+            if *found != Found::Nothing {
+                self.disk.remove(one.path)?;
+            }
+            make_folder(&parent, name)?;
+            return find(&parent, name)?.filter(Node::is_dir).map_or(Ok(()), |folder| set_metadata(&folder, entry));
+        }
+        let (new, mut entry) = (Node::open(&self.stage, staged.as_bytes())?, entry.clone());
+        let old = find(&parent, name)?.filter(|_| *found != Found::Nothing);
+        let old_file = old.as_ref().filter(|old| old.kind() == FileType::RegularFile && old.kind() == new.kind());
+        if let Some(old) = old_file {
+            // As when a file is edited: what an entrypoint has set stays.
+            (entry.uid, entry.gid) = (old.stat().st_uid, old.stat().st_gid);
+            if one.sent.is_some_and(|sent| sent.mode == entry.mode) {
+                entry.mode = mode_of(old);
+            }
+            let location = &self.delivery.scope.location;
+            if one.path == location.as_bytes() {
+                self.record.rewrite(location, old, &self.stage, staged)?;
+                return set_metadata(old, &entry);
+            }
+        }
+        // A shared inode has them from the image.
+        if new.stat().st_nlink == 1 {
+            set_metadata(&new, &entry)?;
+        }
+        let replaces = old.as_ref().is_some_and(|old| !old.is_dir());
+        if old.is_some() && !replaces {
+            self.disk.remove(one.path)?;
+        }
+        let flags = if replaces { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+        match fs::renameat_with(&self.stage, staged, &parent, name, flags) {
+            Err(Errno::EXIST | Errno::ISDIR) => {
+                let path = String::from_utf8_lossy(one.path);
+                tracing::warn!(?path, "a sent file is not written: containers have put something there");
+                Ok(())
+            }
+            renamed => Ok(renamed?),
+        }
+    }
+
+    /// Passes on a change of the mode. A folder whose mode containers have set keeps that: databases insist on theirs.
+    fn adjust(&self, one: &Difference<'_>) -> io::Result<()> {
+        let Some((new, node)) = one.new.zip(self.disk.node(one.path)?) else { return Ok(()) };
+        match one.sent {
+            Some(sent) if sent.mode != new.mode && (!node.is_dir() || mode_of(&node) == sent.mode) => {
+                set_mode(&node, new.mode)
+            }
+            // It was created for a path that the client lacked.
+            None if node.is_dir() && (node.stat().st_uid, mode_of(&node)) == (0, FOLDER_MODE) => {
+                set_metadata(&node, new)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Brings the files that an apply has sent into a volume, and never overwrites what containers wrote there.
+//!
+//! ```text
+//! content      the file or folder that containers mount, or mount a part of
+//! sent/        what was sent (`record.rs`); it moves and is backed up with the volume
+//! ```
+//! Containers change the volume at any time, so no link in it is followed (`disk.rs`). All functions block.
+
+mod deliver;
+mod disk;
+mod import;
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::Path;
+
+use skep_proto::model::sent_files::compare::{Verdict, compare};
+use skep_proto::model::sent_files::{Ask, CONTENT, Listing, VolumeAnswer, VolumeQuestion, is_within, join};
+use skep_proto::path::clean_relative;
+
+pub use self::deliver::{Delivery, deliver, is_delivered};
+use self::disk::Disk;
+pub use self::import::{import, is_imported};
+use self::record::{Record, State};
+
+/// The paths of a volume that belong to one part.
+#[derive(Debug, Clone)]
+pub struct Scope {
+    /// From the volume's root.
+    location: String,
+    /// The locations of the parts below it.
+    nested: Vec<Vec<u8>>,
+}
+
+impl Scope {
+    /// `nested` are relative to `location`.
+    ///
+    /// # Errors
+    /// When the location is not a plain path in the volume's content.
+    pub fn new<'a>(location: &str, nested: impl IntoIterator<Item = &'a str>) -> io::Result<Self> {
+        if clean_relative(location) != location || !is_within(location.as_bytes(), CONTENT.as_bytes()) {
+            return Err(io::Error::other(format!("sent files need a subpath in {CONTENT}, not {location:?}")));
+        }
+        let nested = nested.into_iter().map(|at| join(location.as_bytes(), at.as_bytes()));
+        Ok(Self { location: location.to_owned(), nested: nested.collect() })
+    }
+
+    /// Without the data below it, which services that no longer mount it have left.
+    fn without_data(&self, state: &State) -> Self {
+        let data = state.locations.iter().filter(|(location, known)| known.is_data && **location != self.location);
+        let below = data.map(|(location, _)| location.as_bytes().to_vec()).filter(|location| self.has(location));
+        Self { location: self.location.clone(), nested: self.nested.iter().cloned().chain(below).collect() }
+    }
+
+    fn has(&self, path: &[u8]) -> bool {
+        is_within(path, self.location.as_bytes()) && !self.nested.iter().any(|nested| is_within(path, nested))
+    }
+
+    /// A client's listing with the paths that it has in the volume.
+    fn place(&self, listing: &Listing) -> Listing {
+        let placed = listing.0.iter().map(|(path, entry)| (join(self.location.as_bytes(), path), entry.clone()));
+        Listing(placed.filter(|(path, _)| self.has(path)).collect())
+    }
+
+    /// Its entries, and the others.
+    fn split(&self, listing: Listing) -> (Listing, Listing) {
+        let (own, others) = listing.0.into_iter().partition(|(path, _)| self.has(path));
+        (Listing(own), Listing(others))
+    }
+}
+
+/// Answers a manager that plans an apply.
+pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnswer> {
+    let scope = Scope::new(&question.location, question.nested.iter().map(String::as_str))?;
+    let disk = Disk::open(volume)?;
+    let state = State::read(&disk)?;
+    let known = state.at(&scope.location);
+    let mut answer = VolumeAnswer { is_data: known.is_data, is_withheld: known.is_withheld, ..VolumeAnswer::default() };
+    match &question.ask {
+        Ask::Status => answer.replaced = known.listings.into_iter().rev().skip(1).collect(),
+        Ask::SetData(is_data) => set_data(volume, &scope.location, *is_data)?,
+        Ask::Compare(listing) => {
+            let (mut record, scope) = (Record::lock(&disk)?, scope.without_data(&state));
+            let (sent, new) = (scope.split(record.sent(&disk)?).0, scope.place(listing));
+            for difference in compare(&sent, &new, |path, sent, new| disk.look(path, sent, new))? {
+                let path = difference.path.get(scope.location.len() + 1..).unwrap_or_default();
+                match difference.verdict {
+                    Verdict::Agreed => {}
+                    Verdict::Send => answer.changes += 1,
+                    Verdict::Modified => answer.modified.add(path),
+                    Verdict::Conflict => answer.conflicts.add(path),
+                }
+            }
+        }
+    }
+    Ok(answer)
+}
+
+/// Records whether a location is data, which gets no sent files.
+pub fn set_data(volume: &Path, location: &str, is_data: bool) -> io::Result<()> {
+    let mut record = Record::lock(&Disk::open(volume)?)?;
+    let was_data = std::mem::replace(&mut record.state.at_mut(location).is_data, is_data);
+    if was_data == is_data { Ok(()) } else { record.save_state() }
+}
+
+/// Creates an empty file, or else a folder as Docker does, unless something is there or in the way. Returns whether
+/// what is there is a file.
+pub fn ensure_exists(volume: &Path, path: &str, is_file: bool) -> io::Result<bool> {
+    Disk::open(volume)?.ensure_exists(Scope::new(path, [])?.location.as_bytes(), is_file)
+}

@@ -1,0 +1,220 @@
+//! Mounts with files that an apply has sent. Their images are fetched when a task is prepared. They are written just
+//! before its container starts, since its predecessor may run until then.
+//!
+//! A mount without a volume's name gets an anonymous volume, so each container has the version of its spec.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use skep_engine::images::{ImageRef, SentImage};
+use skep_engine::sent_files::{self, Delivery, Scope};
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::engine::Container;
+use skep_proto::model::sent_files::{CONTENT, SentFiles};
+use skep_proto::model::status::Reason;
+use skep_proto::model::{ContainerSpec, NodeId};
+use skep_proto::path::{clean_absolute, clean_relative};
+use skep_runner::{Owner, RunError, is_live};
+use tracing::warn;
+
+use super::{NodeExecutor, Prepared};
+use crate::executor::{ExecutorError, TaskUnit};
+
+/// A mount with sent files, and what it needs before a start.
+struct Work {
+    volume: PathBuf,
+    subpath: String,
+    target: String,
+    is_read_only: bool,
+    import: Option<PathBuf>,
+    /// It was taken over from a node, where containers could write to it.
+    is_data: bool,
+    deliveries: Vec<(Delivery, SentImage)>,
+}
+
+/// Decides how this node mounts each copy: as a bind if it has the original.
+pub(super) async fn place_copies(spec: &mut ContainerSpec, node: NodeId) {
+    for mount in spec.mounts.iter_mut().filter(|mount| mount.source.is_empty()) {
+        let Some(files) = mount.sent_files() else { continue };
+        if files.node == Some(node) && tokio::fs::metadata(&files.original).await.is_ok() {
+            let source = files.original.clone();
+            (mount.kind, mount.source, mount.volume) = (MountKind::Bind, source, None);
+        } else if let Some(volume) = &mut mount.volume {
+            (volume.subpath, volume.no_copy) = (CONTENT.to_owned(), true);
+        }
+        mount.read_only = true;
+    }
+}
+
+impl NodeExecutor {
+    /// Fetches and holds the images that the start of this container will need.
+    pub(super) async fn fetch_sent_files(
+        &self,
+        unit: &TaskUnit,
+        spec: &ContainerSpec,
+    ) -> Result<Vec<ImageRef>, ExecutorError> {
+        let mut held = Vec::new();
+        for mount in spec.mounts.iter().filter(|mount| mount.sent_files().is_some()) {
+            let volume = self.runner.volumes.get(&mount.source).ok().map(|volume| volume.mountpoint);
+            held.extend(self.due(unit, mount, volume).await?.into_iter().map(|(_, image)| image.0));
+        }
+        Ok(held)
+    }
+
+    /// Before the start of container number `index`.
+    pub(super) async fn write_sent_files(
+        &self,
+        unit: &TaskUnit,
+        prepared: &Prepared,
+        index: usize,
+    ) -> Result<(), ExecutorError> {
+        let (spec, secrets) = &prepared.containers[index];
+        if spec.mounts.iter().all(|mount| mount.sent_files().is_none()) {
+            return Ok(());
+        }
+        let container = self.runner.containers.inspect(unit.container_id(index)).map_err(RunError::from)?;
+        // A move of the volume waits for the task's stop, and that for this lock.
+        let lock = self.runner.lock(Owner::Task(unit.task.id)).await;
+        let names: BTreeSet<String> = skep_runner::volumes_of(&container).map(str::to_owned).collect();
+        let guards = (lock, self.runner.share_volumes(names).await);
+        let mut all = Vec::new();
+        for mount in &spec.mounts {
+            let resolved = container.mounts.iter().find(|resolved| resolved.target == mount.target);
+            let Some((files, resolved)) = mount.sent_files().zip(resolved) else { continue };
+            let volume = self.runner.volumes.mount(&resolved.name).await.map_err(RunError::from)?;
+            let (subpath, target) = (subpath(mount), clean_absolute(&mount.target));
+            let import = self.due_import(&container, files, &volume).await?;
+            let is_data = !files.import.is_empty()
+                && !mount.read_only
+                && files.parts.first().is_none_or(|own| own.image.is_empty());
+            let deliveries = self.due(unit, mount, Some(volume.clone())).await?;
+            all.push(Work { volume, subpath, target, is_read_only: mount.read_only, import, is_data, deliveries });
+        }
+        // A folder comes before the paths below it.
+        all.sort_by_key(|work| work.subpath.len());
+        let secrets: Vec<String> = secrets.iter().map(|file| file.target.clone()).collect();
+        let work = move || {
+            let _guards = guards;
+            write(&all, &container, secrets)
+        };
+        tokio::task::spawn_blocking(work).await.map_err(|_| RunError::Stopping)?
+    }
+
+    /// The parts that the volume has not had yet, with their images.
+    async fn due(
+        &self,
+        unit: &TaskUnit,
+        mount: &Mount,
+        volume: Option<PathBuf>,
+    ) -> Result<Vec<(Delivery, SentImage)>, ExecutorError> {
+        let mut deliveries =
+            deliveries(&unit.spec.service_name, mount).map_err(|error| failed(&mount.target, &error))?;
+        if let Some(volume) = volume {
+            let look = move || {
+                deliveries.retain(|delivery| !sent_files::is_delivered(&volume, delivery).unwrap_or(false));
+                deliveries
+            };
+            deliveries = tokio::task::spawn_blocking(look).await.map_err(|_| RunError::Stopping)?;
+        }
+        let mut due = Vec::new();
+        for delivery in deliveries {
+            let image = self.sent_image(&delivery.part.image).await.ok_or_else(|| {
+                let detail = format!("no node has the files of {}: run `skep apply` again", delivery.part.path);
+                ExecutorError::Temporary(Reason::Other { detail })
+            })?;
+            due.push((delivery, image));
+        }
+        Ok(due)
+    }
+
+    /// The path to take over, unless that is done. Waits while a container may still write there.
+    async fn due_import(
+        &self,
+        own: &Container,
+        files: &SentFiles,
+        volume: &Path,
+    ) -> Result<Option<PathBuf>, ExecutorError> {
+        if files.import.is_empty() {
+            return Ok(None);
+        }
+        let (volume, source) = (volume.to_owned(), PathBuf::from(&files.import));
+        let is_done = tokio::task::spawn_blocking(move || sent_files::is_imported(&volume).unwrap_or(false));
+        if is_done.await.map_err(|_| RunError::Stopping)? {
+            return Ok(None);
+        }
+        let stack = |container: &Container| container.config.spec.labels.get(STACK_LABEL).cloned();
+        // A monitor that has `/` mounted does not count.
+        let writes = |other: &Container| {
+            let mut binds = other.mounts.iter().filter(|mount| mount.kind == "bind" && mount.writable);
+            let is_related = stack(other) == stack(own);
+            binds.any(|bind| bind.source.starts_with(&source) || (is_related && source.starts_with(&bind.source)))
+        };
+        match self.runner.containers.list(true).iter().find(|other| is_live(other.state.status) && writes(other)) {
+            Some(other) => Err(ExecutorError::temporary(format!(
+                "{} is imported when the container {} no longer has it mounted",
+                files.import, other.config.name
+            ))),
+            None => Ok(Some(source)),
+        }
+    }
+}
+
+fn subpath(mount: &Mount) -> String {
+    mount.volume.as_ref().map(|volume| clean_relative(&volume.subpath)).unwrap_or_default()
+}
+
+fn deliveries(service: &str, mount: &Mount) -> io::Result<Vec<Delivery>> {
+    let Some(files) = mount.sent_files() else { return Ok(Vec::new()) };
+    let sent = files.parts.iter().filter(|part| !part.image.is_empty());
+    sent.map(|part| {
+        let below = files.parts.iter().filter_map(|other| Path::new(&other.at).strip_prefix(&part.at).ok()?.to_str());
+        let location = format!("{}/{}", subpath(mount), part.at);
+        let scope = Scope::new(location.trim_end_matches('/'), below.filter(|path| !path.is_empty()))?;
+        Ok(Delivery { service: service.to_owned(), part: part.clone(), scope, is_copy: mount.source.is_empty() })
+    })
+    .collect()
+}
+
+/// Blocks. `secrets` are the targets of the container's secrets and configs.
+fn write(all: &[Work], container: &Container, secrets: Vec<String>) -> Result<(), ExecutorError> {
+    // Whether what is mounted at each target is a file.
+    let mut targets: Vec<(String, bool)> = secrets.into_iter().map(|target| (target, true)).collect();
+    for work in all {
+        if let Some(source) = &work.import {
+            sent_files::import(&work.volume, source).map_err(|error| {
+                ExecutorError::permanent(format!("cannot import {} for {}: {error}", source.display(), work.target))
+            })?;
+        }
+        if work.is_data {
+            sent_files::set_data(&work.volume, &work.subpath, true).map_err(|error| failed(&work.target, &error))?;
+        }
+        for (delivery, image) in &work.deliveries {
+            let delivered = image.open().and_then(|layer| sent_files::deliver(&work.volume, delivery, &layer));
+            if !delivered.map_err(|error| failed(&work.target, &error))? {
+                let (service, path) = (&delivery.service, &delivery.part.path);
+                warn!(service, path, "sent files are not written: containers have changed the folder");
+            }
+        }
+        let is_file = sent_files::ensure_exists(&work.volume, &work.subpath, false);
+        targets.push((work.target.clone(), is_file.map_err(|error| failed(&work.target, &error))?));
+    }
+    let others = container.mounts.iter().map(|mount| (clean_absolute(&mount.target), &mount.source));
+    let others = others.filter(|(target, _)| all.iter().all(|work| work.target != *target));
+    targets.extend(others.map(|(target, source)| (target, source.metadata().is_ok_and(|found| !found.is_dir()))));
+    // The runtime cannot create mount points in what is read-only.
+    for (target, is_file) in &targets {
+        let above = targets.iter().filter(|(other, _)| other != target && Path::new(target).starts_with(other));
+        let Some((nearest, _)) = above.max_by_key(|(other, _)| other.len()) else { continue };
+        if let Some(work) = all.iter().find(|work| work.is_read_only && work.target == *nearest) {
+            let point = format!("{}/{}", work.subpath, clean_relative(&target[nearest.len()..]));
+            sent_files::ensure_exists(&work.volume, &point, *is_file).map_err(|error| failed(target, &error))?;
+        }
+    }
+    Ok(())
+}
+
+fn failed(target: &str, error: &io::Error) -> ExecutorError {
+    ExecutorError::permanent(format!("cannot write the sent files of {target}: {error}"))
+}

@@ -1,0 +1,76 @@
+//! The lines of a plan about files. Pure.
+
+use skep_proto::model::sent_files::{Content, Entry, Listing, Sample};
+use skep_proto::quantity::{bytes, count, number};
+
+/// What the client has changed. `to_send` are the bytes that no node has.
+pub fn changes(path: &str, (old, new): (&Listing, &Listing), to_send: u64) -> String {
+    let (mut added, mut changed, mut removed) = (Sample::default(), Sample::default(), Sample::default());
+    let is_file = |entry: &Entry| entry.content != Content::Directory;
+    for (name, entry) in new.0.iter().filter(|(_, entry)| is_file(entry)) {
+        match old.0.get(name).filter(|old| is_file(old)) {
+            None => added.add(name),
+            Some(old) if (&old.content, old.mode) != (&entry.content, entry.mode) => changed.add(name),
+            Some(_) => {}
+        }
+    }
+    let gone = old.0.iter().filter(|(name, entry)| is_file(entry) && !new.0.get(*name).is_some_and(is_file));
+    gone.for_each(|(name, _)| removed.add(name));
+    let line = |(sample, verb): (&Sample, &str)| match names(sample) {
+        _ if sample.count == 0 => None,
+        names if names.is_empty() || old.0.is_empty() => Some(format!("{} {verb}", count(sample.count, "file"))),
+        names => Some(format!("{} {verb} ({names})", count(sample.count, "file"))),
+    };
+    let lines: Vec<String> =
+        [(&added, "added"), (&changed, "changed"), (&removed, "removed")].into_iter().filter_map(line).collect();
+    let what = if lines.is_empty() { "no new files".to_owned() } else { lines.join(", ") };
+    format!("{path}: {what}; {} to send", bytes(to_send))
+}
+
+pub fn conflict(path: &str, conflicts: &Sample) -> String {
+    format!(
+        "{} changed both here and in the cluster: `--keep-data {path}` keeps the cluster's version, and sends no more \
+         files there; `--send-files {path}` replaces it by yours",
+        within(path, conflicts)
+    )
+}
+
+pub fn modified(path: &str, modified: &Sample) -> String {
+    format!(
+        "your changes in {path} are not sent: it is data, since containers have changed {}; `--send-files {path}` sends \
+         them all the same, `--keep-data {path}` ends this warning",
+        within(path, modified)
+    )
+}
+
+pub fn data(path: &str) -> String {
+    format!("{path} is data of the cluster, and gets no files; `--send-files {path}` sends them")
+}
+
+pub fn overwritten(path: &str, conflicts: &Sample) -> String {
+    format!("what containers wrote to {} is replaced", within(path, conflicts))
+}
+
+pub fn not_compared(path: &str, why: &str) -> String {
+    format!(
+        "{path} cannot be compared with the cluster's ({why}); if containers have changed sent files there, it gets none, \
+         and the next apply says so"
+    )
+}
+
+fn within(path: &str, sample: &Sample) -> String {
+    match names(sample) {
+        names if names.is_empty() => path.to_owned(),
+        names => format!("{names} in {path}"),
+    }
+}
+
+/// Containers choose some of them, so they are escaped.
+fn names(sample: &Sample) -> String {
+    let shown: Vec<String> =
+        sample.paths.iter().filter(|name| !name.is_empty()).map(|name| name.escape_debug().to_string()).collect();
+    match sample.count.saturating_sub(sample.paths.len()) {
+        0 => shown.join(", "),
+        more => format!("{} and {} more", shown.join(", "), number(more)),
+    }
+}

@@ -1,0 +1,127 @@
+//! The client's side of files that travel with an apply: it lists and uploads the paths that the manager asks for.
+
+mod cache;
+mod scan;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use skep_manifest::plan::checkout::Checkout;
+use skep_proto::model::sent_files::Listing;
+use skep_proto::path::clean_absolute;
+use skep_stack::files::{Need, Offers};
+use skep_stack::{Answer, Request};
+
+use self::scan::Budget;
+pub use self::scan::Source;
+use super::cluster;
+use crate::client::Client;
+
+/// Requests for one apply. Four are usual; more follow when the cluster changes meanwhile.
+const MAX_ROUNDS: usize = 10;
+
+/// What to do with files that containers have changed
+#[derive(Debug, Default, Args)]
+pub struct FileFlags {
+    /// Send the changes in this mounted path although containers have changed files there; yours replace theirs
+    #[arg(long, value_name = "PATH")]
+    send_files: Vec<String>,
+    /// Keep this mounted path as it is in the cluster, and send no more files to it
+    #[arg(long, value_name = "PATH")]
+    keep_data: Vec<String>,
+}
+
+impl FileFlags {
+    pub fn is_empty(&self) -> bool {
+        self.send_files.is_empty() && self.keep_data.is_empty()
+    }
+
+    /// # Errors
+    /// For a path that no service mounts.
+    pub fn offers(&self, checkout: Option<&Checkout>) -> anyhow::Result<Offers> {
+        let find = |given: &[String]| -> anyhow::Result<BTreeSet<String>> {
+            given.iter().map(|path| mounted(path, checkout.unwrap_or(&Checkout::default()))).collect()
+        };
+        let (send, keep) = (find(&self.send_files)?, find(&self.keep_data)?);
+        if let Some(path) = send.intersection(&keep).next() {
+            bail!("--send-files and --keep-data both name {path}: choose one");
+        }
+        Ok(Offers { send, keep, paths: BTreeMap::new() })
+    }
+}
+
+/// The mounted path that a flag means: as the Compose file has it, or absolute, as after a shell has expanded `~`.
+fn mounted(given: &str, checkout: &Checkout) -> anyhow::Result<String> {
+    let absolute = clean_absolute(&Path::new(&checkout.directory).join(given).to_string_lossy());
+    let found = checkout.paths.iter().find(|(path, on)| *path == given || on.absolute == absolute);
+    found.map(|(path, _)| path.clone()).with_context(|| match Vec::from_iter(checkout.paths.keys().cloned()) {
+        all if all.is_empty() => format!("no service mounts {given}, or any other relative path"),
+        all => format!("no service mounts {given}: name one of {}", all.join(", ")),
+    })
+}
+
+/// Submits a request, with as much of the files as the manager needs. The request keeps that for another call.
+pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> anyhow::Result<Answer> {
+    let (mut sources, mut listings) = (BTreeMap::<String, Source>::new(), BTreeMap::<String, Listing>::new());
+    let mut budget = Budget::default();
+    for _ in 0..MAX_ROUNDS {
+        let answer = cluster::submit(client, request).await?;
+        if answer.needs.is_empty() {
+            return Ok(answer);
+        }
+        let new = sources_of(request, &answer)?;
+        sources.extend(new.iter().map(|source| (source.path.clone(), source.clone())));
+        let scanning = tokio::task::spawn_blocking(move || {
+            let found = scan::scan(&new, &mut budget, cache::folder().as_deref());
+            found.map(|found| (found, budget))
+        });
+        let found;
+        (found, budget) = scanning.await.context("reading the mounted files")??;
+        listings.extend(found);
+        for (path, need) in answer.needs {
+            let offer = request.offers.paths.entry(path.clone()).or_default();
+            let listed = sources.get(&path).zip(listings.get(&path));
+            match (need, listed) {
+                (Need::Id { .. }, _) => offer.id = listed.map(|(_, all)| all.id().to_string()).unwrap_or_default(),
+                (Need::Listing, Some((_, listing))) => offer.listing = Some(listing.clone()),
+                (Need::Upload { base, positions }, Some((source, listing))) => {
+                    let upload = upload::Upload { source: source.clone(), listing: listing.clone(), base, positions };
+                    offer.image = upload.send(client, &request.wanted.name, is_quiet).await?;
+                }
+                // An earlier call has listed it: the manager asks again.
+                (Need::Listing | Need::Upload { .. }, None) => drop(request.offers.paths.remove(&path)),
+            }
+        }
+    }
+    bail!("the stack changes while its files are sent; nothing was changed: apply again")
+}
+
+/// The paths that an apply of this request reads.
+pub async fn watched(client: &Client, request: Request) -> anyhow::Result<Vec<Source>> {
+    let request = Request { dry_run: true, ..request };
+    if request.wanted.checkout.as_ref().is_none_or(|checkout| checkout.paths.is_empty()) {
+        return Ok(Vec::new());
+    }
+    sources_of(&request, &cluster::submit(client, &request).await?)
+}
+
+/// A daemon gets only what the user's files mount.
+fn sources_of(request: &Request, answer: &Answer) -> anyhow::Result<Vec<Source>> {
+    let mut sources = Vec::new();
+    for (path, need) in &answer.needs {
+        let checkout = request.wanted.checkout.as_ref().filter(|checkout| checkout.paths.contains_key(path));
+        let checkout = checkout.with_context(|| format!("the daemon asks for {path:?}, which no service mounts"))?;
+        if let Need::Id { nested } = need {
+            let root = PathBuf::from(&checkout.paths[path].absolute);
+            ensure!(root.is_absolute(), "the place of {path} is not known");
+            let (project, nested) = (PathBuf::from(&checkout.directory), nested.clone());
+            sources.push(Source { path: path.clone(), root, project, nested });
+        }
+    }
+    Ok(sources)
+}

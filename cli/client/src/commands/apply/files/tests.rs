@@ -1,0 +1,131 @@
+use std::fs;
+use std::hash::{DefaultHasher, Hasher};
+use std::os::unix::fs::symlink;
+
+use indicatif::ProgressBar;
+use skep_manifest::plan::checkout::ClientPath;
+use skep_proto::digest::Digest;
+use skep_proto::model::sent_files::{Content, MAX_BYTES, MAX_ENTRIES};
+use tempfile::TempDir;
+
+use super::cache::{Cache, Stamp};
+use super::*;
+
+struct Project(TempDir);
+
+impl Project {
+    fn with(files: &[&str]) -> Self {
+        let project = Self(tempfile::tempdir().unwrap());
+        files.iter().for_each(|path| project.write(path, path));
+        project
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.0.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    fn source(&self, path: &str) -> Source {
+        let (project, nested) = (self.0.path().to_owned(), vec!["data".into()]);
+        Source { path: path.into(), root: project.join(path).components().collect(), project, nested }
+    }
+
+    fn listing(&self, path: &str) -> Option<Listing> {
+        scan::scan(&[self.source(path)], &mut Budget::default(), None).unwrap().remove(path)
+    }
+
+    fn names(&self, path: &str) -> Vec<String> {
+        self.listing(path).unwrap().0.into_keys().map(|name| String::from_utf8(name).unwrap()).collect()
+    }
+}
+
+#[test]
+fn ignored_and_nested_paths_and_git_are_left_out() {
+    let project = Project::with(&["a", ".git/HEAD", "data/x", "logs/x", "logs/deep/keep", "logs/other/x", "sub/b.tmp"]);
+    project.write(".skepignore", "logs\n!logs/deep/keep\n**/*.tmp\ndata\n");
+    assert_eq!(project.names("."), ["", ".skepignore", "a", "logs", "logs/deep", "logs/deep/keep", "sub"]);
+    assert_eq!(project.names("./sub"), [""]);
+    assert_eq!(project.names("./.git"), ["", "HEAD"]);
+    assert_eq!(project.listing("./data"), None);
+}
+
+#[test]
+fn only_the_root_is_followed_and_another_checkout_has_the_same_id() {
+    let [one, other] = [(); 2].map(|()| {
+        let project = Project::with(&["real/a", "outside/secret"]);
+        symlink("real", project.0.path().join("conf")).unwrap();
+        symlink("../outside", project.0.path().join("real/link")).unwrap();
+        project
+    });
+    assert_eq!(one.names("./conf"), ["", "a", "link"]);
+    assert_eq!(one.listing("./conf").unwrap().0[&b"link"[..]].content, Content::Link(b"../outside".into()));
+    assert_eq!(one.listing("./conf").unwrap().id(), other.listing("./conf").unwrap().id());
+    assert_eq!(one.names("./real/a"), [""]);
+}
+
+#[test]
+fn too_much_is_refused_with_the_limit_and_the_ways_out() {
+    let project = Project::with(&["a/1", "a/2"]);
+    for (entries, bytes) in [(MAX_ENTRIES - 2, 0), (0, MAX_BYTES - 5)] {
+        let mut budget = Budget::default();
+        (budget.entries, budget.bytes) = (entries, bytes);
+        let error = scan::scan(&[project.source("./a")], &mut budget, None).unwrap_err().to_string();
+        for part in ["250,000 files or 4 GiB", ".skepignore", "--keep-data ./a"] {
+            assert!(error.contains(part), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_hash_is_remembered_unless_its_file_has_just_changed() {
+    let (project, caches) = (Project::with(&["a"]), tempfile::tempdir().unwrap());
+    let file = project.0.path().join("a");
+    let is_read = |seconds_later| {
+        let (mut cache, mut is_read) = (Cache::open(Some(caches.path()), &file), false);
+        cache.now = std::os::unix::fs::MetadataExt::ctime(&file.metadata().unwrap()) + seconds_later;
+        let compute = || {
+            is_read = true;
+            Ok(Digest::of(b"a"))
+        };
+        assert_eq!(cache.get(Stamp::of(&file.metadata().unwrap()), compute).unwrap(), Digest::of(b"a"));
+        cache.save();
+        is_read
+    };
+    assert_eq!([0, 0, 10, 10].map(is_read), [true, true, true, false]);
+    project.write("a", "longer");
+    assert!(is_read(10));
+}
+
+#[test]
+fn a_change_is_seen_by_a_watch_and_fails_an_upload() {
+    let project = Project::with(&["conf/a", "conf/data/x"]);
+    let (source, listing) = (project.source("./conf"), project.listing("./conf").unwrap());
+    let look = || {
+        let mut seen = DefaultHasher::new();
+        source.look(&mut seen);
+        seen.finish()
+    };
+    let (before, upload) =
+        (look(), upload::Upload { source: source.clone(), listing, base: String::new(), positions: vec![0] });
+    project.write("conf/data/y", "");
+    assert_eq!(look(), before);
+    upload.write(std::io::sink(), &ProgressBar::hidden()).unwrap();
+    project.write("conf/a", "other");
+    assert_ne!(look(), before);
+    assert!(upload.write(std::io::sink(), &ProgressBar::hidden()).is_err());
+}
+
+#[test]
+fn flags_name_a_mounted_path_in_any_spelling() {
+    let on = |absolute: &str| ClientPath { absolute: absolute.into(), ..ClientPath::default() };
+    let paths = [("./data".into(), on("/p/data")), ("~/media".into(), on("/home/u/media"))].into();
+    let checkout = Checkout { directory: "/p".into(), paths, ..Checkout::default() };
+    for (given, path) in
+        [("data/", "./data"), ("./data", "./data"), ("/home/u/media", "~/media"), ("~/media", "~/media")]
+    {
+        assert_eq!(mounted(given, &checkout).unwrap(), path);
+    }
+    let error = mounted("data/x", &checkout).unwrap_err();
+    assert_eq!(error.to_string(), "no service mounts data/x: name one of ./data, ~/media");
+}

@@ -1,0 +1,184 @@
+//! Compares three ways: what was sent last, what the client has now, and what is in the volume.
+
+use std::collections::BTreeSet;
+
+use super::{Content, Entry, Listing};
+
+/// What is at a path of the volume. Owners and modes do not count: entrypoints change them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Found {
+    Nothing,
+    Content(Content),
+    /// Docker makes one for a missing path, also where a file was meant.
+    EmptyDirectory,
+    /// A socket, a device, or a file that is neither the sent nor the new one.
+    Other,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The volume needs no other content.
+    Agreed,
+    /// Only the client has added, changed or removed it.
+    Send,
+    /// Containers have changed or removed what was sent, and the client has no other content for it.
+    Modified,
+    /// Both sides have new content.
+    Conflict,
+}
+
+/// A path that has changed on some side.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Difference<'a> {
+    pub path: &'a [u8],
+    pub sent: Option<&'a Entry>,
+    pub new: Option<&'a Entry>,
+    pub verdict: Verdict,
+}
+
+impl Found {
+    pub fn is(&self, content: Option<&Content>) -> bool {
+        match self {
+            Self::Nothing => content.is_none(),
+            Self::Content(found) => content == Some(found),
+            Self::EmptyDirectory => content == Some(&Content::Directory),
+            Self::Other => false,
+        }
+    }
+}
+
+pub fn verdict(sent: Option<&Content>, new: Option<&Content>, found: &Found) -> Verdict {
+    // The files of a removed folder count, not the folder.
+    let is_removed_folder = sent == new && sent == Some(&Content::Directory) && *found == Found::Nothing;
+    if found.is(new) || is_removed_folder {
+        Verdict::Agreed
+    } else if found.is(sent) || (sent.is_none() && *found == Found::EmptyDirectory) {
+        Verdict::Send
+    } else if sent == new || new.is_none() {
+        Verdict::Modified
+    } else {
+        Verdict::Conflict
+    }
+}
+
+/// The differences, folders before their content. Empty if the client has changed nothing; the volume is then not read.
+/// `look` gets a path with its sent and its new entry.
+///
+/// # Errors
+/// Those of `look`.
+pub fn compare<'a, E>(
+    sent: &'a Listing,
+    new: &'a Listing,
+    mut look: impl FnMut(&[u8], Option<&Entry>, Option<&Entry>) -> Result<Found, E>,
+) -> Result<Vec<Difference<'a>>, E> {
+    let mut differences = Vec::new();
+    if sent.id() == new.id() {
+        return Ok(differences);
+    }
+    for path in sent.0.keys().chain(new.0.keys()).collect::<BTreeSet<_>>() {
+        let (sent, new) = (sent.0.get(path), new.0.get(path));
+        let found = look(path, sent, new)?;
+        let verdict = verdict(sent.map(|entry| &entry.content), new.map(|entry| &entry.content), &found);
+        let is_same = sent.zip(new).is_some_and(|(sent, new)| sent.content == new.content && sent.mode == new.mode);
+        if verdict != Verdict::Agreed || !is_same {
+            differences.push(Difference { path, sent, new, verdict });
+        }
+    }
+    Ok(differences)
+}
+
+/// Whether the client's changes would be mixed with those of containers. Two versions of a database must not be.
+pub fn would_mix(differences: &[Difference<'_>]) -> bool {
+    let has = |verdict| differences.iter().any(|difference| difference.verdict == verdict);
+    has(Verdict::Conflict) || (has(Verdict::Send) && has(Verdict::Modified))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::digest::Digest;
+
+    fn file(byte: u8) -> Content {
+        Content::File { size: 1, digest: Digest::of(&[byte]) }
+    }
+
+    #[test]
+    fn each_side_keeps_what_only_it_has_changed() {
+        let (a, b, c, folder) = (Some(file(0)), Some(file(1)), Some(file(2)), Some(Content::Directory));
+        let link = Some(Content::Link(b"/etc".to_vec()));
+        for (sent, new, found, expected) in [
+            (&None, &a, &None, Verdict::Send),
+            (&a, &b, &a, Verdict::Send),
+            (&a, &None, &a, Verdict::Send),
+            (&a, &a, &a, Verdict::Agreed),
+            (&a, &b, &b, Verdict::Agreed),
+            (&a, &None, &None, Verdict::Agreed),
+            (&folder, &folder, &None, Verdict::Agreed),
+            (&a, &a, &b, Verdict::Modified),
+            (&a, &a, &None, Verdict::Modified),
+            (&a, &None, &b, Verdict::Modified),
+            (&folder, &folder, &link, Verdict::Modified),
+            (&a, &b, &c, Verdict::Conflict),
+            (&a, &b, &None, Verdict::Conflict),
+            (&None, &a, &b, Verdict::Conflict),
+            (&None, &a, &folder, Verdict::Conflict),
+        ] {
+            let found = found.clone().map_or(Found::Nothing, Found::Content);
+            assert_eq!(verdict(sent.as_ref(), new.as_ref(), &found), expected, "{sent:?} {new:?} {found:?}");
+        }
+        assert_eq!(verdict(None, a.as_ref(), &Found::EmptyDirectory), Verdict::Send);
+    }
+
+    type Tree = BTreeMap<u8, u8>;
+
+    fn tree() -> impl Strategy<Value = Tree> {
+        proptest::collection::btree_map(0..5u8, 0..3u8, 0..5)
+    }
+
+    fn listing(tree: &Tree) -> Listing {
+        let entry = |byte: u8| Entry { content: file(byte), mode: 0o644, uid: 0, gid: 0, mtime: 0 };
+        Listing(tree.iter().map(|(name, byte)| (vec![*name], entry(*byte))).collect())
+    }
+
+    /// The volume after what may be sent, and whether that mixes both sides.
+    fn send(sent: &Tree, new: &Tree, volume: &Tree) -> (Tree, bool) {
+        let look = |path: &[u8]| volume.get(&path[0]).map_or(Found::Nothing, |byte| Found::Content(file(*byte)));
+        let (before, after) = (listing(sent), listing(new));
+        let differences = compare(&before, &after, |path, _, _| Ok::<_, ()>(look(path))).unwrap();
+        let mut volume = volume.clone();
+        for name in differences.iter().filter(|one| one.verdict == Verdict::Send).map(|one| one.path[0]) {
+            volume.remove(&name);
+            volume.extend(new.get(&name).map(|byte| (name, *byte)));
+        }
+        (volume, would_mix(&differences))
+    }
+
+    proptest! {
+        #[test]
+        fn what_containers_wrote_stays_and_the_rest_follows_the_client(sent in tree(), new in tree(), volume in tree()) {
+            let (after, _) = send(&sent, &new, &volume);
+            for name in 0..5 {
+                let owner = if volume.get(&name) == sent.get(&name) { &new } else { &volume };
+                prop_assert_eq!(after.get(&name), owner.get(&name));
+            }
+            prop_assert_eq!(send(&sent, &new, &after).0, after);
+        }
+
+        #[test]
+        fn without_a_mix_all_sent_files_are_of_one_side(sent in tree(), new in tree(), volume in tree()) {
+            let (after, is_mixed) = send(&sent, &new, &volume);
+            let is_the_clients = sent.keys().chain(new.keys()).all(|name| after.get(name) == new.get(name));
+            prop_assert!(is_mixed || is_the_clients || after == volume);
+        }
+
+        #[test]
+        fn an_untouched_volume_follows_the_client_there_and_back(sent in tree(), new in tree()) {
+            prop_assert_eq!(send(&sent, &new, &sent), (new.clone(), false));
+            prop_assert_eq!(send(&new, &sent, &new), (sent, false));
+        }
+    }
+}
