@@ -33,6 +33,7 @@ pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLoca
     let Some(service) = service(state, name)? else { return Ok(None) };
     let started = state.tasks_of(service.id).into_iter().filter(|task| {
         task.status.state >= TaskState::Starting
+            && !skep_proto::model::release::is_step(task.spec_version)
             && ![TaskState::Rejected, TaskState::Orphaned].contains(&task.status.state)
     });
     let best = started.max_by_key(|task| {

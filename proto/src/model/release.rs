@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::container::Healthcheck;
 use super::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
 use super::{ServiceSpec, TaskId, TaskSpec, route};
-use crate::labels::{OBJECT_LABEL, ROUTE_LABEL, START_TIMEOUT_LABEL};
+use crate::labels::{OBJECT_LABEL, PRE_DEPLOY_LABEL, ROUTE_LABEL, START_TIMEOUT_LABEL};
 use crate::reference::Reference;
 use crate::settings::{self, Value};
 
@@ -118,6 +118,7 @@ impl PreDeployStep {
         task.containers.truncate(1);
         let Some(container) = task.containers.first_mut() else { return spec };
         container.healthcheck = Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() });
+        container.labels.insert(PRE_DEPLOY_LABEL.to_owned(), "true".to_owned());
         container.args.clone_from(&self.args);
         if !self.image.is_empty() {
             let registry = |image: &str| image.parse::<Reference>().ok().map(|image| image.registry().to_owned());
@@ -203,6 +204,7 @@ mod tests {
         let expected = ContainerSpec {
             args: vec!["migrate".into()],
             env: vec!["B=2".into(), "A=3".into()],
+            labels: [(PRE_DEPLOY_LABEL.to_owned(), "true".to_owned())].into(),
             healthcheck: Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() }),
             ..service.task.containers[0].clone()
         };

@@ -98,13 +98,6 @@ impl ServiceSpec {
     }
 }
 
-impl super::TaskSpec {
-    /// The service whose network namespace the task joins.
-    pub fn shared_network(&self) -> Option<&str> {
-        self.networks.iter().find_map(|network| network.target.strip_prefix("service:"))
-    }
-}
-
 impl Mount {
     /// The path of the node that it mounts: directly, or as a volume with the option `bind`.
     pub fn host_path(&self) -> Option<&str> {

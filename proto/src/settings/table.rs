@@ -272,6 +272,8 @@ table! {
         "In a swarm that is being imported: what the service was before it was stopped";
     CONTAINER_LABEL = "skep.container", [Container], ANY, "", Skep,
         "Its name among the containers of its task";
+    PRE_DEPLOY_LABEL = "io.skep.pre-deploy", [Container], ANY, "", Skep,
+        "It runs a pre-deploy step of its service";
     PINNED_LABEL = "skep.pinned", [Volume], ANY, "", Skep,
         "It keeps the tasks that use it on its node";
     SCRATCH_LABEL = "skep.task", [Volume], ANY, "", Skep,

@@ -1,5 +1,4 @@
 //! Releases that must not take a site down, and the rollback after them.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use skep_tests::images::load_busybox;
 use skep_tests::load::Load;

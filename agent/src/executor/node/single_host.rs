@@ -56,6 +56,7 @@ impl NodeExecutor {
         let is_of_service = |config: &ContainerConfig| {
             config.task.as_ref().is_some_and(|owner| config.id == ContainerId::of_task(owner.task, 0))
                 && config.spec.labels.get("com.docker.swarm.service.name").is_some_and(|name| name == service)
+                && !config.spec.labels.contains_key(skep_proto::labels::PRE_DEPLOY_LABEL)
         };
         let running = self.runner.containers.select(is_of_service).into_iter().filter(runs);
         running.max_by_key(|container| container.state.started_at).map(|container| container.config.id)

@@ -70,7 +70,10 @@ pub async fn exec(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode>
     let mut tasks: Vec<Task> = client.get(&format!("/tasks?filters={}", filters(&wanted))).await?;
     tasks.retain(|task| flags.slot.is_none_or(|slot| slot == task.slot));
     // One that is not healthy yet can be entered too.
-    tasks.sort_by_key(|task| (task.status.state != "running", task.slot));
+    let is_step = |task: &Task| {
+        task.spec.container_spec.iter().any(|own| own.labels.contains_key(skep_proto::labels::PRE_DEPLOY_LABEL))
+    };
+    tasks.sort_by_key(|task| (is_step(task), task.status.state != "running", task.slot));
     let mut live = tasks.iter().filter(|task| ["running", "starting"].contains(&task.status.state.as_str()));
     let container = live.find_map(container_of);
     let container = container.with_context(|| format!("no such task runs: see skep service ps {name}"))?;
