@@ -98,6 +98,7 @@ async fn cluster(w: &mut World, services: u32) -> Sandbox {
                 mesh: None,
                 serving: true,
                 is_canary: false,
+                is_starting: false,
             };
             w.view.endpoints.insert(endpoint.task, endpoint);
         }

@@ -81,6 +81,7 @@ fn endpoint(w: &mut World, number: u32, service: ServiceId, network: NetworkId, 
         mesh: Some(IpAddr::V4(Ipv4Addr::from(0x6440_0000 + number))),
         serving: true,
         is_canary: false,
+        is_starting: false,
     };
     w.view.endpoints.insert(endpoint.task, endpoint);
 }

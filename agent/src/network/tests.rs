@@ -57,6 +57,7 @@ fn endpoint(serving: bool) -> AssignmentChange {
         mesh: Some(address(9).ip()),
         serving,
         is_canary: false,
+        is_starting: false,
     })
 }
 

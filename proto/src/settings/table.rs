@@ -133,6 +133,8 @@ table! {
         "The time in which a routed task without a health check must listen; with `0s` it is ready at its start";
     CONTAINER_NAME_LABEL = "skep.container-name", [Service], Text("a name"), "", Stack,
         "A name for the container of its task; `container_name` of a Compose file sets it";
+    REACHABLE_LABEL = "skep.reachable", [Service], Choice(&["healthy", "started"]), "healthy", Stack,
+        "With `started`, the service's name leads to tasks that are not healthy yet, while there is no other";
     REBALANCE_LABEL = "skep.rebalance", [Service], Choice(&["auto", "once"]), "", Stack,
         "Moves running tasks so that they are spread over the nodes";
     VOLUME_POLICY_LABEL = "skep.volume-policy", [Service], Choice(&POLICIES), "follow", Stack,

@@ -98,6 +98,7 @@ impl Node {
             mesh: Some(IpAddr::from([127, 0, 1, task])),
             serving: true,
             is_canary: false,
+            is_starting: false,
         };
         self.view.endpoints.insert(endpoint.task, endpoint);
         &mut self.view.endpoints[&TaskId(task.into())]

@@ -121,6 +121,13 @@ impl Backends {
         let tasks = self.0.get(&service).into_iter().flatten();
         tasks.filter_map(|task| view.endpoints.get(task)).filter(|endpoint| endpoint.serving)
     }
+
+    /// The tasks behind a service's virtual addresses: those that serve, or without any, those that are starting.
+    pub fn reachable<'a>(&self, view: &'a NetworkView, service: ServiceId) -> Vec<&'a EndpointView> {
+        let all = || self.0.get(&service).into_iter().flatten().filter_map(|task| view.endpoints.get(task));
+        let is_served = all().any(|task| task.serving);
+        all().filter(|task| if is_served { task.serving } else { task.is_starting }).collect()
+    }
 }
 
 #[cfg(test)]
@@ -140,6 +147,7 @@ mod tests {
             mesh: None,
             serving,
             is_canary: false,
+            is_starting: false,
         }
     }
 

@@ -79,6 +79,7 @@ fn endpoint(step: &Step, number: u8) -> EndpointView {
         mesh: Some(IpAddr::V4(Ipv4Addr::new(100, 64, 0, 10 + number))),
         serving: step.what != 0,
         is_canary: false,
+        is_starting: false,
     }
 }
 

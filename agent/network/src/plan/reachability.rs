@@ -230,6 +230,7 @@ mod tests {
             mesh: Some(IpAddr::V4(Ipv4Addr::new(100, 64, 64, number))),
             serving: true,
             is_canary: false,
+            is_starting: false,
         }
     }
 

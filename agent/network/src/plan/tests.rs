@@ -59,6 +59,7 @@ fn endpoint(task: u128, node: NodeId, address: &str) -> EndpointView {
         mesh: Some(IpAddr::V4(Ipv4Addr::new(100, 64, 64, u8::try_from(task).unwrap()))),
         serving: true,
         is_canary: false,
+        is_starting: false,
     }
 }
 
@@ -183,6 +184,19 @@ fn a_virtual_address_is_translated_to_serving_tasks_and_stays_known_without_any(
     assert_eq!(vips(&view), vip_backends(Vec::new()));
     let table = &tables(&view, &BTreeSet::from([NET]))[0];
     assert_eq!((table.sets["vip-addresses"].elements.len(), table.sets["vips"].elements.len()), (1, 0));
+}
+
+#[test]
+fn a_starting_task_is_behind_its_virtual_address_only_while_none_serves() {
+    let mut view = world();
+    let tasks = |view: &NetworkView| {
+        vip::vips(view, &Backends::of(view), &Vips::new())[&(NET, any("10.0.1.200"))].tasks.clone()
+    };
+    drain(&mut view, 1);
+    view.endpoints.get_mut(&TaskId(1)).unwrap().is_starting = true;
+    assert_eq!(tasks(&view), [any("10.0.1.20")]);
+    drain(&mut view, 2);
+    assert_eq!(tasks(&view), [any("10.0.1.10")]);
 }
 
 /// A view with `count` tasks behind the service.

@@ -57,7 +57,7 @@ fn vip_backends(
     before: &Vips,
 ) -> Arc<VipBackends> {
     let ip = Ip::of_net(&vip.address);
-    let addresses = backends.serving(view, service.id).flat_map(|endpoint| &endpoint.addresses);
+    let addresses = backends.reachable(view, service.id).into_iter().flat_map(|endpoint| &endpoint.addresses);
     let addresses = addresses.filter(|a| a.network == vip.network).map(|a| a.address.addr());
     let wanted: BTreeSet<IpAddr> = addresses.filter(|address| Ip::of(*address) == ip).collect();
     let known = before.get(&key(vip));

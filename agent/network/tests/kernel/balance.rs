@@ -57,6 +57,7 @@ fn put_behind(w: &mut World, service: ServiceId, network: NetworkId, numbers: st
             mesh: None,
             serving: true,
             is_canary: false,
+            is_starting: false,
         };
         w.view.endpoints.insert(endpoint.task, endpoint);
     }

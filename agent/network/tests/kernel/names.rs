@@ -120,6 +120,7 @@ fn elsewhere(number: u8, service: ServiceId, network: NetworkId) -> EndpointView
         mesh: None,
         serving: true,
         is_canary: false,
+        is_starting: false,
     }
 }
 

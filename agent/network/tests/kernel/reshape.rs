@@ -99,6 +99,7 @@ async fn a_container_joins_and_leaves_networks_without_losing_connections() {
         mesh: None,
         serving: true,
         is_canary: false,
+        is_starting: false,
     };
     w.view.endpoints.insert(endpoint.task, endpoint);
     w.apply().await;

@@ -308,6 +308,7 @@ impl World {
             mesh: sandbox.mesh,
             serving: true,
             is_canary: false,
+            is_starting: false,
         };
         self.view.endpoints.insert(id, endpoint);
         sandbox

@@ -1,7 +1,7 @@
 //! Describes a new service: image, tasks, ports, mounts, and the nodes on which it can run.
 
 use serde_json::{Map, Value, json};
-use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, VOLUME_WRITERS_LABEL};
+use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, REACHABLE_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::single_host::{IPV4_OPTION, IPV6_OPTION, SHARED_NETWORK};
 use skep_proto::settings::{Writer, find};
 
@@ -78,7 +78,7 @@ fn settings(spec: &Value) -> impl Iterator<Item = (&String, String)> {
     let labels = spec["Labels"].as_object().into_iter().flatten();
     let own = labels.filter(|(key, _)| {
         find(key).is_some_and(|setting| matches!(setting.writer, Writer::Stack | Writer::Admin))
-            && ![DEPENDS_ON_LABEL, CONTAINER_NAME_LABEL].contains(&key.as_str())
+            && ![DEPENDS_ON_LABEL, CONTAINER_NAME_LABEL, REACHABLE_LABEL].contains(&key.as_str())
     });
     own.map(|(key, value)| (key, super::passwords::in_label(key, value.as_str().unwrap_or_default())))
 }

@@ -116,6 +116,15 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
             && !is_step
             && !is_spare(view, task),
         is_canary: false,
+        is_starting: (task.state, task.desired) == (TaskState::Starting, TaskState::Running)
+            && !is_step
+            && is_reachable_early(view, task),
+    })
+}
+
+fn is_reachable_early(view: &dyn ClusterView, task: &TaskFacts) -> bool {
+    task.service.and_then(|id| view.service(id)).is_some_and(|service| {
+        service.spec.annotations.labels.get(skep_proto::labels::REACHABLE_LABEL).is_some_and(|when| when == "started")
     })
 }
 

@@ -352,7 +352,7 @@ structs! {
     Peer { node, index, data_path, wireguard, ipv4_only, serves_api }
     OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port }
     ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects }
-    EndpointView { task, service, node, name, addresses, mesh, serving, is_canary }
+    EndpointView { task, service, node, name, addresses, mesh, serving, is_canary, is_starting }
     EndpointAddress { network, address, aliases, names }
 }
 

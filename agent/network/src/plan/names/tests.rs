@@ -70,6 +70,7 @@ fn task(step: &Step) -> EndpointView {
         mesh: None,
         serving: step.bits & 1 == 0,
         is_canary: false,
+        is_starting: false,
     }
 }
 
@@ -277,6 +278,7 @@ fn numbered(number: u128, service: Option<ServiceId>) -> EndpointView {
         mesh: None,
         serving: true,
         is_canary: false,
+        is_starting: false,
     }
 }
 

@@ -53,8 +53,20 @@ fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
         let address = format!("10.42.1.{number}/15").parse().unwrap();
         let addresses = vec![EndpointAddress { network: NET, address, aliases: Vec::new(), names: Vec::new() }];
         let (node, name, serving) = (NodeId(1), format!("shop_x.{number}.id"), *serving);
-        view.endpoints
-            .insert(task, EndpointView { task, service, node, name, addresses, mesh: None, serving, is_canary: false });
+        view.endpoints.insert(
+            task,
+            EndpointView {
+                task,
+                service,
+                node,
+                name,
+                addresses,
+                mesh: None,
+                serving,
+                is_canary: false,
+                is_starting: false,
+            },
+        );
     }
     view
 }

@@ -1,6 +1,6 @@
 //! Keys that plain containers have and Swarm's tasks lack.
 
-use skep_proto::labels::CONTAINER_NAME_LABEL;
+use skep_proto::labels::{CONTAINER_NAME_LABEL, REACHABLE_LABEL};
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::{ContainerSpec, ServiceSpec};
 
@@ -77,6 +77,10 @@ pub fn finish(spec: &mut ServiceSpec, service: &Entry, problems: &mut Problems) 
     // Any change of a job runs it again, and earlier releases did not set the label.
     if let Some(name) = given("container_name").and_then(|node| node.as_text()).filter(|_| !spec.mode.is_job()) {
         spec.annotations.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
+    }
+    // On a bridge, names lead to containers that are not healthy yet. Health checks use their own service's name.
+    if given("healthcheck").is_some() && !spec.mode.is_job() {
+        spec.annotations.labels.entry(REACHABLE_LABEL.to_owned()).or_insert_with(|| "started".to_owned());
     }
     if let Some(node) = given("cpu_quota") {
         let period = given("cpu_period").and_then(|node| parsed::<i64>(node, "cpu_period", "a number", problems));
