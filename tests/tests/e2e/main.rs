@@ -78,6 +78,7 @@ mod sent_files;
 mod services;
 mod sharing;
 mod sidecars;
+mod single_host;
 mod stored_clusters;
 mod tokens;
 mod updates;

@@ -260,3 +260,52 @@ async fn containers_reach_a_mesh_port_through_every_node_over_tcp_and_udp() {
     let seen = ask_tcp(&inside.netns, "10.99.0.11:8080").unwrap();
     assert_eq!(seen, format!("b {}", inside.mesh.unwrap()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_mesh_port_on_one_address_is_open_only_there_on_each_node_that_has_it() {
+    let mut w = World::new(2);
+    let net = w.network(1);
+    let ports = [(Protocol::Tcp, 8080, 80), (Protocol::Udp, 8080, 80)];
+    let (local, one) = (w.service(1, net, "10.0.1.200/24", &ports), w.service(2, net, "10.0.1.201/24", &ports));
+    for (service, addresses) in [(local, &["127.0.0.1", "::1"][..]), (one, &["10.99.0.11"])] {
+        let ports = &mut w.view.services.get_mut(&service).unwrap().ports;
+        let on = |address: &&str| {
+            Vec::from_iter(ports.iter().map(|port| PortConfig { address: address.parse().ok(), ..port.clone() }))
+        };
+        *ports = addresses.iter().flat_map(on).collect();
+    }
+    w.apply().await;
+    for (number, service, address, name) in [(1, local, "10.0.1.10/24", "local"), (2, one, "10.0.1.11/24", "one")] {
+        let task = w.task(number, 1, Some(service), net, address).await;
+        serve_tcp(&task.netns, 80, name);
+        serve_udp(&task.netns, 80, name);
+    }
+    let inside = w.task(3, 0, None, net, "10.0.1.12/24").await.netns;
+    w.apply().await;
+    let check = |w: &World| {
+        for ask in [ask_tcp, ask_udp] {
+            let who = |from: &Path, to: &str| {
+                ask(from, &format!("{to}:8080")).ok().map(|text| text.split(' ').next().unwrap().to_owned())
+            };
+            for node in &w.nodes {
+                assert_eq!(
+                    ["127.0.0.1", "[::1]"].map(|to| who(&node.netns, to)),
+                    [(); 2].map(|()| Some("local".into()))
+                );
+                assert_eq!(who(&node.netns, "127.0.0.2"), None);
+            }
+            for from in [&w.hub(), &inside, &w.nodes[1].netns] {
+                assert_eq!(who(from, "10.99.0.11").as_deref(), Some("one"));
+                assert_eq!(who(from, "10.99.0.12"), None);
+            }
+            assert_eq!(who(&w.hub(), &format!("[{}]", node6(1))), None);
+        }
+    };
+    check(&w);
+    // From its record alone.
+    w.restart(0);
+    check(&w);
+    let taken = w.nodes[1].network.create_sandbox(plain("all", vec![port(None, 8080, Protocol::Tcp)])).await;
+    assert_eq!(taken.unwrap_err().to_string(), "Bind for 0.0.0.0:8080 failed: port is already allocated");
+}

@@ -122,7 +122,7 @@ struct Member {
     present: Option<Arc<Service>>,
     /// The relative paths of its mounts, by target.
     relative: BTreeMap<String, String>,
-    /// The nodes that satisfy its constraints; `None` without any.
+    /// The nodes that satisfy its constraints and allow its privileges; `None` without any.
     suitable: Option<BTreeSet<NodeId>>,
     /// The nodes that have its host paths; `None` for all.
     allowed: Option<BTreeSet<NodeId>>,
@@ -143,18 +143,24 @@ impl<'a> Project<'a> {
         existing.retain(|service| is_of(&service.spec.annotations, &wanted.name));
         let by_name: BTreeMap<&String, _> = existing.iter().map(|one| (&one.spec.annotations.name, one)).collect();
         let (nodes, shown) = (state.nodes(), std::cell::OnceCell::new());
-        let suitable = |constraints: &[String]| {
+        let suitable = |constraints: &[String], needs: &[skep_proto::model::node::Allowance]| {
             let shown: &Vec<Value> = shown.get_or_init(|| nodes.iter().map(show).collect());
             let suits = |(_, shown): &(_, &Value)| constraints.iter().all(|constraint| satisfies(constraint, shown));
-            nodes.iter().map(|node| node.id).zip(shown).filter(suits).map(|(id, _)| id).collect()
+            let granting = nodes.iter().zip(shown).filter(|(node, _)| needs.iter().all(|what| node.grants(*what)));
+            granting.map(|(node, shown)| (node.id, shown)).filter(suits).map(|(id, _)| id).collect()
         };
         // The plan refuses a spec that cannot be read.
         let member = |(name, mounts): (&String, &skep_manifest::plan::checkout::ServiceMounts)| {
             let spec = read_service_spec(wanted.services.get(name)?.clone()).ok()?;
             let constraints = &spec.task.placement.constraints;
+            // Without any node that allows them, the plan says which one should.
+            let mut needs = spec.task.allowances();
+            if !nodes.iter().any(|node| needs.iter().all(|what| node.grants(*what))) {
+                needs.clear();
+            }
             (spec.annotations.name == *name && !spec.task.containers.is_empty()).then_some(())?;
             Some(Member {
-                suitable: (!constraints.is_empty()).then(|| suitable(constraints)),
+                suitable: (!constraints.is_empty() || !needs.is_empty()).then(|| suitable(constraints, &needs)),
                 spec,
                 storage: ServiceStorage::default(),
                 present: by_name.get(name).map(|service| Arc::clone(service)),
