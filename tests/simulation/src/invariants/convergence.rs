@@ -14,6 +14,7 @@ use super::own_secrets;
 use crate::machine::Machine;
 use crate::machine::containers::{secrets_of, volumes_of};
 use crate::observed::Observed;
+use crate::work::specs::SHARED_VOLUME;
 use crate::world::World;
 
 pub const NAME: &str = "the cluster converges";
@@ -25,6 +26,9 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     let tasks: Vec<&Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
     world.members().try_for_each(|(machine, node)| member(world, machine, node, state, &tasks))?;
     state.services().values().try_for_each(|one| service(world, state, one))?;
+    let sharing = tasks.iter().filter(|task| volumes_of(&task.spec).any(|name| name == SHARED_VOLUME));
+    let nodes: BTreeSet<_> = sharing.map(|task| task.node).collect();
+    ensure!(nodes.len() <= 1, "the users of {SHARED_VOLUME} run on {nodes:?}");
     for record in state.volumes().values() {
         let is_at_rest = !record.is_busy() && record.backup_run.is_none() && record.leftovers.is_empty();
         ensure!(is_at_rest, "the work on a volume has not ended: {record:?}");

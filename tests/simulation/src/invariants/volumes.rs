@@ -1,5 +1,6 @@
 //! A volume has one writer that is not frozen, and no task starts on an empty or torn copy. It starts on an older one
-//! only after a failover or a restore. The epoch of a record never falls.
+//! only after a failover or a restore. The epoch of a record never falls. A shared volume has one writer for each slot,
+//! all on one machine.
 //!
 //! Data counts once the managers know of it: a node that is lost in the second before it reports a new volume
 //! takes that volume with it.
@@ -16,6 +17,7 @@ use crate::machine::containers::{Deed, volumes_of};
 use crate::machine::volumes::Content;
 use crate::machine::{Machine, lock};
 use crate::observed::Observed;
+use crate::work::specs::SHARED_VOLUME;
 use crate::world::World;
 
 #[derive(Default)]
@@ -92,7 +94,10 @@ impl Invariant for Volumes {
             }
             for host in world.machines.iter().filter(|host| [here, &home].contains(&&host.name)) {
                 for other in host.containers.running().iter().filter(|other| other.task.id != task) {
-                    let is_writer = volumes_of(&other.spec.task).any(|name| name == volume);
+                    let is_same_slot =
+                        (&other.spec.service_name, other.task.slot) == (&unit.spec.service_name, unit.task.slot);
+                    let may_share = volume == SHARED_VOLUME && host.name == *here && !is_same_slot;
+                    let is_writer = !may_share && volumes_of(&other.spec.task).any(|name| name == volume);
                     if is_writer && host.containers.disk.is_frozen(volume) {
                         self.failed_over.insert((volume.clone(), other.task.id));
                         continue;

@@ -9,7 +9,8 @@ use skep_backend::{ControlError, Swarm};
 use skep_proto::model::container::{Driver, SecretReference};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateState};
-use skep_proto::model::{Availability, NetworkSpec, NodeId, NodeRole, NodeSpec, ServiceSpec, Version};
+use skep_proto::model::service_storage::COMPOSE_VERSION;
+use skep_proto::model::{Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceSpec, Version};
 use tokio::sync::oneshot;
 
 use super::specs::{self, NETWORKS, named};
@@ -67,9 +68,11 @@ impl Client {
             let spec = NetworkSpec { annotations: named(name), driver, ..NetworkSpec::default() };
             is_done(self.control.create_network(spec).await.map(drop))?;
         }
-        for name in ["web", "db"] {
+        let is_current = |node: &Arc<Node>| node.description.cluster_version >= COMPOSE_VERSION;
+        let has_storage = self.control.current_state().await?.nodes().iter().all(is_current);
+        for name in ["web", "db"].into_iter().chain(specs::SHARING.into_iter().filter(|_| has_storage)) {
             let mut spec = specs::service(name, None, &mut self.rng);
-            spec.endpoint.take_if(|_| name == "db");
+            spec.endpoint.take_if(|_| name != "web");
             is_done(self.control.create_service(spec).await.map(drop))?;
         }
         Ok(())

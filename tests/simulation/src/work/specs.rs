@@ -11,13 +11,17 @@ use skep_proto::model::container::{FileTarget, Mount, MountKind, SecretReference
 use skep_proto::model::service::{
     EndpointSpec, FailureAction, PortConfig, Protocol, PublishMode, UpdateConfig, UpdateOrder,
 };
+use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
 use skep_proto::model::{Annotations, ContainerSpec, Labels, Secret, ServiceMode, ServiceSpec, TaskSpec};
 
 use crate::machine::containers::Program;
 
 /// Few names, so that requests collide.
-pub const SERVICES: [&str; 6] = ["web", "api", "queue", "agent", "job", "db"];
+pub const SERVICES: [&str; 8] = ["web", "api", "queue", "agent", "job", "db", "app", "worker"];
+/// They share a volume that exists once, as after `skep apply`.
+pub const SHARING: [&str; 2] = ["app", "worker"];
+pub const SHARED_VOLUME: &str = "media";
 pub const NETWORKS: [&str; 2] = ["front", "back"];
 pub const STACK: &str = "site";
 pub const DEPLOYMENTS: [&str; 2] = ["shop", "blog"];
@@ -37,12 +41,14 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
         "job" if rng.random() => ServiceMode::GlobalJob,
         "job" => ServiceMode::ReplicatedJob { max_concurrent: 2, total_completions: 3 },
         "db" => ServiceMode::Replicated { replicas: 1 },
+        _ if SHARING.contains(&name) => ServiceMode::Replicated { replicas: rng.random_range(1..3) },
         _ => ServiceMode::Replicated { replicas: rng.random_range(1..6) },
     };
+    let shared = SHARING.contains(&name).then_some(SHARED_VOLUME);
     let program = if mode.is_job() { Program::Completes } else { pick(&Program::GOOD, rng) };
     let container = ContainerSpec {
         image: image(program, rng),
-        mounts: Vec::from_iter((name == "db").then(|| volume(rng))),
+        mounts: Vec::from_iter(shared.or((name == "db").then_some("data")).map(|name| volume(name, rng))),
         secrets: Vec::from_iter(secret.map(reference)),
         ..ContainerSpec::default()
     };
@@ -59,7 +65,7 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
         rollback: None,
         endpoint: (!mode.is_job() && rng.random()).then(|| endpoint(rng)),
         order: None,
-        storage: None,
+        storage: shared.map(|name| Box::new(ServiceStorage { volumes: vec![name.into()], ..Default::default() })),
     }
 }
 
@@ -98,15 +104,17 @@ fn gateway(rng: &mut StdRng) -> Labels {
     families.concat().into_iter().filter(|_| is_routed).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-fn volume(rng: &mut StdRng) -> Mount {
+fn volume(name: &str, rng: &mut StdRng) -> Mount {
+    // Services of one file give a volume the same labels. The shared one gets them by `skep volume set`.
+    let labels = if name == SHARED_VOLUME { Labels::new() } else { protection(rng) };
     Mount {
         kind: MountKind::Volume,
-        source: "data".into(),
+        source: name.into(),
         target: "/data".into(),
         read_only: false,
         consistency: String::new(),
         bind: None,
-        volume: Some(VolumeOptions { labels: protection(rng), ..VolumeOptions::default() }),
+        volume: Some(VolumeOptions { labels, ..VolumeOptions::default() }),
         tmpfs: None,
     }
 }
