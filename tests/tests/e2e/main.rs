@@ -79,6 +79,7 @@ mod services;
 mod sharing;
 mod sidecars;
 mod single_host;
+mod storage;
 mod stored_clusters;
 mod tokens;
 mod updates;

@@ -49,6 +49,14 @@ fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
         wait_until_whole(&lab, "m1");
     }
     assert_eq!(processes(&lab), before);
+
+    // The same file from another checkout: its storage is recorded where it is.
+    let checkout = tempfile::tempdir().unwrap();
+    std::fs::copy("/var/tmp/skep-released/site/compose.yaml", checkout.path().join("compose.yaml")).unwrap();
+    lab.skep("m1", &["apply", "--stack", "site", checkout.path().to_str().unwrap()]).unwrap();
+    assert_eq!(processes(&lab), before);
+    let (notes, node) = (lab.inspect("m1", "service", "site_notes").unwrap(), lab.inspect("m1", "node", "m1").unwrap());
+    assert_eq!(notes["Spec"]["Storage"]["Nodes"], serde_json::json!([node["ID"]]));
 }
 
 fn boot(version: &str, programs: Programs) -> Lab {

@@ -7,7 +7,7 @@ use anyhow::bail;
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::task::Task;
-use skep_proto::model::status::Reason;
+use skep_proto::model::status::{Filter, Reason};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
 
@@ -16,6 +16,7 @@ use crate::commands::filters;
 use crate::commands::volume::moves::{self, Shown};
 
 const POLL: Duration = Duration::from_millis(200);
+const HOST_PATHS: &str = "its host paths are on this node, and skep does not move those";
 
 /// Waits until every task of the node has ended, and no volume is moving. Tasks that stay with their volumes are a
 /// failure, unless `may_stay` is set.
@@ -90,6 +91,7 @@ async fn staying(client: &Client, tasks: &[Task], may_stay: bool) -> anyhow::Res
             Some(reason @ (Reason::VolumeUnavailable { .. } | Reason::VolumeMoveInterrupted { .. })) => {
                 reason.to_string()
             }
+            Some(Reason::NoSuitableNode { rejections }) if rejections.has(Filter::HostPaths) => HOST_PATHS.to_owned(),
             _ => continue,
         };
         let service: Service = client.get(&format!("/services/{}", task.service_id)).await?;
