@@ -8,6 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_docker_json::credentials::Credentials;
 use skep_manifest::Stack;
+use skep_manifest::plan::checkout::Checkout;
+use skep_manifest::plan::directives::Pull;
 use skep_manifest::plan::{FileWanted, How, Refusal, Report, Wanted};
 use skep_proto::model::Labels;
 
@@ -65,13 +67,7 @@ impl Request {
             source,
             last_revision: last.map_or(0, |last| last.number),
             credentials: credentials.collect(),
-            needs_version_11: stack.parts.services.iter().any(|service| service.spec.single_host_feature().is_some())
-                || stack
-                    .parts
-                    .directives
-                    .pulls
-                    .values()
-                    .any(|pull| *pull == skep_manifest::plan::directives::Pull::Now),
+            needs_version_11: needs_version_11(stack),
             ..Self::default()
         }
     }
@@ -94,6 +90,15 @@ impl Request {
         };
         Self { wanted, source: format!("revision {}", revision.number), last_revision: last.number, ..Self::default() }
     }
+}
+
+fn needs_version_11(stack: &Stack) -> bool {
+    let has_new_mounts = |checkout: &Checkout| {
+        !checkout.imports.is_empty() || checkout.services.values().any(|mounts| !mounts.volumes_from.is_empty())
+    };
+    stack.parts.services.iter().any(|service| service.spec.single_host_feature().is_some())
+        || stack.parts.directives.pulls.values().any(|pull| *pull == Pull::Now)
+        || stack.checkout.as_ref().is_some_and(has_new_mounts)
 }
 
 /// A secret or config without its name.

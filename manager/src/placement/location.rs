@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::labels::RESTORE_FROM_LABEL;
-use skep_proto::model::service_storage::COMPOSE_VERSION;
+use skep_proto::model::service_storage::{COMPOSE_VERSION, ServiceStorage};
 use skep_proto::model::status::{NodeNames, Reason, Rejections, VolumeProblem};
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 
@@ -186,7 +186,9 @@ impl Locator {
 
 /// Where the apply has found room for all users of a new volume.
 fn home(query: Query<'_>, volume: &TaskVolume) -> Option<NodeRef> {
-    let home = mounts::storage(query.service).filter(|_| volume.is_pinned)?.home?;
+    // Further replicas with a volume each are no part of the group, and are spread.
+    let is_of_group = |storage: &&ServiceStorage| query.slot == 1 || storage.volumes.contains(&volume.name);
+    let home = mounts::storage(query.service).filter(|_| volume.is_pinned).filter(is_of_group)?.home?;
     query.state.nodes().reference(home)
 }
 

@@ -122,6 +122,19 @@ fn of_anonymous_volumes_only_the_written_one_of_a_single_replica_is_waited_for()
 }
 
 #[test]
+fn replicas_with_a_volume_each_are_spread_whatever_the_home_of_the_first() {
+    let mut world = world();
+    let home = world.named("n2");
+    let id = world.deploy("web", 1, |spec| {
+        anonymous(spec);
+        record(spec).home = Some(home);
+    });
+    assert_eq!(world.homes(id), ["n2"]);
+    world.scale(id, 3);
+    assert_eq!(world.homes(id), ["n1", "n2", "n3"]);
+}
+
+#[test]
 fn a_task_in_anothers_network_namespace_runs_and_moves_with_it() {
     let mut world = world();
     let app = world.add_service("app", ServiceMode::Replicated { replicas: 1 }, |spec| {

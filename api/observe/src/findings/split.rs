@@ -118,3 +118,43 @@ fn finding(stack: &str, source: Source<'_>, users: &Users<'_>) -> Option<Finding
         ..Finding::default()
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::ServiceSpec;
+    use skep_proto::model::container::MountKind;
+
+    use super::*;
+    use crate::overview::testing::{Observed, World};
+
+    /// The problems of two services that mount `source`, the second one on `node` and with `change`.
+    fn problems(source: &str, node: &str, change: fn(&mut ServiceSpec)) -> Vec<String> {
+        let mut world = World::new(&["m1", "w1"]);
+        world.nodes.iter_mut().for_each(|node| node.description.local_volumes.push("media".into()));
+        let kind = if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume };
+        let (source, target, consistency) = (source.to_owned(), "/data".to_owned(), String::new());
+        let mount =
+            Mount { kind, source, target, read_only: false, consistency, bind: None, volume: None, tmpfs: None };
+        let add = |service: &mut Service| service.spec.task.containers[0].mounts.push(mount.clone());
+        world.add_service("left", 1).stack("shop").with(add).task(1, "m1", TaskState::Running);
+        let right = world.add_service("right", 1).stack("shop").with(add);
+        right.with(|service| change(&mut service.spec)).task(1, node, TaskState::Running);
+        find(&world.overview()).into_iter().map(|finding| finding.problem).collect()
+    }
+
+    #[test]
+    fn services_that_write_to_one_name_on_two_nodes_are_a_finding() {
+        let split = |what| [format!("The {what} of the stack shop is split: left on m1, right on w1")];
+        assert_eq!(problems("media", "w1", |_| {}), split("volume media"));
+        assert_eq!(problems("/srv/media", "w1", |_| {}), split("path /srv/media"));
+    }
+
+    #[test]
+    fn one_node_shared_storage_and_what_the_file_asks_for_are_none() {
+        let none: [&str; 0] = [];
+        assert_eq!(problems("media", "m1", |_| {}), none);
+        assert_eq!(problems("on-nfs", "w1", |_| {}), none);
+        assert_eq!(problems("/var/run/docker.sock", "w1", |_| {}), none);
+        assert_eq!(problems("media", "w1", |spec| spec.mode = skep_proto::model::ServiceMode::Global), none);
+    }
+}

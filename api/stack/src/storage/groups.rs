@@ -8,7 +8,7 @@ use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
 
 use super::implied::SLOT;
-use super::{Project, Tie};
+use super::{Project, Shared, Tie};
 
 #[derive(Default)]
 struct Group {
@@ -25,11 +25,22 @@ struct Group {
 impl Group {
     /// Whether it has storage that cannot move.
     fn is_fixed(&self) -> bool {
-        self.ties.iter().any(|tie| tie.volume.is_none())
+        self.ties.iter().any(|tie| tie.movable().is_none())
     }
 
+    /// `the volumes a and b, and the path /c`.
     fn storage(&self) -> String {
-        listed(&Vec::from_iter(self.ties.iter().map(|tie| tie.what.clone())), "and")
+        let (mut volumes, mut paths) = (Vec::new(), Vec::new());
+        for tie in &self.ties {
+            match &tie.storage {
+                Shared::Volume(name) | Shared::Memory(name) => volumes.push(name.clone()),
+                Shared::Path(path) => paths.push(path.clone()),
+            }
+        }
+        let kinds = [("volume", volumes), ("path", paths)].into_iter().filter(|(_, names)| !names.is_empty());
+        let plural = |names: &[String]| if names.len() == 1 { "" } else { "s" };
+        let phrases = kinds.map(|(kind, names)| format!("the {kind}{} {}", plural(&names), listed(&names, "and")));
+        Vec::from_iter(phrases).join(", and ")
     }
 }
 
@@ -71,7 +82,7 @@ impl Project<'_> {
             match (answers.next(), place) {
                 (Some(GroupFit::Node(node)), _) => self.record(&group, Some(node)),
                 (Some(GroupFit::NoNodeFor(name, why)), None) if group.is_fixed() => {
-                    self.refuse(first, format!("{storage} needs a node, but {name} finds {why}"));
+                    self.refuse(first, format!("{name} needs a node for {storage}, and finds {why}"));
                 }
                 // It waits like a service without storage.
                 (Some(GroupFit::NoNodeFor(..)) | None, _) => self.record(&group, place),
@@ -119,7 +130,7 @@ impl Project<'_> {
         for tie in ties {
             let Some(user) = tie.users.first() else { continue };
             let group = groups.entry(root(&mut parents, *user)).or_default();
-            let copies = tie.volume.as_ref().and_then(|name| self.copies.get(name));
+            let copies = tie.movable().and_then(|name| self.copies.get(name));
             group.owners.extend(copies.filter(|nodes| nodes.len() == 1).into_iter().flatten());
             group.ties.push(tie);
         }
@@ -153,7 +164,7 @@ impl Project<'_> {
     }
 
     fn record(&mut self, group: &Group, node: Option<NodeId>) {
-        let volumes: Vec<&String> = group.ties.iter().filter_map(|tie| tie.volume.as_ref()).collect();
+        let volumes: Vec<&String> = group.ties.iter().filter_map(|tie| tie.movable()).collect();
         // A home that is no longer needed stays, so that a move is no change of the services.
         let is_at_home =
             |name: &&String| self.copies.get(*name).is_some_and(|nodes| nodes.iter().all(|one| Some(*one) == node));

@@ -130,11 +130,25 @@ struct Member {
 
 /// Storage that keeps its users on one node.
 struct Tie {
-    /// For messages: `the volume shop_data`.
-    what: String,
+    storage: Shared,
     users: BTreeSet<usize>,
-    /// The name of a volume, which can move. Other storage stays on the node that is chosen.
-    volume: Option<String>,
+}
+
+/// Only a volume on a disk can move.
+enum Shared {
+    Volume(String),
+    /// A volume that is a tmpfs.
+    Memory(String),
+    Path(String),
+}
+
+impl Tie {
+    fn movable(&self) -> Option<&String> {
+        match &self.storage {
+            Shared::Volume(name) => Some(name),
+            Shared::Memory(_) | Shared::Path(_) => None,
+        }
+    }
 }
 
 impl<'a> Project<'a> {

@@ -7,7 +7,7 @@ use skep_proto::model::survey::FoundPath;
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 use skep_proto::path::clean_absolute;
 
-use super::{Project, Tie, below, overlap};
+use super::{Project, Shared, Tie, below, overlap};
 
 /// A host path, with the mounted paths in it.
 #[derive(Default, Clone)]
@@ -42,22 +42,25 @@ impl Project<'_> {
         uses.iter().flat_map(|(root, one)| self.tie_path(root, one, force)).collect()
     }
 
-    /// The nodes on which services of the stack, or the one with that name, have been using the path.
+    /// The nodes on which services of the stack, or the one with that name, have been writing to the path. Without any,
+    /// those on which it has been read, if that binds: a folder of the checkout is on one node.
     pub(super) fn recorded_nodes(&self, path: &str, service: Option<&str>) -> BTreeSet<NodeId> {
-        let mut nodes = BTreeSet::new();
+        let (mut writing, mut reading) = (BTreeSet::new(), BTreeSet::new());
         for one in self.existing.iter().filter(|one| service.is_none_or(|name| name == one.spec.annotations.name)) {
             let record = one.spec.storage.as_deref();
-            let imports = record.iter().flat_map(|record| &record.relative).map(|own| own.import.clone());
-            let mut paths = host_paths(&one.spec).map(|(path, _)| path).chain(imports);
-            if is_spread(&one.spec) || !paths.any(|own| !own.is_empty() && overlap(&own, path)) {
+            let imports = record.iter().flat_map(|record| &record.relative).map(|own| (own.import.clone(), true));
+            let paths = host_paths(&one.spec).chain(imports).filter(|(own, _)| !own.is_empty() && overlap(own, path));
+            let Some(writes) = paths.map(|(_, writes)| writes).max().filter(|_| !is_spread(&one.spec)) else {
                 continue;
-            }
+            };
+            let nodes = if writes { &mut writing } else { &mut reading };
             match record.map(|record| &record.nodes[..]) {
                 Some([only]) => nodes.extend([*only]),
                 _ => nodes.extend(self.nodes_of(one)),
             }
         }
-        nodes
+        let is_bound = service.is_some() || self.folders.iter().any(|folder| overlap(folder, path));
+        if writing.is_empty() && is_bound { reading } else { writing }
     }
 
     fn tie_path(&mut self, root: &str, one: &Use, force: bool) -> Vec<Tie> {
@@ -129,7 +132,7 @@ impl Project<'_> {
         if let Some(nodes) = nodes {
             one.users.iter().for_each(|user| self.members[*user].restrict(&nodes));
         }
-        Some(Tie { what: format!("the path {root}"), users: one.users.clone(), volume: None })
+        Some(Tie { storage: Shared::Path(root.to_owned()), users: one.users.clone() })
     }
 
     /// Keeps users off the nodes that lack what they read. That ties them neither to one node nor to each other.

@@ -46,6 +46,7 @@ impl Project<'_> {
         self.add_left_volumes(&uses, &mut trees);
         let all = trees.clone();
         trees.retain(|root, _| is_apart(&all, root));
+        self.folders = folders(&trees);
         self.import(&uses, &mut trees);
         self.note_unsent(&uses, &trees);
         // In this order a path comes before those in it.
@@ -55,11 +56,7 @@ impl Project<'_> {
                 trees.extend(place.map(|place| (path.clone(), place)));
             }
         }
-        for place in trees.values() {
-            if let Place::Folder(folder) = place {
-                self.folders.insert(folder.clone());
-            }
-        }
+        self.folders = folders(&trees);
         (0..self.members.len()).for_each(|member| self.rewrite(member, &trees));
     }
 
@@ -244,6 +241,14 @@ impl Project<'_> {
         mounts.extend(further);
         *member.mounts_mut() = mounts;
     }
+}
+
+fn folders(trees: &Trees) -> BTreeSet<String> {
+    let folder = |place: &Place| match place {
+        Place::Folder(folder) => Some(folder.clone()),
+        Place::Volume { .. } => None,
+    };
+    trees.values().filter_map(folder).collect()
 }
 
 /// The innermost tree that contains the path, with its root.

@@ -252,6 +252,17 @@ fn writers_of_a_host_path_go_to_its_content_and_stay() {
 }
 
 #[test]
+fn a_first_writer_gathers_the_readers_of_a_path() {
+    let mut site = Site::new();
+    let mut services = vec!["a: volumes: ['/srv/x:/x:ro']", "b: volumes: ['/srv/x:/x:ro']"];
+    site.apply(&services, "").unwrap();
+    [("a", "m1"), ("b", "w1")].iter().for_each(|(key, node)| site.start(key, node));
+    services.push("writer: volumes: ['/srv/x:/x']");
+    site.apply(&services, "").unwrap();
+    assert_eq!(["a", "b", "writer"].map(|key| site.nodes(key)), [[id("w2")]; 3].map(Vec::from));
+}
+
+#[test]
 fn an_earlier_stack_is_recorded_where_it_runs_and_no_task_changes() {
     let mut site = Site::new();
     let services = [

@@ -8,7 +8,7 @@ use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
 use super::implied::SLOT;
-use super::{Project, Tie};
+use super::{Project, Shared, Tie};
 
 /// The mounts of one volume.
 struct Use {
@@ -51,12 +51,11 @@ impl Project<'_> {
             }
         };
         users.retain(|user| !self.members[*user].may_start_empty());
-        let what = format!("the volume {name}");
         if !is_plain || users.is_empty() {
             let is_memory =
                 driver(&mount).is_some_and(|driver| driver.options.get("type").is_some_and(|t| t == "tmpfs"));
             let is_shared = users.len() > 1 && self.why_per_node(&name, &mount, &users).is_none();
-            return (is_memory && is_shared).then_some(Tie { what, users, volume: None });
+            return (is_memory && is_shared).then_some(Tie { storage: Shared::Memory(name), users });
         }
         if let Some(why) = self.why_per_node(&name, &mount, &users) {
             let is_known = |spec: &ServiceSpec| {
@@ -73,7 +72,7 @@ impl Project<'_> {
             let own = member.spec.mounts().filter(|own| own.source.replace(SLOT, "1") == name);
             member.storage.volumes.extend(own.map(|own| own.source.clone()));
         }
-        Some(Tie { what, users, volume: Some(name) })
+        Some(Tie { storage: Shared::Volume(name), users })
     }
 
     fn why_per_node(&self, name: &str, mount: &Mount, users: &BTreeSet<usize>) -> Option<String> {
