@@ -1,6 +1,6 @@
 # skep apply --stack demo -f FILE
-# service demo_kafka: kept in the annotation skep.spec, as Kubernetes has no word for it: TaskTemplate.ContainerSpec.Healthcheck.Interval, TaskTemplate.ContainerSpec.Healthcheck.Retries, TaskTemplate.ContainerSpec.Healthcheck.StartInterval, TaskTemplate.ContainerSpec.Healthcheck.StartPeriod, TaskTemplate.ContainerSpec.Healthcheck.Test, TaskTemplate.ContainerSpec.Healthcheck.Timeout
-# service demo_producer: kept in the annotation skep.spec, as Kubernetes has no word for it: TaskTemplate.Placement.Platforms
+# service demo_kafka: kept in the annotation skep.spec, as Kubernetes has no word for it: TaskTemplate.ContainerSpec.Healthcheck.Interval, TaskTemplate.ContainerSpec.Healthcheck.Retries, TaskTemplate.ContainerSpec.Healthcheck.StartInterval, TaskTemplate.ContainerSpec.Healthcheck.StartPeriod, TaskTemplate.ContainerSpec.Healthcheck.Test, TaskTemplate.ContainerSpec.Healthcheck.Timeout, UpdateConfig.FailureAction
+# service demo_producer: kept in the annotation skep.spec, as Kubernetes has no word for it: TaskTemplate.Placement.Platforms, UpdateConfig.FailureAction
 # service demo_topics: kept in the annotation skep.spec, as Kubernetes has no word for it: TaskTemplate.RestartPolicy.Condition
 # Kubernetes wants sizes of claims, which volumes of skep do not have
 # Kubernetes wants ports of Services, of which skep needs only those that are published or led elsewhere
@@ -43,12 +43,19 @@ metadata:
   name: kafka
   annotations:
     skep.defaults: docker
-    skep.spec: '{"TaskTemplate":{"ContainerSpec":{"Healthcheck":{"Interval":10000000000,"Retries":12,"StartInterval":1000000000,"StartPeriod":30000000000,"Test":["CMD-SHELL","/opt/kafka/bin/kafka-topics.sh --bootstrap-server localhost:9092 --list"],"Timeout":10000000000}}}}'
+    skep.spec: '{"TaskTemplate":{"ContainerSpec":{"Healthcheck":{"Interval":10000000000,"Retries":12,"StartInterval":1000000000,"StartPeriod":30000000000,"Test":["CMD-SHELL","/opt/kafka/bin/kafka-topics.sh --bootstrap-server localhost:9092 --list"],"Timeout":10000000000}}},"UpdateConfig":{"FailureAction":"rollback"}}'
+  labels:
+    skep.reachable: started
 spec:
+  minReadySeconds: 10
   replicas: 1
   selector:
     matchLabels:
       skep.service: kafka
+  strategy:
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   template:
     metadata:
       labels:
@@ -91,12 +98,17 @@ metadata:
   annotations:
     skep.defaults: docker
     skep.depends-on: demo_topics:service_completed_successfully
-    skep.spec: '{"TaskTemplate":{"Placement":{"Platforms":[{"Architecture":"amd64","OS":"linux"}]}}}'
+    skep.spec: '{"TaskTemplate":{"Placement":{"Platforms":[{"Architecture":"amd64","OS":"linux"}]}},"UpdateConfig":{"FailureAction":"rollback"}}'
 spec:
+  minReadySeconds: 10
   replicas: 2
   selector:
     matchLabels:
       skep.service: producer
+  strategy:
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   template:
     metadata:
       labels:

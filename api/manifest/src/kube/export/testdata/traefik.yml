@@ -1,5 +1,6 @@
 # skep apply --stack demo -f FILE
 # service demo_traefik: kept in the annotation skep.spec, as Kubernetes has no word for it: UpdateConfig.Delay
+# service demo_whoami: kept in the annotation skep.spec, as Kubernetes has no word for it: UpdateConfig.FailureAction
 # Kubernetes wants sizes of claims, which volumes of skep do not have
 # Kubernetes wants ports of Services, of which skep needs only those that are published or led elsewhere
 ---
@@ -89,15 +90,21 @@ metadata:
   annotations:
     skep.defaults: docker
     skep.networks: '{"traefik-public":{"Attachable":true}}'
+    skep.spec: '{"UpdateConfig":{"FailureAction":"rollback"}}'
     traefik.http.routers.whoami.rule: "Host(`whoami.example.org`)"
   labels:
     traefik.enable: "true"
     traefik.http.services.whoami.loadbalancer.server.port: "80"
 spec:
+  minReadySeconds: 10
   replicas: 3
   selector:
     matchLabels:
       skep.service: whoami
+  strategy:
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   template:
     metadata:
       labels:

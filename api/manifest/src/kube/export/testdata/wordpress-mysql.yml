@@ -1,6 +1,6 @@
 # skep apply --stack demo -f FILE
 # secret demo_db_password: it must exist where this is applied: the content of a secret is shown to nobody
-# service demo_db: kept in the annotation skep.spec, as Kubernetes has no word for it: TaskTemplate.ContainerSpec.Healthcheck.Interval, TaskTemplate.ContainerSpec.Healthcheck.Retries, TaskTemplate.ContainerSpec.Healthcheck.StartPeriod, TaskTemplate.ContainerSpec.Healthcheck.Test, TaskTemplate.ContainerSpec.Healthcheck.Timeout
+# service demo_db: kept in the annotation skep.spec, as Kubernetes has no word for it: TaskTemplate.ContainerSpec.Healthcheck.Interval, TaskTemplate.ContainerSpec.Healthcheck.Retries, TaskTemplate.ContainerSpec.Healthcheck.StartPeriod, TaskTemplate.ContainerSpec.Healthcheck.Test, TaskTemplate.ContainerSpec.Healthcheck.Timeout, UpdateConfig.FailureAction
 # service demo_wordpress: kept in the annotation skep.spec, as Kubernetes has no word for it: UpdateConfig.FailureAction
 # Kubernetes wants sizes of claims, which volumes of skep do not have
 # Kubernetes wants ports of Services, of which skep needs only those that are published or led elsewhere
@@ -55,12 +55,19 @@ metadata:
   name: db
   annotations:
     skep.defaults: docker
-    skep.spec: '{"TaskTemplate":{"ContainerSpec":{"Healthcheck":{"Interval":10000000000,"Retries":10,"StartPeriod":60000000000,"Test":["CMD","mysqladmin","ping","-h","localhost"],"Timeout":5000000000}}}}'
+    skep.spec: '{"TaskTemplate":{"ContainerSpec":{"Healthcheck":{"Interval":10000000000,"Retries":10,"StartPeriod":60000000000,"Test":["CMD","mysqladmin","ping","-h","localhost"],"Timeout":5000000000}}},"UpdateConfig":{"FailureAction":"rollback"}}'
+  labels:
+    skep.reachable: started
 spec:
+  minReadySeconds: 10
   replicas: 1
   selector:
     matchLabels:
       skep.service: db
+  strategy:
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   template:
     metadata:
       labels:
