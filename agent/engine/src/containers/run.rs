@@ -133,6 +133,7 @@ pub fn begin(
     devices.extend(devices::find(&isolation.devices).map_err(ContainerError::StartFailed)?);
     let injected = cdi::inject(config.parse_cdi, &isolation.cdi_devices).map_err(ContainerError::StartFailed)?;
     devices.extend(injected.devices);
+    let devices = devices::one_for_each_path(devices);
     if isolation.shareable_ipc {
         shm::mount(&paths.shm(), mounts::shm_size(isolation)).map_err(failed("mounting the shared memory"))?;
     }

@@ -1,5 +1,6 @@
 //! Devices of the node for containers: found here, created by libcontainer, allowed by the cgroup's device rules.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -89,6 +90,13 @@ pub fn all() -> Vec<Device> {
     found
 }
 
+/// A path can be created only once. The last device for it wins, so one that is asked for replaces the node's own in a
+/// privileged container.
+pub fn one_for_each_path(devices: Vec<Device>) -> Vec<Device> {
+    let by_path: BTreeMap<String, Device> = devices.into_iter().map(|device| (device.path.clone(), device)).collect();
+    by_path.into_values().collect()
+}
+
 fn collect(host: &Path, container: &str, access: &str, skip: &[&str], found: &mut Vec<Device>) -> io::Result<()> {
     let meta = fs::metadata(host)?;
     let kind = meta.file_type();
@@ -164,6 +172,13 @@ mod tests {
         for wrong in ["", "c 1 r", "x 1:1 r", "c 1:1 q", "c a:1 r", "c 1:1", "c 1:1 rwmr"] {
             assert_eq!(parse_rule(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn of_two_devices_for_one_path_the_later_is_created() {
+        let mapping = |host: &str| DeviceMapping { host: host.into(), container: "/dev/x".into(), access: "r".into() };
+        let found = one_for_each_path(find(&[mapping("/dev/null"), mapping("/dev/zero")]).unwrap());
+        assert_eq!(found, find(&[mapping("/dev/zero")]).unwrap());
     }
 
     #[test]
