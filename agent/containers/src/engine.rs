@@ -401,8 +401,8 @@ impl Engine for NodeEngine {
         self.runner.images.hold_needed(&*self.inner.peers).await.into_iter().map(|image| image.id).collect()
     }
 
-    async fn mark_stack_images(&self, references: Vec<String>) {
-        if let Err(error) = self.runner.images.mark_used(references, true).await {
+    async fn mark_stack_images(&self, stack: &str, references: Vec<String>) {
+        if let Err(error) = self.runner.images.mark_used(references, Some(stack.to_owned())).await {
             tracing::warn!(error = %skep_proto::chain(&error), "cannot record the use of a stack's images");
         }
     }

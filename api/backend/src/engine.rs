@@ -245,7 +245,7 @@ pub trait Engine: Send + Sync + 'static {
         std::collections::BTreeSet::new()
     }
     /// Records that a stack uses these images, so that they are removed once it has left them behind.
-    async fn mark_stack_images(&self, _references: Vec<String>) {}
+    async fn mark_stack_images(&self, _stack: &str, _references: Vec<String>) {}
     async fn tag(&self, reference: &Reference, name: &str) -> Result<(), EngineError>;
     /// Removes a name, and the image with its last name. Returns (untagged names, deleted ids).
     async fn remove_image(&self, reference: &Reference, force: bool)

@@ -152,7 +152,7 @@ impl Stacks {
         let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &*state));
         if !request.dry_run {
             let images = kept_images::of_stack(&request.wanted).into_iter().filter(is_own).collect();
-            backend.engine.mark_stack_images(images).await;
+            backend.engine.mark_stack_images(&request.wanted.name, images).await;
         }
         if request.wanted.is_return { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
     }

@@ -6,6 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::engine::PullProgress;
 
+/// What a node asks the managers to learn whether a stack uses any image of a repository.
+pub fn repository_of_stack(stack: &str, image: &crate::reference::Reference) -> String {
+    format!("{stack} {}", image.name())
+}
+
 /// Progress of a push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PushProgress {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skep_proto::digest::Digest;
 use skep_proto::model::Timestamp;
+use skep_proto::model::image_transfer::repository_of_stack;
 use skep_proto::reference::Reference;
 
 use super::catalog::{ImageRecord, State, StoredImage};
@@ -30,6 +31,7 @@ pub struct ClusterUse {
     at: u64,
     /// The full references with a tag by which stacks have named it; empty if only other services have.
     stack_names: BTreeSet<String>,
+    stacks: BTreeSet<String>,
 }
 
 impl Images {
@@ -37,16 +39,16 @@ impl Images {
     ///
     /// # Errors
     /// [`ImageError::Storage`].
-    pub async fn mark_used(&self, references: Vec<String>, by_stack: bool) -> Result<(), ImageError> {
+    pub async fn mark_used(&self, references: Vec<String>, stack: Option<String>) -> Result<(), ImageError> {
         let (inner, now) = (self.0.clone(), (self.0.clock)());
         let state = inner.catalog.state();
-        if references.iter().all(|reference| marked(&state, reference, by_stack, now).is_none()) {
+        if references.iter().all(|reference| marked(&state, reference, stack.as_deref(), now).is_none()) {
             return Ok(());
         }
         blocking(move || {
             inner.catalog.update(|state| {
                 for reference in &references {
-                    if let Some(record) = marked(state, reference, by_stack, now) {
+                    if let Some(record) = marked(state, reference, stack.as_deref(), now) {
                         state.images.insert(record.id, Arc::new(StoredImage::new(record)?));
                     }
                 }
@@ -106,11 +108,12 @@ impl Images {
 }
 
 /// The record after a use; `None` if that would say nothing new.
-fn marked(state: &State, reference: &str, by_stack: bool, now: Timestamp) -> Option<ImageRecord> {
+fn marked(state: &State, reference: &str, stack: Option<&str>, now: Timestamp) -> Option<ImageRecord> {
     let record = &state.find(reference).ok()?.record;
     let name = reference.split('@').next()?.parse::<Reference>().ok().filter(|name| !name.is_builtin())?;
     let mut used = record.cluster_use.clone().unwrap_or_default();
-    let is_new = by_stack && used.stack_names.insert(name.to_string());
+    let is_new =
+        stack.is_some_and(|stack| used.stack_names.insert(name.to_string()) | used.stacks.insert(stack.into()));
     let is_stale =
         now.since(Timestamp(used.at)) >= GRACE / 2 || state.tagged.get(&name).is_some_and(|at| *at > used.at);
     used.at = now.0;
@@ -120,7 +123,8 @@ fn marked(state: &State, reference: &str, by_stack: bool, now: Timestamp) -> Opt
 /// Those keys of the node's images and repositories that the cluster names; `None` if no manager says.
 async fn named_keys(state: &State, peers: &dyn ImagePeers) -> Option<BTreeSet<String>> {
     let of_images = state.images.values().flat_map(|stored| keys(state, &stored.record));
-    let all = Vec::from_iter(BTreeSet::from_iter(of_images.chain(state.names.keys().map(Reference::name))));
+    let of_stacks = state.images.values().flat_map(|stored| repositories(state, &stored.record));
+    let all = Vec::from_iter(BTreeSet::from_iter(of_images.chain(of_stacks)));
     let mut named = BTreeSet::new();
     for part in all.chunks(KEYS_PER_REQUEST) {
         named.extend(peers.needed(part).await?);
@@ -133,6 +137,13 @@ fn keys<'a>(state: &'a State, record: &ImageRecord) -> impl Iterator<Item = Stri
     let digests = [Some(record.id), Some(record.manifest), record.index].into_iter().flatten();
     let name = |name: &Reference| name.digest().map_or_else(|| name.to_string(), |digest| digest.to_string());
     digests.map(|digest| digest.to_string()).chain(state.names_of(record.id).map(name))
+}
+
+/// The keys that are named while the stacks that have used the image use any image with the names of its tags.
+fn repositories(state: &State, record: &ImageRecord) -> Vec<String> {
+    let stacks = || record.cluster_use.iter().flat_map(|used| &used.stacks);
+    let tags = state.names_of(record.id).filter(|name| name.digest().is_none());
+    tags.flat_map(|tag| stacks().map(move |stack| repository_of_stack(stack, tag))).collect()
 }
 
 fn has_sent_files(state: &State, record: &ImageRecord) -> bool {
@@ -153,13 +164,12 @@ fn is_of_stacks(state: &State, record: &ImageRecord, now: Timestamp) -> bool {
         && state.names_of(record.id).filter(|name| name.digest().is_none()).all(is_theirs)
 }
 
-/// An image with a tag goes only when another of its repository has taken its place. So the last images of a removed
-/// stack stay, as after `docker compose down`.
+/// An image with a tag goes only when another of its repository has taken its place in the same stack. So the last
+/// images of a removed stack stay, as after `docker compose down`: they may be the only copies.
 fn is_left_behind(state: &State, record: &ImageRecord, named: &BTreeSet<String>, now: Timestamp) -> bool {
-    let mut tags = state.names_of(record.id).filter(|name| name.digest().is_none());
     is_of_stacks(state, record, now)
         && !keys(state, record).any(|key| named.contains(&key))
-        && tags.all(|tag| named.contains(&tag.name()))
+        && repositories(state, record).iter().all(|key| named.contains(key))
 }
 
 #[cfg(test)]
@@ -195,7 +205,11 @@ mod tests {
     async fn release(world: &World, tag: &str, is_used: bool) -> String {
         let sample = Sample::new(tag, &[&[("release", tag)]]);
         world.images.load(upload(sample.docker_archive(&[tag]))).await.unwrap();
-        world.images.mark_used(Vec::from_iter(is_used.then(|| format!("{tag}@{}", sample.id()))), true).await.unwrap();
+        world
+            .images
+            .mark_used(Vec::from_iter(is_used.then(|| format!("{tag}@{}", sample.id()))), Some("shop".into()))
+            .await
+            .unwrap();
         sample.id()
     }
 
@@ -210,7 +224,10 @@ mod tests {
         for (tag, is_used) in [("app:own", false), ("app:3", true), ("app:4", true), ("removed:1", true)] {
             release(&world, tag, is_used).await;
         }
-        let managers = Managers(Some(vec![kept, "docker.io/library/app".into()]));
+        let managers = Managers(Some(vec![kept, "shop docker.io/library/app".into()]));
+        // Another stack has used this one, and was removed.
+        let other = release(&world, "app:other", false).await;
+        world.images.mark_used(vec![format!("app:other@{other}")], Some("blog".into())).await.unwrap();
         assert!(world.images.retire(&managers).await.unwrap().0.is_empty(), "an apply may be about to name them");
         world.now.fetch_add(3_600_000, Ordering::SeqCst);
         world.images.tag("app:3", "app:golden").await.unwrap();
@@ -218,7 +235,8 @@ mod tests {
         let world = world.reopen().await;
         assert!(world.images.retire(&Managers(None)).await.unwrap().0.is_empty());
         assert_eq!(world.images.retire(&managers).await.unwrap().0, [old.parse().unwrap()]);
-        assert_eq!(Vec::from_iter(tags(&world)), ["app:2", "app:3", "app:4", "app:golden", "app:own", "removed:1"]);
+        let left = ["app:2", "app:3", "app:4", "app:golden", "app:other", "app:own", "removed:1"];
+        assert_eq!(Vec::from_iter(tags(&world)), left);
     }
 
     #[tokio::test]

@@ -132,8 +132,8 @@ impl NodeExecutor {
 
     pub(super) async fn mark_images(&self, unit: &TaskUnit) {
         let references = unit.spec.task.images().map(str::to_owned).collect();
-        let by_stack = unit.spec.service_labels.contains_key(skep_proto::labels::STACK_LABEL);
-        if let Err(error) = self.runner.images.mark_used(references, by_stack).await {
+        let stack = unit.spec.service_labels.get(skep_proto::labels::STACK_LABEL).cloned();
+        if let Err(error) = self.runner.images.mark_used(references, stack).await {
             warn!(error = %skep_proto::chain(&error), "cannot record the use of a task's images");
         }
     }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use skep_backend::stacks::StackPlanner;
-use skep_proto::model::ConfigId;
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::image_transfer::repository_of_stack;
+use skep_proto::model::{ConfigId, ServiceSpec};
 use skep_proto::reference::Reference;
 
 use crate::control::View;
@@ -21,35 +23,38 @@ impl NeededImages {
         Self { planners, of_revisions: Mutex::default() }
     }
 
-    /// Those of `asked` that name a needed image or its repository.
+    /// Those of `asked` that name a needed image, or a repository of a stack's service.
     pub fn among(&self, state: Arc<State>, mut asked: Vec<String>) -> Vec<String> {
-        let services = state.services().values().filter(|service| !service.pending_delete);
+        let services = Vec::from_iter(state.services().values().filter(|service| !service.pending_delete)).into_iter();
+        let repositories = BTreeSet::from_iter(services.clone().flat_map(|service| repositories(&service.spec)));
         let specs = services.flat_map(|s| [Some(&s.spec), s.previous.as_ref().map(|previous| &previous.spec)]);
         let images = BTreeSet::from_iter(specs.flatten().flat_map(|spec| spec.task.images()));
-        let of_services = BTreeSet::from_iter(images.into_iter().flat_map(keys));
+        let of_services = BTreeSet::from_iter(images.into_iter().map(key));
         let configs = Vec::from_iter(state.configs().values().map(|config| config.id));
         let mut known = self.of_revisions.lock().unwrap_or_else(PoisonError::into_inner);
         if known.0 != configs {
             let view = View(state);
             let images = BTreeSet::from_iter(self.planners.iter().flat_map(|planner| planner.kept_images(&view)));
-            *known = (configs, images.iter().flat_map(|image| keys(image)).collect());
+            *known = (configs, images.iter().map(|image| key(image)).collect());
         }
-        asked.retain(|key| of_services.contains(key) || known.1.contains(key));
+        asked.retain(|key| of_services.contains(key) || repositories.contains(key) || known.1.contains(key));
         asked
     }
 }
 
 /// A digest takes precedence over a tag, which may have moved to another image.
-fn keys(image: &str) -> Vec<String> {
+fn key(image: &str) -> String {
     match image.parse::<Reference>() {
         Ok(reference) if !image.starts_with("sha256:") => {
-            vec![
-                reference.digest().map_or_else(|| reference.to_string(), |digest| digest.to_string()),
-                reference.name(),
-            ]
+            reference.digest().map_or_else(|| reference.to_string(), |digest| digest.to_string())
         }
-        Ok(_) | Err(_) => vec![image.to_owned()],
+        Ok(_) | Err(_) => image.to_owned(),
     }
+}
+
+fn repositories(spec: &ServiceSpec) -> Vec<String> {
+    let Some(stack) = spec.annotations.labels.get(STACK_LABEL) else { return Vec::new() };
+    spec.task.images().filter_map(|image| Some(repository_of_stack(stack, &image.parse().ok()?))).collect()
 }
 
 #[cfg(test)]
@@ -63,10 +68,16 @@ mod tests {
     fn a_pinned_image_is_needed_by_its_digest_and_another_by_its_tag() {
         let (mut world, digest) = (World::new(), format!("sha256:{}", "a".repeat(64)));
         for (name, image) in [("web", format!("shop-web:latest@{digest}")), ("db", "postgres".into())] {
-            world.add_service(name, ServiceMode::Global, |spec| spec.task.containers[0].image = image);
+            world.add_service(name, ServiceMode::Global, |spec| {
+                spec.task.containers[0].image = image;
+                spec.annotations.labels.insert(STACK_LABEL.into(), "shop".into());
+            });
         }
-        let needed = [&digest, "docker.io/library/shop-web", "docker.io/library/postgres:latest"].map(str::to_owned);
-        let others = ["docker.io/library/shop-web:latest", "docker.io/library/postgres:15"].map(str::to_owned);
+        let needed =
+            [&digest, "shop docker.io/library/shop-web", "docker.io/library/postgres:latest"].map(str::to_owned);
+        let others =
+            ["docker.io/library/shop-web:latest", "docker.io/library/postgres:15", "blog docker.io/library/postgres"]
+                .map(str::to_owned);
         assert_eq!(NeededImages::new(Vec::new()).among(world.view(), [&needed[..], &others].concat()), needed);
     }
 }
