@@ -68,7 +68,10 @@ impl Revision {
     /// Where a rollback without a number goes: to the newest revision that did not fail and that the stack has left.
     pub fn previous(revisions: &[Self]) -> Option<&Self> {
         let is_current = revisions.last().is_some_and(|last| !last.is_partly_replaced);
-        revisions.iter().rev().skip(usize::from(is_current)).find(|revision| !revision.failed)
+        let mut sound = revisions.iter().rev().skip(usize::from(is_current)).filter(|revision| !revision.failed);
+        // An apply from another checkout may have changed nothing but the paths of the files.
+        let current = revisions.last().filter(|_| is_current).map(|last| canonical_services(&last.wanted));
+        sound.clone().find(|revision| Some(canonical_services(&revision.wanted)) != current).or_else(|| sound.next())
     }
 
     /// The first of `services` that has another spec in a `later` revision.
@@ -245,9 +248,6 @@ pub fn config_prefix(stack: &str) -> String {
 
 /// Whether two desired stacks are the same, whichever of the stack's files was applied last.
 pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
-    let services = |wanted: &Wanted| -> BTreeMap<String, Value> {
-        wanted.services.iter().map(|(name, spec)| (name.clone(), canonical(spec))).collect()
-    };
     let objects = |wanted: &Wanted| -> BTreeMap<String, String> {
         wanted.objects.iter().map(|object| (object.document.to_string(), object.file.clone())).collect()
     };
@@ -261,7 +261,11 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
         && a.unsettled == b.unsettled
         && origins(a) == origins(b)
         && objects(a) == objects(b)
-        && services(a) == services(b)
+        && canonical_services(a) == canonical_services(b)
+}
+
+fn canonical_services(wanted: &Wanted) -> BTreeMap<&String, Value> {
+    wanted.services.iter().map(|(name, spec)| (name, canonical(spec))).collect()
 }
 
 #[cfg(test)]

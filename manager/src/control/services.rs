@@ -214,6 +214,9 @@ pub(crate) fn changed_for(
     };
     if !update.rollback {
         super::sent_files::preserve(&mut spec, &old.spec);
+        if spec.storage.is_none() {
+            spec.keep_placed_mounts(&old.spec);
+        }
         pods::preserve(&mut spec, &old.spec);
         if applied.is_none() && spec.task.pre_deploy.is_empty() {
             spec.task.pre_deploy.clone_from(&old.spec.task.pre_deploy);

@@ -93,6 +93,26 @@ impl ServiceSpec {
         self.storage = Some(storage);
     }
 
+    /// Replaces binds of relative paths, and anonymous volumes, by what they have become in `present`: a client that
+    /// deploys the same file knows nothing of that. Returns the relative paths among them.
+    pub fn keep_placed_mounts(&mut self, present: &Self) -> Vec<String> {
+        let mut paths = Vec::new();
+        let Some(record) = &present.storage else { return paths };
+        for own in self.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
+            let Some(kept) = present.mounts().find(|kept| kept.target == own.target) else { continue };
+            let files = kept.volume.as_ref().and_then(|options| options.files.as_ref());
+            let original = kept.host_path().or(files.map(|files| files.original.as_str()));
+            let source = own.host_path().filter(|source| Some(*source) != original);
+            let relative = record.relative_at(&own.target).filter(|path| source.is_some_and(|s| path.may_be(s)));
+            let is_unnamed = own.kind == MountKind::Volume && own.source.is_empty();
+            if relative.is_some() || (is_unnamed && record.anonymous.contains(&own.target)) {
+                paths.extend(relative.map(|relative| relative.path.clone()));
+                own.clone_from(kept);
+            }
+        }
+        paths
+    }
+
     pub fn mounts(&self) -> impl Iterator<Item = &Mount> {
         self.task.containers.iter().flat_map(|container| &container.mounts)
     }

@@ -74,6 +74,8 @@ fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
     apply(&lab, COMPOSE, "2").unwrap();
     // A client that does not know the record.
     lab.docker("m1", "service scale --detach shop_web=3").unwrap();
+    let source = "type=bind,source=/home/me/shop/postgres,target=/data";
+    lab.docker("m1", &["service", "update", "--detach", "--mount-add", source, "shop_db"]).unwrap();
     each_sees_its_own(&lab);
 
     lab.skep("m1", "node drain m1 --wait").unwrap();

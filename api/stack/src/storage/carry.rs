@@ -4,8 +4,6 @@
 use skep_backend::state::ClusterState;
 use skep_docker_json::requests::read_service_spec;
 use skep_manifest::plan::Wanted;
-use skep_proto::model::ServiceSpec;
-use skep_proto::model::container::MountKind;
 use skep_proto::model::service_storage::ServiceStorage;
 
 use super::{Resolved, with_storage};
@@ -16,7 +14,14 @@ pub(super) fn carry(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
         let Some(present) = state.service_named(name) else { continue };
         let Some(record) = present.spec.storage.as_deref() else { continue };
         let Ok(mut spec) = read_service_spec(shown.clone()) else { continue };
-        let unsent = keep_mounts(&mut spec, &present.spec, record);
+        let unsent = spec.keep_placed_mounts(&present.spec);
+        // The volumes of images are not in the file.
+        let declared = present.spec.mounts().filter(|mount| record.anonymous.contains(&mount.target));
+        let missing =
+            Vec::from_iter(declared.filter(|mount| spec.mounts().all(|own| own.target != mount.target)).cloned());
+        if let Some(container) = spec.task.containers.first_mut() {
+            container.mounts.extend(missing);
+        }
         if !unsent.is_empty() && !wanted.is_return {
             let paths = skep_manifest::plan::listed(&unsent, "and");
             result.notes.push(format!("service {name} keeps what it has of {paths}: only `skep apply` sends files"));
@@ -30,33 +35,6 @@ pub(super) fn carry(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
         result.services.insert(name.clone(), with_storage(shown, &spec));
     }
     result
-}
-
-/// Replaces binds and anonymous volumes by what they have become. Returns the relative paths among them.
-fn keep_mounts(spec: &mut ServiceSpec, present: &ServiceSpec, record: &ServiceStorage) -> Vec<String> {
-    let Some(mounts) = spec.task.containers.first_mut().map(|container| &mut container.mounts) else {
-        return Vec::new();
-    };
-    let mut paths = Vec::new();
-    for kept in present.mounts() {
-        let own = mounts.iter_mut().find(|mount| mount.target == kept.target);
-        let is_anonymous = record.anonymous.contains(&kept.target);
-        match (own, record.relative_at(&kept.target)) {
-            (None, _) if is_anonymous => mounts.push(kept.clone()),
-            (Some(own), None) if is_anonymous && own.kind == MountKind::Volume && own.source.is_empty() => {
-                own.clone_from(kept);
-            }
-            (Some(own), Some(relative)) => {
-                let is_same_path = own.host_path().is_some_and(|source| relative.may_be(source));
-                if is_same_path && own.host_path() != kept.host_path() {
-                    own.clone_from(kept);
-                    paths.push(relative.path.clone());
-                }
-            }
-            _ => {}
-        }
-    }
-    paths
 }
 
 fn add_missing(storage: &mut ServiceStorage, earlier: ServiceStorage) {

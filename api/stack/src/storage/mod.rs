@@ -14,6 +14,7 @@
 //! Earlier decisions are read from the services' records, and are kept. `gather` asks nodes and registries for the
 //! [`Facts`]. `carry` keeps the decisions in applies that have no checkout.
 
+mod ambiguous;
 mod carry;
 mod gather;
 mod groups;
@@ -69,7 +70,7 @@ pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, force: 
     let mut project = Project::of(wanted, checkout, state, facts);
     project.name_anonymous_volumes();
     project.inherit_mounts();
-    project.place_relative_paths();
+    project.place_relative_paths(force);
     let mut ties = project.tie_volumes();
     ties.extend(project.tie_paths(force));
     project.place_groups(ties);

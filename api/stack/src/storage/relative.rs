@@ -12,7 +12,7 @@ use skep_proto::model::{Availability, ServiceSpec};
 use super::{Project, below, overlap, slug};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Place {
+pub(super) enum Place {
     /// This path of a node.
     Folder(String),
     /// A volume, and the path of a node whose content it takes over, if any.
@@ -20,17 +20,17 @@ enum Place {
 }
 
 /// By the path of their roots.
-type Trees = BTreeMap<String, Place>;
+pub(super) type Trees = BTreeMap<String, Place>;
 
 /// The mounts of one path.
 #[derive(Default)]
-struct Use {
-    users: BTreeSet<usize>,
+pub(super) struct Use {
+    pub(super) users: BTreeSet<usize>,
     is_written: bool,
 }
 
 impl Project<'_> {
-    pub(super) fn place_relative_paths(&mut self) {
+    pub(super) fn place_relative_paths(&mut self, force: bool) {
         let mut trees = self.recorded_trees();
         self.leave_absolute_paths(&trees);
         let mut uses: BTreeMap<String, Use> = BTreeMap::new();
@@ -43,16 +43,26 @@ impl Project<'_> {
             }
         }
         self.add_earlier_folders(&uses, &mut trees);
+        self.follow_moved_folders(&mut trees);
         self.add_left_volumes(&uses, &mut trees);
         let all = trees.clone();
         trees.retain(|root, _| is_apart(&all, root));
         self.folders = folders(&trees);
         self.import(&uses, &mut trees);
         self.note_unsent(&uses, &trees);
+        if !force {
+            (0..self.members.len()).for_each(|member| self.refuse_renamed_paths(member, &uses, &trees));
+            self.refuse_paths_of_other_projects(&uses);
+        }
         // In this order a path comes before those in it.
         for path in uses.keys() {
             if find(&trees, path).is_none() {
                 let place = self.new_tree(path, &uses, &trees);
+                if matches!(place, Some(Place::Volume { .. })) && below(".", path).is_none() {
+                    self.result.notes.push(format!(
+                        "{path} becomes storage of this stack alone; stacks share an absolute path or an external volume"
+                    ));
+                }
                 trees.extend(place.map(|place| (path.clone(), place)));
             }
         }
@@ -60,7 +70,7 @@ impl Project<'_> {
         (0..self.members.len()).for_each(|member| self.rewrite(member, &trees));
     }
 
-    fn client_path(&self, path: &str) -> ClientPath {
+    pub(super) fn client_path(&self, path: &str) -> ClientPath {
         self.checkout.paths.get(path).cloned().unwrap_or_default()
     }
 
@@ -135,6 +145,22 @@ impl Project<'_> {
             }
         }
         self.result.query.paths.extend(asked);
+    }
+
+    /// A project directory that was moved on its node has taken its folders along.
+    fn follow_moved_folders(&mut self, trees: &mut Trees) {
+        let Some((node, survey)) = self.checkout.node.and_then(|node| self.facts.surveys.get_key_value(&node)) else {
+            return;
+        };
+        self.folders = folders(trees);
+        for (path, place) in trees.iter_mut() {
+            let (Place::Folder(source), found) = (&*place, self.client_path(path)) else { continue };
+            let is_gone = self.recorded_nodes(source, None) == [*node].into() && !survey.paths.contains_key(source);
+            if is_gone && found.kind != PathKind::Missing && *source != found.absolute {
+                self.result.notes.push(format!("{path} is {} from now on, because {source} is gone", found.absolute));
+                *place = Place::Folder(found.absolute);
+            }
+        }
     }
 
     /// The volumes of trees outlive their services, and their stack.
@@ -252,7 +278,7 @@ fn folders(trees: &Trees) -> BTreeSet<String> {
 }
 
 /// The innermost tree that contains the path, with its root.
-fn find<'t>(trees: &'t Trees, path: &str) -> Option<(&'t str, &'t Place)> {
+pub(super) fn find<'t>(trees: &'t Trees, path: &str) -> Option<(&'t str, &'t Place)> {
     let containing = trees.iter().filter(|(root, _)| below(root, path).is_some());
     containing.max_by_key(|(root, _)| root.len()).map(|(root, place)| (root.as_str(), place))
 }

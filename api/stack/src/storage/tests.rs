@@ -196,6 +196,7 @@ fn on_a_node_a_relative_path_is_its_folder_until_it_is_imported() {
     let services = ["db: volumes: ['./db:/db', 'v:/v']", "web: volumes: ['v:/v']"];
     (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
     site.apply(&services, "v: ").unwrap();
+    site.put_path("m1", "/srv/demo/db", FoundPath::default());
     assert_eq!(site.mounts("db"), ["/db=/srv/demo/db", "/v=demo_v"]);
     assert_eq!((site.nodes("db"), site.nodes("web")), (vec![id("m1")], vec![id("m1")]));
     (site.directory, site.client_node) = ("/laptop/demo", None);
@@ -217,6 +218,38 @@ fn on_a_node_a_relative_path_is_its_folder_until_it_is_imported() {
     let revisions = site.fake.history().revisions;
     site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap();
     assert_eq!(site.tasks(), tasks);
+}
+
+#[test]
+fn data_is_not_left_behind_when_its_path_is_renamed_or_its_project_is_moved() {
+    let mut site = Site::new();
+    site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
+    let name = site.spec("db").mounts().next().unwrap().source.clone();
+    site.put_volume("w2", &name);
+    let refusal = site.apply(&["db: volumes: ['../data:/db']"], "").unwrap_err();
+    assert!(refusal.starts_with("/db was ./data and is now ../data") && refusal.contains(&name), "{refusal}");
+    site.apply(&["db: volumes: ['../data:/db', './data:/old']"], "").unwrap();
+
+    let mut site = Site::new();
+    (site.directory, site.client_node) = ("/srv/old", Some(id("m1")));
+    site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
+    site.directory = "/srv/new";
+    site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
+    assert_eq!((site.mounts("db"), site.nodes("db")), (vec!["/db=/srv/new/data".to_owned()], vec![id("m1")]));
+}
+
+#[test]
+fn files_from_two_directories_do_not_share_a_path_by_its_name() {
+    let mut site = Site::new();
+    site.apply(&["one: volumes: ['./data:/d']"], "").unwrap();
+    site.directory = "/laptop/two";
+    let refusal = site.apply(&["two: volumes: ['./data:/d']"], "").unwrap_err();
+    assert!(
+        refusal.starts_with("./data is storage of demo_one already, which was applied from /laptop/demo"),
+        "{refusal}"
+    );
+    // The same project from another checkout, with a further service.
+    site.apply(&["one: volumes: ['./data:/d']", "two: volumes: ['./data:/d']"], "").unwrap();
 }
 
 #[test]

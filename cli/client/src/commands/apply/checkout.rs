@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use skep_manifest::Stack;
-use skep_manifest::plan::checkout::{FileIdentity, PathKind};
+use skep_manifest::plan::checkout::{Checkout, ClientPath, FileIdentity, PathKind};
 
 use crate::client::{Client, Endpoint};
 
@@ -20,6 +20,7 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
         let directory = std::fs::metadata(&checkout.directory).ok();
         checkout.identity = directory.map(|found| FileIdentity { device: found.dev(), inode: found.ino() });
     }
+    join_linked_paths(checkout);
     for path in checkout.paths.values_mut() {
         path.kind = match std::fs::metadata(&path.absolute) {
             Ok(found) if found.is_dir() => PathKind::Directory,
@@ -38,6 +39,29 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
         };
     }
     Ok(())
+}
+
+/// A path that leads through a link into another mounted one is a part of that.
+fn join_linked_paths(checkout: &mut Checkout) {
+    let real =
+        |(path, found): (&String, &ClientPath)| Some((path.clone(), Path::new(&found.absolute).canonicalize().ok()?));
+    let real: Vec<(String, PathBuf)> = checkout.paths.iter().filter_map(real).collect();
+    let Ok(project) = Path::new(&checkout.directory).canonicalize() else { return };
+    let direct = |path: &PathBuf| {
+        Some(Path::new(".").join(path.strip_prefix(&project).ok()?).to_str()?.trim_end_matches('/').to_owned())
+    };
+    for (path, own) in &real {
+        let Some(target) = direct(own).filter(|target| target != path) else { continue };
+        if !real.iter().any(|(other, its)| other != path && (own.starts_with(its) || its.starts_with(own))) {
+            continue;
+        }
+        let Some(found) = checkout.paths.remove(path) else { continue };
+        let absolute = Path::new(&checkout.directory).join(target.trim_start_matches('.').trim_start_matches('/'));
+        let absolute = absolute.display().to_string().trim_end_matches('/').to_owned();
+        checkout.paths.entry(target.clone()).or_insert(ClientPath { absolute, ..found });
+        let mounts = checkout.services.values_mut().flat_map(|mounts| mounts.relative.values_mut());
+        mounts.filter(|mounted| *mounted == path).for_each(|mounted| mounted.clone_from(&target));
+    }
 }
 
 /// What this user cannot read counts as large, because it could not be sent.
@@ -59,4 +83,32 @@ fn is_large(root: &Path) -> bool {
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_manifest::plan::checkout::ServiceMounts;
+
+    use super::*;
+
+    #[test]
+    fn a_link_to_a_mounted_folder_is_that_folder() {
+        let project = tempfile::tempdir().unwrap();
+        for (folder, link) in [("real/sub", "link"), ("alone", "current")] {
+            std::fs::create_dir_all(project.path().join(folder)).unwrap();
+            std::os::unix::fs::symlink(folder, project.path().join(link)).unwrap();
+        }
+        let (directory, paths) = (project.path().display().to_string(), ["./current", "./link", "./real"]);
+        let found = |path: &str| ClientPath { absolute: format!("{directory}{}", &path[1..]), ..ClientPath::default() };
+        let relative = paths.map(|path| (path[1..].to_owned(), path.to_owned())).into();
+        let mut checkout = Checkout {
+            paths: paths.map(|path| (path.to_owned(), found(path))).into(),
+            services: [("web".to_owned(), ServiceMounts { relative, ..ServiceMounts::default() })].into(),
+            directory: directory.clone(),
+            ..Checkout::default()
+        };
+        join_linked_paths(&mut checkout);
+        assert!(checkout.services["web"].relative.values().eq(["./current", "./real/sub", "./real"]));
+        assert_eq!(checkout.paths["./real/sub"], found("./real/sub"));
+    }
 }
