@@ -208,7 +208,9 @@ pub(crate) fn changed_for(
                 old.spec.annotations.name
             ))
         })?;
-        previous.spec.clone()
+        let mut spec = previous.spec.clone();
+        spec.keep_storage_in_rollback(&old.spec);
+        spec
     } else {
         update.spec
     };

@@ -308,7 +308,7 @@ fn on_failure(
 /// The service with its previous spec; `None` without one.
 pub(crate) fn roll_back(service: &Service, message: String, now: Timestamp) -> Option<Service> {
     let mut spec = service.previous.as_ref()?.spec.clone();
-    spec.keep_storage(&service.spec);
+    spec.keep_storage_in_rollback(&service.spec);
     autoscale::keep_count(&mut spec, service.spec.mode);
     let status = UpdateStatus { state: UpdateState::RollbackStarted, started_at: now, completed_at: None, message };
     let release = service.release.map(|_| Release::CLEARED);

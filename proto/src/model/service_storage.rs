@@ -93,6 +93,22 @@ impl ServiceSpec {
         self.storage = Some(storage);
     }
 
+    /// Prepares a previous spec for its return. Data stays where it is now, since a folder that was imported is out of
+    /// date. And the original of sent files has changed, so its node gets a copy too.
+    pub fn keep_storage_in_rollback(&mut self, present: &Self) {
+        if !self.keep_placed_mounts(present).is_empty() {
+            self.storage = None;
+        }
+        self.keep_storage(present);
+        for own in self.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
+            let now = present.mounts().find(|mount| mount.target == own.target).and_then(Mount::sent_files);
+            let files = own.volume.as_mut().and_then(|options| options.files.as_mut());
+            if let Some(files) = files.filter(|files| now.is_some_and(|now| now.parts != files.parts)) {
+                (files.node, files.original) = (None, String::new());
+            }
+        }
+    }
+
     /// Replaces binds of relative paths, and anonymous volumes, by what they have become in `present`: a client that
     /// deploys the same file knows nothing of that. Returns the relative paths among them.
     pub fn keep_placed_mounts(&mut self, present: &Self) -> Vec<String> {
@@ -175,4 +191,54 @@ pub fn is_system_path(path: &str, is_read_only: bool) -> bool {
         || TREES.into_iter().any(is_below)
         || path.ends_with(".sock")
         || (is_read_only && path.starts_with("/var/log/") && path.ends_with(".log"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::container::VolumeOptions;
+    use super::super::sent_files::{SentFiles, SentPart};
+    use super::super::{ContainerSpec, TaskSpec};
+    use super::*;
+
+    /// A service that mounts `./db`, as a bind without `files`.
+    fn spec(source: &str, files: Option<SentFiles>) -> ServiceSpec {
+        let kind = if files.is_some() { MountKind::Volume } else { MountKind::Bind };
+        let volume = files.map(|files| VolumeOptions { files: Some(Box::new(files)), ..VolumeOptions::default() });
+        let (source, target, consistency) = (source.to_owned(), "/db".to_owned(), String::new());
+        let relative = vec![RelativeMount { target: target.clone(), path: "./db".into(), import: String::new() }];
+        let volumes = Vec::from_iter(volume.as_ref().map(|_| source.clone()));
+        let mounts =
+            vec![Mount { kind, source, target, read_only: false, consistency, bind: None, volume, tmpfs: None }];
+        ServiceSpec {
+            annotations: Default::default(),
+            task: TaskSpec { containers: vec![ContainerSpec { mounts, ..Default::default() }], ..Default::default() },
+            mode: ServiceMode::Global,
+            update: None,
+            rollback: None,
+            endpoint: None,
+            order: None,
+            storage: Some(Box::new(ServiceStorage { volumes, relative, ..ServiceStorage::default() })),
+        }
+    }
+
+    #[test]
+    fn a_rollback_does_not_return_to_a_folder_that_was_imported() {
+        let (mut previous, present) = (spec("/srv/shop/db", None), spec("shop_db", Some(SentFiles::default())));
+        previous.keep_storage_in_rollback(&present);
+        assert_eq!(previous, present);
+    }
+
+    #[test]
+    fn a_rollback_does_not_bind_the_original_of_files_that_have_changed() {
+        let copy = |listing: &str, node: Option<NodeId>| {
+            let parts = vec![SentPart { listing: listing.into(), ..SentPart::default() }];
+            let original = node.map(|_| "/srv/shop/db".to_owned()).unwrap_or_default();
+            spec("", Some(SentFiles { parts, node, original, import: String::new() }))
+        };
+        for (present, node) in [("good", Some(NodeId(1))), ("bad", None)] {
+            let mut previous = copy("good", Some(NodeId(1)));
+            previous.keep_storage_in_rollback(&copy(present, Some(NodeId(1))));
+            assert_eq!(previous, copy("good", node));
+        }
+    }
 }
