@@ -59,7 +59,12 @@ pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayer) -> io::Res
     if !is_withheld && !differences.is_empty() {
         let stage = record.new_stage()?;
         let mut writer = Writer { disk: &disk, record: &mut record, stage, delivery, overwrites: decision.is_some() };
-        writer.write(&differences, layer, &next(others, &sent, &new))?;
+        let written = writer.write(&differences, layer, &next(others, &sent, &new));
+        // Staged files may have filled the disk of the running release. A file that is half written still needs its own.
+        if written.is_err() && record.state.rewriting.is_none() {
+            drop(record.remove_stage());
+        }
+        written?;
     }
     let known = record.state.at_mut(&scope.location);
     known.is_withheld = is_withheld;
