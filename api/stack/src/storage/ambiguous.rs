@@ -35,6 +35,25 @@ impl Project<'_> {
         renamed.into_iter().for_each(|text| self.refuse(position, text));
     }
 
+    /// A path that neither the client nor the cluster has becomes an empty folder. That is usual only for data.
+    pub(super) fn check_missing_paths(&mut self, position: usize, trees: &Trees) {
+        let member = &self.members[position];
+        let mut refusal = None;
+        for mount in member.spec.mounts() {
+            let Some(path) = member.relative.get(&mount.target) else { continue };
+            let is_known = member.record().is_some_and(|record| record.relative.iter().any(|own| own.path == *path));
+            if is_known || find(trees, path).is_some() || self.client_path(path).kind != PathKind::Missing {
+                continue;
+            }
+            if mount.bind.as_ref().is_some_and(|bind| !bind.create_mountpoint) && !path.ends_with(".sock") {
+                refusal = Some(format!("{path} does not exist, and create_host_path is false: create it"));
+            } else if mount.read_only {
+                self.result.notes.push(format!("{path} does not exist, so {} gets an empty folder", member.name()));
+            }
+        }
+        refusal.into_iter().for_each(|text| self.refuse(position, text));
+    }
+
     /// Files of one stack may be applied from several directories, each with a `./data` of its own.
     pub(super) fn refuse_paths_of_other_projects(&mut self, uses: &BTreeMap<String, Use>) {
         let has = |service: &Service, path: &str| {

@@ -1,10 +1,11 @@
 //! Host paths. They are a node's own, so skep never moves them: their users go to them, and stay.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use skep_proto::model::service_storage::{is_spread, is_system_path};
+use skep_proto::model::service_storage::{COMPOSE_VERSION, is_spread, is_system_path};
 use skep_proto::model::survey::FoundPath;
-use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
+use skep_proto::model::{Node, NodeId, ServiceMode, ServiceSpec};
 use skep_proto::path::clean_absolute;
 
 use super::{Project, Shared, Tie, below, overlap};
@@ -121,13 +122,23 @@ impl Project<'_> {
         }
         let nodes = nodes.or_else(|| suitable(having));
         if recorded.or(own).is_none() {
-            let silent = self.nodes.iter().map(|node| &node.id).filter(|node| !self.facts.surveys.contains_key(node));
-            let silent: Vec<&NodeId> = silent.collect();
-            let is_open = filled.len() > 1 || filled.iter().any(|node| !self.suits(&one.users, *node));
-            let several = is_open.then(|| format!("{root} has content on {}", self.node_names(&filled)));
-            let unknown = (!silent.is_empty())
-                .then(|| format!("{} did not answer, and may have {root}", self.node_names(silent)));
-            self.result.notes.extend(several.into_iter().chain(unknown));
+            // A node of an earlier release never answers.
+            let is_silent = |node: &&Arc<Node>| {
+                node.description.cluster_version >= COMPOSE_VERSION && !self.facts.surveys.contains_key(&node.id)
+            };
+            let silent = self.nodes.iter().filter(is_silent).map(|node| &node.id);
+            let silent = Vec::from_iter(silent.filter(|node| self.suits(&one.users, **node)));
+            if filled.is_empty() && !silent.is_empty() && !force {
+                let nodes = self.node_names(silent);
+                let text = format!(
+                    "{nodes} did not answer, and may have {root}: wait for that, or add --force to start without it"
+                );
+                self.refuse(*one.users.first()?, text);
+                return None;
+            }
+            if filled.len() > 1 || filled.iter().any(|node| !self.suits(&one.users, *node)) {
+                self.result.notes.push(format!("{root} has content on {}", self.node_names(&filled)));
+            }
         }
         if let Some(nodes) = nodes {
             one.users.iter().for_each(|user| self.members[*user].restrict(&nodes));

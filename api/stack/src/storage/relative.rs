@@ -54,6 +54,7 @@ impl Project<'_> {
             (0..self.members.len()).for_each(|member| self.refuse_renamed_paths(member, &uses, &trees));
             self.refuse_paths_of_other_projects(&uses);
         }
+        (0..self.members.len()).for_each(|member| self.check_missing_paths(member, &trees));
         // In this order a path comes before those in it.
         for path in uses.keys() {
             if find(&trees, path).is_none() {

@@ -285,6 +285,14 @@ fn writers_of_a_host_path_go_to_its_content_and_stay() {
 }
 
 #[test]
+fn a_new_host_path_is_not_created_while_a_node_that_may_have_it_is_silent() {
+    let mut site = Site::new();
+    site.facts.surveys.remove(&id("w1"));
+    let refusal = site.apply(&["db: volumes: ['/srv/db:/db']"], "").unwrap_err();
+    assert!(refusal.starts_with("node w1 did not answer, and may have /srv/db"), "{refusal}");
+}
+
+#[test]
 fn a_first_writer_gathers_the_readers_of_a_path() {
     let mut site = Site::new();
     let mut services = vec!["a: volumes: ['/srv/x:/x:ro']", "b: volumes: ['/srv/x:/x:ro']"];
