@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::ensure;
 use skep_test_support::run;
+use skep_tests::chaos::converge::api;
 use skep_tests::{Lab, Programs, eventually, host};
 
 use crate::earlier_release::{earlier_releases, programs, wait_for_copy, wait_until_whole};
@@ -50,12 +51,20 @@ fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
     }
     assert_eq!(processes(&lab), before);
 
+    eventually("every node has reported its release", || {
+        let versions = lab.docker("m1", "node ls --format {{.EngineVersion}}")?;
+        ensure!(!versions.contains("0.3.0"), "{versions}");
+        Ok(())
+    });
+
     // The same file from another checkout: its storage is recorded where it is.
     let checkout = tempfile::tempdir().unwrap();
     std::fs::copy("/var/tmp/skep-released/site/compose.yaml", checkout.path().join("compose.yaml")).unwrap();
     lab.skep("m1", &["apply", "--stack", "site", checkout.path().to_str().unwrap()]).unwrap();
     assert_eq!(processes(&lab), before);
-    let (notes, node) = (lab.inspect("m1", "service", "site_notes").unwrap(), lab.inspect("m1", "node", "m1").unwrap());
+    // Docker's CLI drops the fields that it does not know.
+    let notes = api(&lab, "m1").get("/services/site_notes").unwrap();
+    let node = lab.inspect("m1", "node", "m1").unwrap();
     assert_eq!(notes["Spec"]["Storage"]["Nodes"], serde_json::json!([node["ID"]]));
 }
 
