@@ -191,7 +191,7 @@ fn files_of_one_stack_leave_each_other_alone(project: &Project<'_>) {
 fn folders_that_are_bound_are_made(project: &Project<'_>) {
     let file = project.write("bound.yml", "services: {web: {image: 'busybox:test', stop_grace_period: 0s, command: [sh, -c, 'echo > /data/it'], restart: 'no', volumes: ['./made/here:/data']}}\n");
     let said = project.skep(&["apply", "--stack", "bound", file.to_str().unwrap()]).unwrap();
-    assert!(said.contains("made/here of m1 or w1, created if it is missing"), "{said}");
+    assert!(said.contains("mount /data: ./made/here, the node's own /"), "{said}");
     assert!(project.dir.path().join("made/here/it").exists(), "nodes of a lab share the machine's files");
     project.skep(&["stack", "rm", "bound"]).unwrap();
 }
@@ -206,7 +206,10 @@ fn a_stack_of_the_stock_client_is_the_same_and_is_taken_over(lab: &Lab) {
     let path = file.to_str().unwrap();
     lab.docker("m1", &format!("stack deploy --detach=true -c {path} both")).unwrap();
     let said = project.skep(&["apply", "-d", "--stack", "both", "-f", path, "--dry-run"]).unwrap();
-    assert_eq!(said, "stack both: no changes\n");
+    // Compose's meaning needs a label and a record of the storage.
+    let changes = Vec::from_iter(said.lines().filter(|line| !line.starts_with("note: ")));
+    let label = "    label skep.reachable: (none) -> started";
+    assert_eq!(changes, ["~ change service both_web", label, "stack both: 1 to change"]);
     let services = ["both_web", "both_all", "both_job"];
     let of_docker: Vec<Value> = services.map(|s| normalised(&project.spec(s)["Spec"])).to_vec();
     project.skep(&["apply", "-d", "--stack", "both", "-f", path]).unwrap();
@@ -248,7 +251,8 @@ fn normalised(spec: &Value) -> Value {
                 }
                 value
             };
-            let kept = map.iter().filter(|(key, _)| !is_id(key)).map(|(k, v)| (k.clone(), value(k, v)));
+            let kept = map.iter().filter(|(key, _)| !is_id(key) && *key != "skep.reachable");
+            let kept = kept.map(|(k, v)| (k.clone(), value(k, v)));
             kept.filter(|(_, v)| says(v)).collect::<serde_json::Map<_, _>>().into()
         }
         Value::Array(list) => {

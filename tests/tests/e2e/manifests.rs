@@ -91,7 +91,10 @@ impl Case {
         }
         answers(&stack);
         let said = lab.skep("m1", &[&["stack", "diff", "--stack", &stack][..], &self.flags("-f")].concat()).unwrap();
-        assert_eq!(said, format!("stack {stack}: no changes\n"), "both clients make the same of {}", self.name);
+        // Only `skep apply` records where the storage is.
+        let records = said.matches("only the record of its storage changes").count();
+        let summary = if records == 0 { "no changes".to_owned() } else { format!("{records} to change") };
+        assert!(said.contains(&format!("stack {stack}: {summary}\n")), "both clients make the same of it: {said}");
         lab.docker("m1", &format!("stack rm {stack}")).unwrap();
         no_trace(lab, &stack);
     }

@@ -55,7 +55,7 @@ services:
   all:
     <<: *common
     command: sleep 1000000
-    deploy: {mode: global}
+    deploy: {mode: global, restart_policy: {condition: any}, update_config: {parallelism: 1}}
   job:
     <<: *common
     command: "true"
