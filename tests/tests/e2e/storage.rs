@@ -59,7 +59,7 @@ fn node_of(lab: &Lab, service: &str) -> String {
 fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
     let lab = Lab::up(1, 2, &["--separate-files"]);
     load_busybox(&lab);
-    lab.docker("m1", "create --name base busybox:test").unwrap();
+    lab.docker("m1", "create --name base busybox:test true").unwrap();
     lab.docker("m1", &["commit", "--change", "VOLUME /data", "base", "declares:test"]).unwrap();
     let archive = lab.node_path("w2", "/srv/archive");
     fs::create_dir_all(&archive).unwrap();
