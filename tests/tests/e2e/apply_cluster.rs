@@ -189,10 +189,10 @@ impl Shop {
     }
 
     fn apply(&self, client: &Programs, version: u8) -> Result<String, String> {
-        // Without an `update_config`, the releases have different defaults.
+        // The releases have different defaults for updates and restarts.
         let text = format!(
             "services: {{web: {{image: skep/whoami, environment: {{V: '{version}'}}, configs: [conf], secrets: [key], \
-             deploy: {{replicas: 0, update_config: {{parallelism: 2}}}}}}}}\n\
+             deploy: {{replicas: 0, update_config: {{parallelism: 2}}, restart_policy: {{condition: any}}}}}}}}\n\
              configs: {{conf: {{content: '{version}'}}}}\nsecrets: {{key: {{file: ./key}}}}\n"
         );
         self.run(client, &["apply", "-d", "--stack", "shop", "-f", &write(self.dir.path(), &text)])
