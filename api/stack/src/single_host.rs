@@ -8,6 +8,7 @@ use skep_backend::state::ClusterState;
 use skep_docker_json::requests::read_service_spec;
 use skep_manifest::plan::{Plan, Refusal, Step, Wanted};
 use skep_proto::model::node::Allowance;
+use skep_proto::model::service::Protocol;
 use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Node, NodeRole, Service, ServiceSpec, TaskState};
@@ -27,6 +28,7 @@ pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) {
         let before = state.service_named(name);
         let before = before.as_ref().map(|before| &before.spec);
         let messages = earlier_node(spec, before, &nodes).into_iter().chain(unusable_address(spec, before, state));
+        let messages = messages.chain(tunnel_port(spec, before, &nodes));
         plan.refusals.extend(messages.map(|message| Refusal { about: name.clone(), message }));
         plan.notes.extend(unknown_addresses(spec, &nodes));
         let needs = spec.task.allowances();
@@ -77,6 +79,24 @@ fn earlier_node(spec: &ServiceSpec, before: Option<&ServiceSpec>, nodes: &[Arc<N
     let name = &spec.annotations.name;
     Some(format!(
         "the service {name} has {feature}, and the node {node} runs a release without that: upgrade all nodes first"
+    ))
+}
+
+/// A new published port that would get the packets of the nodes' tunnels, and so cut every encrypted network.
+fn tunnel_port(spec: &ServiceSpec, before: Option<&ServiceSpec>, nodes: &[Arc<Node>]) -> Option<String> {
+    let published = |spec: &ServiceSpec| {
+        let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+        let open =
+            ports.filter(|port| port.protocol == Protocol::Udp && !port.address.is_some_and(|a| a.is_loopback()));
+        BTreeSet::from_iter(open.filter_map(|port| port.published))
+    };
+    let new = &published(spec) - &before.map(published).unwrap_or_default();
+    let mut tunnels = nodes.iter().filter_map(|node| Some(node.description.wireguard.as_ref()?.port));
+    let port = tunnels.find(|port| nodes.len() > 1 && new.contains(port))?;
+    Some(format!(
+        "the service {} publishes {port}/udp, which the tunnels between the nodes use: publish another port, or start \
+         every daemon with another --wireguard-port",
+        spec.annotations.name
     ))
 }
 
@@ -174,6 +194,16 @@ mod tests {
         let plan = checked(&world, services);
         assert_eq!(plan.refusals, []);
         assert!(plan.notes[0].contains("the socket of a worker such as a"), "{:?}", plan.notes);
+    }
+
+    #[test]
+    fn the_port_of_the_tunnels_is_not_published() {
+        let mut world = world();
+        let wireguard = skep_proto::model::node::WireGuard { port: 51820, key: [1; 32], next: None };
+        World::node(&mut world, "a").description.wireguard = Some(wireguard);
+        assert_eq!(checked(&world, "{a: {image: x, ports: ['51820:51820', '51821:51820/udp']}}").refusals, []);
+        let refusals = checked(&world, "{a: {image: x, ports: ['51820:51820/udp']}}").refusals;
+        assert!(refusals[0].message.contains("publishes 51820/udp"), "{refusals:?}");
     }
 
     #[test]
