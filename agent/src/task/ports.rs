@@ -13,7 +13,7 @@ use super::worker::Deps;
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns [`Ports::Open`] or [`Ports::Closed`]. The ports are read anew for each probe, since a route may be corrected
+/// Returns [`Ports::Open`] or [`Ports::Closed`]. The ports are read again on each probe, since a route may be corrected
 /// meanwhile.
 ///
 /// # Cancel safety

@@ -1,4 +1,4 @@
-//! The files of a volume. Each call opens its path anew below the root, and through no link.
+//! The files of a volume. Each call resolves its path from the root, and follows no link.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Read};

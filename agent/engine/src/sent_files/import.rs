@@ -18,7 +18,7 @@ pub fn is_imported(volume: &Path) -> io::Result<bool> {
     Ok(State::read(&Disk::open(volume)?)?.import == Some(Import::Complete))
 }
 
-/// Nothing may write to `source` meanwhile.
+/// Nothing may write to `source` during the import.
 ///
 /// # Errors
 /// [`io::ErrorKind::AlreadyExists`] if the volume has other content: two versions of data are never merged.

@@ -22,7 +22,7 @@ pub use self::scan::Source;
 use super::cluster;
 use crate::client::Client;
 
-/// Requests for one apply. Four are usual; more follow when the cluster changes meanwhile.
+/// Requests for one apply. Four are usual; more follow when the cluster changes between them.
 const MAX_ROUNDS: usize = 10;
 
 /// What to do with files that containers have changed
