@@ -2,11 +2,13 @@
 
 mod support;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use skep_io::thread::Workers;
 use skep_manager::raft::log::SegmentSizes;
 use skep_manager::raft::types::Peer;
-use skep_manager::raft::{ProposeError, RaftError};
+use skep_manager::raft::{ProposeError, RaftError, Ticks};
 use support::{Group, WITHIN, eventually, eventually_some, leader_of, leads, propose, propose_bytes};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -31,6 +33,32 @@ async fn three_managers_elect_commit_and_fail_over() {
         node.raft.read_index(WITHIN).await.unwrap();
         assert_eq!(node.state().map["c"], "3");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_is_elected_on_slow_disks() {
+    static FLUSH_MS: AtomicU64 = AtomicU64::new(0);
+    let group = Group::new(|config| {
+        config.workers = Workers::Local { delay: || Duration::from_millis(FLUSH_MS.load(Ordering::Relaxed)) };
+    });
+    let mut nodes = group.form(3).await;
+    FLUSH_MS.store(700, Ordering::Relaxed);
+    nodes.remove(leader_of(&nodes).await).kill().await;
+    propose(&nodes[leader_of(&nodes).await], "a", "1").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_election_begins_before_the_election_ticks_have_passed() {
+    let group = Group::new(|_| {});
+    let mut nodes = group.form(3).await;
+    nodes.iter().for_each(|node| node.raft.set_ticks(Ticks { heartbeat: 2, election: 40 }));
+    let last_call = Instant::now();
+    for node in &nodes {
+        propose(node, "a", "1").await.unwrap();
+    }
+    nodes.remove(leader_of(&nodes).await).kill().await;
+    leader_of(&nodes).await;
+    assert!(last_call.elapsed() >= Duration::from_secs(4));
 }
 
 #[tokio::test(flavor = "multi_thread")]

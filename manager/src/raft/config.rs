@@ -1,45 +1,18 @@
 //! Settings of one member of the group.
 
-use std::time::Duration;
-
 use skep_io::thread::Workers;
 
 use super::log::SegmentSizes;
+use super::pace::LEASE;
 use super::types::RaftId;
 
-/// Timing of heartbeats and elections. Short times replace a lost leader quickly, long ones tolerate delays.
-///
-/// A follower starts an election when it has received nothing for `election_max` and a further random time between
-/// `election_min` and `election_max`. With the defaults, that is 0.9 to 1.2 s after the leader failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
-    /// Time between two heartbeats of a leader.
-    pub heartbeat: Duration,
-    /// Shortest additional wait before an election.
-    pub election_min: Duration,
-    /// Longest additional wait, and the duration of the lease: a leader that no majority has answered for this long no
-    /// longer leads.
-    pub election_max: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            heartbeat: Duration::from_millis(100),
-            election_min: Duration::from_millis(300),
-            election_max: Duration::from_millis(600),
-        }
-    }
-}
-
-/// Settings of one member. The defaults suit machines on one network.
+/// Settings of one member.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// This member's id. The leader assigns it when a node joins as a manager; the first manager has 1.
     pub id: RaftId,
     /// The cluster's id. Logs, snapshots and calls of other clusters are refused.
     pub cluster: [u8; 16],
-    pub timing: Timing,
     pub segments: SegmentSizes,
     /// Bytes of log after which a snapshot is written, or the size of the last snapshot if that is larger.
     pub snapshot_after_bytes: u64,
@@ -57,7 +30,6 @@ impl Config {
         Self {
             id,
             cluster,
-            timing: Timing::default(),
             segments: SegmentSizes::default(),
             snapshot_after_bytes: 64 << 20,
             keep_log_bytes: 64 << 20,
@@ -67,21 +39,19 @@ impl Config {
     }
 
     pub(super) fn for_openraft(&self) -> Result<openraft::Config, openraft::ConfigError> {
-        let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+        let lease = u64::try_from(LEASE.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: hex::encode(self.cluster),
-            heartbeat_interval: ms(self.timing.heartbeat),
-            election_timeout_min: ms(self.timing.election_min),
-            election_timeout_max: ms(self.timing.election_max),
-            // A node that was disconnected asks for votes before it disturbs a working leader (raft dissertation,
-            // section 9.6).
+            // `timers` starts heartbeats and elections. Of these times only the lease, which is the longest, matters.
+            enable_tick: false,
+            enable_elect: false,
+            heartbeat_interval: lease / 2,
+            election_timeout_min: lease - lease / 10,
+            election_timeout_max: lease,
             enable_pre_vote: Some(true),
             // A former leader that restarts would otherwise campaign at once, without asking first, and depose its
             // successor.
             enable_leader_restore: Some(false),
-            // Must be at least twice the lease. It pauses the heartbeats of a leader without a majority from time to
-            // time.
-            quorum_loss_probe_interval: Some(2 * ms(self.timing.election_max)),
             // The built-in policy counts entries, whose size differs by a factor of a thousand.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             // `compact` purges. Beside it, the built-in policy would take back a purge that waits for a follower.

@@ -22,9 +22,11 @@ use super::log::{LogStore, RecoverError, Seal};
 use super::machine::{Machine, StateMachine};
 use super::network::{Connector, Links, MESSAGE_LIMIT, Network, Service};
 use super::node::Shared;
+use super::pace::{SharedPace, Ticks};
 use super::quorum::{self, QuorumLoss};
 use super::seal::Sealer;
 use super::snapshot::SnapshotStore;
+use super::timers;
 use super::types::{Peer, RaftId, TypeConfig};
 
 /// Time between two attempts to find a leader that answers.
@@ -132,10 +134,11 @@ impl Raft {
         };
         let log = LogStore::open(disk, seal, config.segments, workers)?;
         let links = Links::new(config.id, config.cluster, connector);
-        let network = Network { links: links.clone(), log: log.clone(), workers, patience: config.timing.election_max };
+        let network = Network { links: links.clone(), log: log.clone(), workers };
+        let pace = SharedPace::new(Instant::now());
         let (applied_tx, applied) = watch::channel(None);
         let machine = StateMachine::new(machine, snapshots.clone(), applied_tx);
-        let raft = openraft::Raft::new(config.id, settings, network, log.clone(), machine)
+        let raft = openraft::Raft::new(config.id, settings, network, log.timed_by(pace.clone()), machine)
             .await
             .map_err(|e| StartError::Recover(e.to_string()))?;
 
@@ -144,7 +147,7 @@ impl Raft {
         let shared = Arc::new(Shared {
             id: config.id,
             cluster: config.cluster,
-            timing: config.timing,
+            pace,
             raft,
             log,
             snapshots,
@@ -152,12 +155,12 @@ impl Raft {
             runtime,
             applied,
             leader,
-            last_call: std::sync::Mutex::default(),
             leader_called: tokio::sync::Notify::new(),
             growth: std::sync::Mutex::default(),
         });
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         tasks.spawn(leadership::keep(Arc::clone(&shared), leader_tx, tenure_tx, stop.clone()));
+        tasks.spawn(timers::keep(Arc::clone(&shared), stop.clone()));
         tasks.spawn(compact::keep(
             Arc::clone(&shared),
             config.snapshot_after_bytes,
@@ -424,7 +427,7 @@ impl Raft {
     async fn ask_read_index(&self, leader: &Leader) -> Option<u64> {
         let mut client = self.shared.links.client(leader.id, &leader.peer).ok()?;
         let ask = client.read_index(self.shared.links.request(leader.id, pb::ReadIndexRequest {}));
-        let answer = tokio::time::timeout(self.shared.timing.election_max, ask).await.ok()?.ok()?;
+        let answer = tokio::time::timeout(2 * self.shared.patience(), ask).await.ok()?.ok()?;
         match answer.into_inner().result? {
             pb::read_index_response::Result::Index(index) => Some(index),
             pb::read_index_response::Result::NotLeader(_) => None,
@@ -439,6 +442,11 @@ impl Raft {
         let mut applied = self.shared.applied.clone();
         let reached = applied.wait_for(|applied| *applied >= Some(index)).await;
         reached.map(drop).map_err(|_| RaftError::Stopped("it was shut down".into()))
+    }
+
+    /// Sets the times of heartbeats and elections.
+    pub fn set_ticks(&self, ticks: Ticks) {
+        self.shared.pace.lock().ticks = ticks;
     }
 
     /// Settings of snapshots.

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use skep_wire::raft as pb;
 use tokio::sync::{Mutex, mpsc, oneshot};
-use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::leadership::Leader;
-use super::node::{Outcome, Shared};
+use super::node::{Deadline, Outcome, Shared};
 use super::types::Peer;
 
 /// Entries queued on the stream. The proposer keeps fewer in flight.
@@ -45,23 +44,20 @@ impl Forwarder {
 
     /// Sends `entry` to `leader` and waits for its answer until another member leads. A disconnected leader never
     /// answers, and would delay entries that the next leader could accept.
-    pub(super) async fn forward(&self, leader: &Leader, entry: Bytes, deadline: Instant) -> Outcome {
+    pub(super) async fn forward(&self, leader: &Leader, entry: Bytes, deadline: Deadline) -> Outcome {
         let mut known = self.shared.leader.clone();
         let replaced = known.wait_for(|now| now.as_ref().is_some_and(|now| now.term > leader.term));
         tokio::pin!(replaced);
         let sent = tokio::select! {
             biased;
-            sent = tokio::time::timeout_at(deadline, self.send(leader, entry)) => sent.ok().flatten(),
+            sent = self.shared.until(deadline, self.send(leader, entry)) => sent.flatten(),
             _ = &mut replaced => None,
         };
         // If the request was not put on the stream, the entry is in no log.
         let Some(answer) = sent else { return Outcome::NotLeader(None) };
         tokio::select! {
             biased;
-            answered = tokio::time::timeout_at(deadline, answer) => match answered {
-                Ok(Ok(outcome)) => outcome,
-                Ok(Err(_)) | Err(_) => Outcome::Unknown,
-            },
+            answered = self.shared.until(deadline, answer) => answered.and_then(Result::ok).unwrap_or(Outcome::Unknown),
             _ = replaced => Outcome::Unknown,
         }
     }
@@ -88,7 +84,7 @@ impl Forwarder {
         let (requests, rx) = mpsc::channel(QUEUE);
         // The stream is opened without a request, so nothing was sent if that fails.
         let call = client.propose(self.shared.links.request(leader.id, ReceiverStream::new(rx)));
-        let opened = tokio::time::timeout(self.shared.timing.election_max, call).await.ok()?;
+        let opened = tokio::time::timeout(self.shared.patience(), call).await.ok()?;
         let mut answers =
             opened.inspect_err(|status| tracing::debug!(%status, "no stream to the leader")).ok()?.into_inner();
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
+use openraft::alias::InstantOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::node::Shared;
-use super::types::{Membership, Peer, RaftId};
+use super::types::{Peer, RaftId, TypeConfig};
 
 /// The leader, as far as this member knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,9 +58,8 @@ pub(super) async fn keep(
     tenure: watch::Sender<Option<u64>>,
     stop: CancellationToken,
 ) {
-    let lease = shared.timing.election_max;
     let mut metrics = shared.raft.metrics();
-    let mut membership = None;
+    let (mut membership, mut acked) = (None, None);
     // The end of a lease changes no metric, so it needs a timer.
     let mut lease_ends = Some(Instant::now());
     loop {
@@ -76,23 +76,34 @@ pub(super) async fn keep(
             () = shared.leader_called.notified() => {}
             () = ended => {}
         }
+        learn_delay(&shared, &mut acked);
         let newest = Arc::clone(&metrics.borrow_watched().membership_config);
         if membership.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &newest)) {
             shared.links.learn(newest.membership().nodes());
             membership = Some(newest);
         }
-        let found = look(&shared, lease);
-        // A member without others needs no timer for heartbeats.
-        let timers = shared.raft.runtime_config();
-        if timers.is_tick_enabled() == found.is_only_member {
-            timers.tick(!found.is_only_member);
-        }
+        let found = look(&shared, shared.patience());
         lease_ends = found.lease_ends;
         leader.send_if_modified(|old| replace(old, found.leader));
         tenure.send_if_modified(|old| replace(old, found.tenure));
     }
     leader.send_replace(None);
     tenure.send_replace(None);
+}
+
+/// Records for how long a leader's majority was silent before it answered again. `acked` is the term and the time of the
+/// majority's answer that was seen last.
+fn learn_delay(shared: &Shared, acked: &mut Option<(u64, InstantOf<TypeConfig>)>) {
+    let latest = {
+        let metrics = shared.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let has_others = metrics.membership_config.membership().voter_ids().nth(1).is_some();
+        metrics.last_quorum_acked.filter(|_| has_others).map(|at| (metrics.current_term, at.into_inner()))
+    };
+    let before = std::mem::replace(acked, latest);
+    if let Some(((_, since), _)) = before.zip(latest).filter(|(old, new)| old.0 == new.0 && old.1 < new.1) {
+        shared.pace.lock().survived(since.elapsed(), Instant::now());
+    }
 }
 
 fn replace<T: PartialEq>(old: &mut T, new: T) -> bool {
@@ -107,8 +118,6 @@ fn replace<T: PartialEq>(old: &mut T, new: T) -> bool {
 struct Found {
     leader: Option<Leader>,
     tenure: Option<u64>,
-    /// There is no other member, not even a learner, and the group has committed that.
-    is_only_member: bool,
     /// When to check again if nothing else happens.
     lease_ends: Option<Instant>,
 }
@@ -118,18 +127,16 @@ fn look(shared: &Shared, lease: Duration) -> Found {
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     let mut voters = membership.voter_ids();
-    let has_one_member = |membership: &Membership| membership.nodes().all(|(id, _)| *id == shared.id);
     let observed = Observed {
         me: shared.id,
         term: metrics.current_term,
         leader: metrics.current_leader,
         is_only_voter: voters.next() == Some(shared.id) && voters.next().is_none(),
         acked: metrics.last_quorum_acked.map(|at| at.elapsed()),
-        last_call: shared.last_call(metrics.current_term).map(|at| Instant::now() - at),
+        last_call: shared.pace.lock().last_call(metrics.current_term).map(|at| Instant::now() - at),
         applied_term: metrics.last_applied.as_ref().map(|id| id.leader_id.term),
     };
     let (leader, tenure) = decide(&observed, lease);
-    let is_only_member = has_one_member(membership) && has_one_member(metrics.committed_membership_config.membership());
     shared.growth().record(Instant::now(), metrics.last_log_index);
     let age = match leader {
         Some(leader) if leader != observed.me => observed.last_call,
@@ -142,7 +149,7 @@ fn look(shared: &Shared, lease: Duration) -> Found {
         peer: membership.get_node(&id).cloned().unwrap_or_default(),
         term: metrics.current_term,
     });
-    Found { leader, tenure, is_only_member, lease_ends }
+    Found { leader, tenure, lease_ends }
 }
 
 #[cfg(test)]

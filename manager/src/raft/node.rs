@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -14,12 +15,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::config::Timing;
 use super::growth::Growth;
 use super::leadership::Leader;
 use super::log::LogStore;
 use super::machine::StateMachine;
 use super::network::Links;
+use super::pace::SharedPace;
 use super::snapshot::SnapshotStore;
 use super::types::{Payload, Peer, RaftId, TypeConfig, Vote};
 
@@ -29,7 +30,7 @@ type Forward = ForwardToLeader<TypeConfig>;
 pub(crate) struct Shared {
     pub id: RaftId,
     pub cluster: [u8; 16],
-    pub timing: Timing,
+    pub(super) pace: SharedPace,
     pub raft: openraft::Raft<TypeConfig, StateMachine>,
     pub log: LogStore,
     pub snapshots: SnapshotStore,
@@ -37,11 +38,16 @@ pub(crate) struct Shared {
     pub runtime: tokio::runtime::Handle,
     pub applied: watch::Receiver<Option<u64>>,
     pub leader: watch::Receiver<Option<Leader>>,
-    /// Term of the leader that called last, and when.
-    pub last_call: Mutex<Option<(u64, Instant)>>,
     /// Notified when the leader calls after a silence, or another leader calls.
     pub leader_called: Notify,
     pub growth: Mutex<Growth>,
+}
+
+/// How long a write is waited for. While there is a leader, it is only slow.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deadline {
+    pub without_leader: Instant,
+    pub with_leader: Instant,
 }
 
 /// The result of an entry.
@@ -135,22 +141,34 @@ impl Shared {
 
     /// Records a call of the leader with this vote.
     pub(crate) fn record_call(&self, vote: &Vote) {
-        if vote.committed {
-            let (term, now) = (vote.leader_id.term, Instant::now());
-            let mut last_call = self.last_call.lock().expect("no one panics while holding the time");
-            if last_call.is_none_or(|(before, at)| before < term || now - at >= self.timing.election_max) {
-                self.leader_called.notify_one();
-            }
-            if last_call.is_none_or(|(before, _)| before <= term) {
-                *last_call = Some((term, now));
-            }
+        if vote.committed && self.pace.lock().called(vote.leader_id.term, Instant::now()) {
+            self.leader_called.notify_one();
         }
     }
 
-    /// When the leader of `term` called last.
-    pub(crate) fn last_call(&self, term: u64) -> Option<Instant> {
-        let last_call = self.last_call.lock().expect("no one panics while holding the time");
-        last_call.filter(|(last_call, _)| *last_call == term).map(|(_, at)| at)
+    /// How long a leader, or its majority, may be silent.
+    pub(crate) fn patience(&self) -> Duration {
+        self.pace.lock().patience(Instant::now())
+    }
+
+    /// Whether this member has a leader, or waits for the result of an election.
+    pub(crate) fn is_calm(&self) -> bool {
+        let (now, leads) = (Instant::now(), self.leader.borrow().as_ref().is_some_and(|leader| leader.id == self.id));
+        leads || now < self.pace.lock().calm_until(now, 0.0)
+    }
+
+    /// Runs `work` until `deadline`.
+    pub(super) async fn until<T>(&self, deadline: Deadline, work: impl Future<Output = T>) -> Option<T> {
+        let overdue = async {
+            tokio::time::sleep_until(deadline.without_leader).await;
+            let mut leader = self.leader.clone();
+            let _ = tokio::time::timeout_at(deadline.with_leader, leader.wait_for(Option::is_none)).await;
+        };
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = overdue => None,
+        }
     }
 
     pub(crate) fn growth(&self) -> MutexGuard<'_, Growth> {
@@ -159,10 +177,9 @@ impl Shared {
 
     /// The members that answered this leader within its lease, including itself. Empty if this member does not lead.
     pub(crate) fn reachable(&self) -> BTreeSet<RaftId> {
-        let metrics = self.raft.metrics();
+        let (lease, metrics) = (self.patience(), self.raft.metrics());
         let metrics = metrics.borrow_watched();
         let Some(heartbeat) = &metrics.heartbeat else { return BTreeSet::new() };
-        let lease = self.timing.election_max;
         let fresh = heartbeat.iter().filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < lease));
         fresh.map(|(id, _)| *id).chain([self.id]).collect()
     }

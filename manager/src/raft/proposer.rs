@@ -20,12 +20,14 @@ use tokio::time::Instant;
 
 use super::facade::Raft;
 use super::forward::Forwarder;
-use super::node::{Outcome, Shared};
+use super::node::{Deadline, Outcome, Shared};
 
 /// Groups that may wait in the queue. Further callers wait until there is room.
 const QUEUE: usize = 4096;
 /// With this many entries in flight, an entry that is not full waits for further groups.
 const MAX_EARLY_ENTRIES: usize = 2;
+/// While there is a leader, a group may take so many times [`Limits::within`]: it waits for several flushes.
+const SLOW: u32 = 4;
 /// Time between two attempts to find a leader.
 const RETRY: Duration = Duration::from_millis(10);
 
@@ -79,7 +81,7 @@ pub struct Limits {
     /// Bytes of one group: room for the largest object, within a message of the log. A larger one is refused.
     pub group_bytes: usize,
     pub in_flight: usize,
-    /// Time for a group, from its queueing until this member has applied it.
+    /// Time for a group, from its queueing until this member has applied it. It is longer while there is a leader.
     pub within: Duration,
 }
 
@@ -223,7 +225,8 @@ impl Committer {
         let Some(oldest) = batch.first().map(|waiting| waiting.since) else { return };
         let groups: Vec<Bytes> = batch.iter().map(|waiting| waiting.group.bytes.clone()).collect();
         let entry = self.codec.encode((self.clock)().0, &groups);
-        let result = self.commit(entry, oldest + self.within).await;
+        let deadline = Deadline { without_leader: oldest + self.within, with_leader: oldest + self.within * SLOW };
+        let result = self.commit(entry, deadline).await;
         let outcomes = result.and_then(|(index, reply)| {
             let outcomes = self.codec.split(&reply, batch.len()).filter(|outcomes| outcomes.len() == batch.len());
             // The entry was applied, but its outcomes cannot be decoded, because the managers run different releases.
@@ -245,14 +248,14 @@ impl Committer {
     }
 
     /// Commits the entry once. It is only retried if it certainly is in no log.
-    async fn commit(&self, entry: Bytes, deadline: Instant) -> Result<(u64, Bytes), ProposeError> {
+    async fn commit(&self, entry: Bytes, deadline: Deadline) -> Result<(u64, Bytes), ProposeError> {
         loop {
             let leader = self.shared.leader.borrow().clone();
             let outcome = match leader {
                 None => Outcome::NotLeader(None),
                 Some(leader) if leader.id == self.shared.id => {
                     let submitted = self.shared.submit(entry.clone()).await;
-                    tokio::time::timeout_at(deadline, submitted.outcome()).await.unwrap_or(Outcome::Unknown)
+                    self.shared.until(deadline, submitted.outcome()).await.unwrap_or(Outcome::Unknown)
                 }
                 Some(leader) => self.forwarder.forward(&leader, entry.clone(), deadline).await,
             };
@@ -260,16 +263,16 @@ impl Committer {
                 Outcome::Applied { index, reply } => {
                     let mut applied = self.shared.applied.clone();
                     let here = applied.wait_for(|applied| *applied >= Some(index));
-                    return match tokio::time::timeout_at(deadline, here).await {
-                        Ok(Ok(_)) => Ok((index, reply)),
-                        Ok(Err(_)) | Err(_) => Err(ProposeError::Timeout),
+                    return match self.shared.until(deadline, async { here.await.is_ok() }).await {
+                        Some(true) => Ok((index, reply)),
+                        Some(false) | None => Err(ProposeError::Timeout),
                     };
                 }
                 Outcome::Unknown => return Err(ProposeError::Timeout),
-                Outcome::NotLeader(_) if Instant::now() + RETRY >= deadline => {
-                    return Err(ProposeError::NoLeader(self.within));
+                Outcome::NotLeader(_) => {
+                    let paused = self.shared.until(deadline, tokio::time::sleep(RETRY)).await;
+                    paused.ok_or(ProposeError::NoLeader(self.within))?;
                 }
-                Outcome::NotLeader(_) => tokio::time::sleep(RETRY).await,
             }
         }
     }

@@ -28,8 +28,10 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use recover::State;
 use skep_io::thread::Workers;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::disk::Disk;
+use super::pace::SharedPace;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
 pub use record::{DecodeError, Seal};
@@ -56,6 +58,7 @@ pub struct LogStore {
     appended: Arc<std::sync::atomic::AtomicU64>,
     queue: mpsc::Sender<Op>,
     failed: watch::Receiver<Option<String>>,
+    pace: Option<SharedPace>,
 }
 
 impl LogStore {
@@ -82,7 +85,12 @@ impl LogStore {
             }
         }
         let appended = Arc::new(recovered.state.bytes.into());
-        Ok(Self { state: Arc::new(Mutex::new(recovered.state)), appended, queue, failed })
+        Ok(Self { state: Arc::new(Mutex::new(recovered.state)), appended, queue, failed, pace: None })
+    }
+
+    /// A handle that reports to `pace` when it stores a vote.
+    pub(super) fn timed_by(&self, pace: SharedPace) -> Self {
+        Self { pace: Some(pace), ..self.clone() }
     }
 
     /// The disk error that ended the log, if there was one.
@@ -206,8 +214,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (done, rx) = oneshot::channel();
+        let began = Instant::now();
+        self.pace.iter().for_each(|pace| pace.lock().vote_begun());
         self.send(Op::Vote { vote: *vote, done }).await?;
         rx.await.unwrap_or_else(|_| Err(self.stopped()))?;
+        self.pace.iter().for_each(|pace| pace.lock().vote_stored(vote.committed, began.elapsed(), Instant::now()));
         self.state().vote = Some(*vote);
         Ok(())
     }

@@ -29,13 +29,15 @@ use super::{ConnectError, Links, wire};
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 type Rpc = RPCError<TypeConfig>;
 
+/// Time for any answer. It may wait for several flushes, and a late vote still counts. A connection that is lost ends
+/// much sooner, by its keepalive.
+const ANSWER: Duration = Duration::from_secs(30);
+
 /// Creates a [`Link`] to each follower.
 pub(crate) struct Network {
     pub links: Links,
     pub log: LogStore,
     pub workers: Workers,
-    /// Time limit of a request on the stream: one lease of the leader. When it is exceeded, the stream ends.
-    pub patience: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -52,8 +54,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl Network {
     fn link(&self, target: RaftId, peer: &Peer, log: Option<LogStore>) -> Link {
-        let (links, workers, patience) = (self.links.clone(), self.workers, self.patience);
-        Link { target, peer: peer.clone(), links, log, workers, patience }
+        Link { target, peer: peer.clone(), links: self.links.clone(), log, workers: self.workers }
     }
 }
 
@@ -65,7 +66,6 @@ pub(crate) struct Link {
     /// The log that is replicated over this link; `None` for a link for heartbeats.
     log: Option<LogStore>,
     workers: Workers,
-    patience: Duration,
 }
 
 impl Link {
@@ -73,22 +73,24 @@ impl Link {
         self.links.client(self.target, &self.peer)
     }
 
-    /// Makes a call with a single answer, within openraft's time limit.
+    /// Makes a call with a single answer.
     async fn call<Q, A>(
         &self,
-        option: &RPCOption,
+        limit: Duration,
         message: Q,
         call: impl AsyncFnOnce(RaftClient<Channel>, tonic::Request<Q>) -> Result<tonic::Response<A>, Status>,
     ) -> Result<A, Rpc> {
         let client = self.client().map_err(|e| Rpc::Unreachable(Unreachable::new(&e)))?;
         let request = self.links.request(self.target, message);
-        match tokio::time::timeout(option.soft_ttl(), call(client, request)).await {
-            Ok(answer) => Ok(answer.map_err(|status| refused(&status))?.into_inner()),
+        match tokio::time::timeout(limit, call(client, request)).await {
+            Ok(answer) => {
+                let answer = answer.map_err(|status| refused(&status))?;
+                self.links.record_answer(self.target);
+                Ok(answer.into_inner())
+            }
             Err(_) => Err(Rpc::Network(NetworkError::from_string(format!(
-                "manager {} at {} did not answer in {:?}",
-                self.target,
-                self.peer.address,
-                option.soft_ttl()
+                "manager {} at {} did not answer in {limit:?}",
+                self.target, self.peer.address
             )))),
         }
     }
@@ -123,16 +125,14 @@ fn oldest(unanswered: &Unanswered) -> Option<Instant> {
 struct Answers {
     stream: tonic::Streaming<pb::AppendResponse>,
     unanswered: Unanswered,
-    patience: Duration,
 }
 
 impl Answers {
-    /// The next answer, or an error if the oldest request has waited too long. Only this detects a half-open
-    /// connection.
+    /// The next answer, or an error if the oldest request has waited too long.
     async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, Rpc>> {
         loop {
             let since = oldest(&self.unanswered).unwrap_or_else(Instant::now);
-            match tokio::time::timeout_at(since + self.patience, self.stream.message()).await {
+            match tokio::time::timeout_at(since + ANSWER, self.stream.message()).await {
                 Ok(Ok(Some(answer))) => {
                     self.unanswered.lock().expect("no one panics while holding the times").pop_front();
                     return Some(wire::appended_in(answer).map_err(|status| refused(&status)));
@@ -140,9 +140,9 @@ impl Answers {
                 Ok(Ok(None)) => return None,
                 Ok(Err(status)) => return Some(Err(refused(&status))),
                 // No request is waiting, or it was answered meanwhile: a stream may be idle.
-                Err(_) if oldest(&self.unanswered).is_none_or(|since| since.elapsed() < self.patience) => {}
+                Err(_) if oldest(&self.unanswered).is_none_or(|since| since.elapsed() < ANSWER) => {}
                 Err(_) => {
-                    let text = format!("a request was not answered in {:?}", self.patience);
+                    let text = format!("a request was not answered in {ANSWER:?}");
                     return Some(Err(Rpc::Network(NetworkError::from_string(text))));
                 }
             }
@@ -154,7 +154,7 @@ impl NetStreamAppend<TypeConfig> for Link {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, Rpc>>, Rpc>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -166,6 +166,13 @@ impl NetStreamAppend<TypeConfig> for Link {
                 let nothing: BoxStream<'s, _> = Box::pin(stream::empty());
                 return Ok(nothing);
             };
+            if self.links.is_muted() {
+                if self.log.is_none() {
+                    // A pre-vote changes nothing at its receiver.
+                    self.pre_vote(VoteRequest::new(first.vote, None), RPCOption::new(ANSWER)).await?;
+                }
+                return Err(Rpc::Unreachable(Unreachable::from_string("no majority answers this leader")));
+            }
             if let Some(log) = &self.log
                 && lacks_entries(&first, log)
             {
@@ -184,8 +191,8 @@ impl NetStreamAppend<TypeConfig> for Link {
             });
             // The time limit applies to the start of the stream. The stream itself stays open as long as the leader
             // needs it.
-            let stream = self.call(&option, requests, async |mut client, request| client.append(request).await).await?;
-            let answers = Answers { stream, unanswered, patience: self.patience };
+            let stream = self.call(ANSWER, requests, async |mut client, request| client.append(request).await).await?;
+            let answers = Answers { stream, unanswered };
             let out = stream::unfold(Some(answers), |answers| async move {
                 let mut answers = answers?;
                 let answer = answers.next().await?;
@@ -199,19 +206,15 @@ impl NetStreamAppend<TypeConfig> for Link {
 }
 
 impl NetVote<TypeConfig> for Link {
-    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Result<VoteResponse<TypeConfig>, Rpc> {
+    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let answer =
-            self.call(&option, wire::ask_out(&rpc), async |mut client, request| client.vote(request).await).await?;
+            self.call(ANSWER, wire::ask_out(&rpc), async |mut client, request| client.vote(request).await).await?;
         wire::answer_in(answer).map_err(|status| refused(&status))
     }
 
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Rpc> {
+    async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let answer =
-            self.call(&option, wire::ask_out(&rpc), async |mut client, request| client.pre_vote(request).await).await?;
+            self.call(ANSWER, wire::ask_out(&rpc), async |mut client, request| client.pre_vote(request).await).await?;
         wire::answer_in(answer).map_err(|status| refused(&status))
     }
 }
@@ -220,11 +223,11 @@ impl NetTransferLeader<TypeConfig> for Link {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Rpc> {
         let message = wire::transfer_out(&req);
         let answer =
-            self.call(&option, message, async |mut client, request| client.transfer_leader(request).await).await?;
+            self.call(ANSWER, message, async |mut client, request| client.transfer_leader(request).await).await?;
         wire::transferred_in(answer).map_err(|status| refused(&status))
     }
 }
@@ -282,7 +285,8 @@ impl NetSnapshot<TypeConfig> for Link {
         let reader = self.workers.run(move || file.open()).await.and_then(|opened| opened).map_err(unreadable)?;
         let failure = ReadFailure::default();
         let parts = parts(wire::head_out(&vote, &snapshot.meta), reader, self.workers, Arc::clone(&failure));
-        let send = self.call(&option, parts, async |mut client, request| client.install_snapshot(request).await);
+        let send =
+            self.call(option.soft_ttl(), parts, async |mut client, request| client.install_snapshot(request).await);
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

@@ -7,10 +7,12 @@ mod server;
 mod wire;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use skep_wire::raft::raft_client::RaftClient;
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
@@ -50,10 +52,10 @@ pub trait Connector: Send + Sync + 'static {
 /// Without HTTP/2 keepalive, a connection that lost packets for a while could stay open and unusable forever.
 pub fn endpoint(uri: String) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(uri)?
-        .connect_timeout(Duration::from_millis(500))
+        .connect_timeout(Duration::from_secs(3))
         .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_millis(500))
-        .keep_alive_timeout(Duration::from_millis(1500))
+        .keep_alive_timeout(Duration::from_millis(2500))
         .keep_alive_while_idle(true)
         // A follower that is far behind may receive several messages at once.
         .initial_stream_window_size(8 << 20)
@@ -69,11 +71,34 @@ pub(crate) struct Links {
     open: Arc<Mutex<HashMap<RaftId, (Peer, Channel)>>>,
     /// The present addresses of members. openraft continues to use the address from when replication to a member began.
     moved: Arc<Mutex<HashMap<RaftId, Peer>>>,
+    /// When each member last answered any call.
+    answered: Arc<Mutex<HashMap<RaftId, Instant>>>,
+    is_muted: Arc<AtomicBool>,
 }
 
 impl Links {
     pub(crate) fn new(from: RaftId, cluster: [u8; 16], connector: Arc<dyn Connector>) -> Self {
-        Self { from, cluster: hex::encode(cluster).into(), connector, open: Arc::default(), moved: Arc::default() }
+        let (open, moved, answered, is_muted) = Default::default();
+        Self { from, cluster: hex::encode(cluster).into(), connector, open, moved, answered, is_muted }
+    }
+
+    fn record_answer(&self, id: RaftId) {
+        self.answered.lock().expect("no one panics while holding the times").insert(id, Instant::now());
+    }
+
+    pub(crate) fn has_answered(&self, id: RaftId, within: Duration) -> bool {
+        let answered = self.answered.lock().expect("no one panics while holding the times");
+        answered.get(&id).is_some_and(|at| at.elapsed() < within)
+    }
+
+    /// A leader that no majority answers is muted, so that the members that it still reaches can elect another one. It
+    /// sends pings in the place of heartbeats, which do not count as calls of a leader.
+    pub(crate) fn mute(&self, is_muted: bool) {
+        self.is_muted.store(is_muted, Ordering::Relaxed);
+    }
+
+    fn is_muted(&self) -> bool {
+        self.is_muted.load(Ordering::Relaxed)
     }
 
     /// Updates the members' addresses from the latest membership.

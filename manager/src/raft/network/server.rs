@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use openraft::raft::VoteResponse;
 use skep_wire::raft as pb;
 use skep_wire::raft::raft_server;
 use tokio_stream::wrappers::ReceiverStream;
@@ -90,6 +91,9 @@ impl raft_server::Raft for Service {
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         self.check(&request)?;
+        if self.shared.is_calm() {
+            return Ok(Response::new(wire::answer_out(&VoteResponse::new(self.shared.vote(), None, false))));
+        }
         let answer = self
             .shared
             .raft
