@@ -1,6 +1,7 @@
 //! The parts that a node runs in a cluster or alone: images, containers, volumes, its network, and the engine.
 
 mod announce;
+mod flushes;
 mod host;
 
 use std::net::IpAddr;

@@ -4,6 +4,7 @@
 //! let through nothing but WireGuard. Connections use the nodes' certificates as well, because programs of this host reach
 //! the address, too.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use skep_agent::images;
 use skep_agent::managers::Managers;
-use skep_identity::{Expect, Identity, LiveIdentity};
+use skep_identity::{Dialer, Expect, Identity, LiveIdentity, Stream, TcpDialer};
+use skep_manager::rpc::inlet::Inlet;
+use skep_manager::rpc::tunnel::{self, KNOCK, Tunnel};
 use skep_network::NodeNetwork;
 use skep_network::config::{PEERS_PORT, node_addresses};
 use skep_proto::model::NodeId;
@@ -60,8 +63,19 @@ impl volumes::Peers for Peers {
     }
 }
 
-/// Serves this node's images and volumes until `stop`.
-pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, stop: CancellationToken) {
+pub struct WireGuardLink(pub Arc<ClusterNetwork>);
+
+#[async_trait::async_trait]
+impl Tunnel for WireGuardLink {
+    async fn dial(&self, index: u16) -> io::Result<Box<dyn Stream>> {
+        let layer = self.0.layer();
+        let node = node_addresses(layer.infra(), index).filter(|_| layer.tunnel_address().is_some());
+        TcpDialer.dial((node.ok_or(io::ErrorKind::NetworkDown)?.wireguard, PEERS_PORT).into()).await
+    }
+}
+
+/// Serves this node's images and volumes until `stop`, and passes connections for its manager to `inlet`.
+pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, inlet: Inlet, stop: CancellationToken) {
     let (images, tls) = (services.images().clone(), TlsAcceptor::from(live.server_config()));
     let connections = TaskTracker::new();
     while !stop.is_cancelled() {
@@ -79,7 +93,7 @@ pub async fn serve(services: Arc<NodeServices>, live: LiveIdentity, stop: Cancel
                 }
             };
             tokio::select! {
-                () = accept(&listener, &tls, &services, &connections, &stop) => {}
+                () = accept(&listener, (&tls, &inlet), &services, &connections, &stop) => {}
                 () = moved => {}
                 () = stop.cancelled() => {}
             }
@@ -100,7 +114,7 @@ fn address(network: &NodeNetwork) -> Option<SocketAddr> {
 
 async fn accept(
     listener: &TcpListener,
-    tls: &TlsAcceptor,
+    (tls, inlet): (&TlsAcceptor, &Inlet),
     services: &Arc<NodeServices>,
     connections: &TaskTracker,
     stop: &CancellationToken,
@@ -113,10 +127,10 @@ async fn accept(
             continue;
         };
         let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
-        let (tls, services, stop) = (tls.clone(), Arc::clone(services), stop.clone());
+        let (tls, inlet, services, stop) = (tls.clone(), inlet.clone(), Arc::clone(services), stop.clone());
         connections.spawn(async move {
             let _slot = slot;
-            let ended = stop.run_until_cancelled(connection(stream, &tls, &services)).await;
+            let ended = stop.run_until_cancelled(connection(stream, &tls, &inlet, &services)).await;
             if let Some(Err(error)) = ended {
                 tracing::debug!(peer = %from, error, "a connection of another node ended");
             }
@@ -124,8 +138,19 @@ async fn accept(
     }
 }
 
-async fn connection(stream: TcpStream, tls: &TlsAcceptor, services: &NodeServices) -> Result<(), String> {
+async fn connection(
+    stream: TcpStream,
+    tls: &TlsAcceptor,
+    inlet: &Inlet,
+    services: &NodeServices,
+) -> Result<(), String> {
     stream.set_nodelay(true).map_err(|error| error.to_string())?;
+    let mut first = [0];
+    let peeked =
+        tokio::time::timeout(HANDSHAKE, stream.peek(&mut first)).await.map_err(|_| "the client sent nothing")?;
+    if peeked.is_ok() && first == [KNOCK] {
+        return tunnel::answer(Box::new(stream), inlet).await.map_err(|error| error.to_string());
+    }
     let stream =
         tokio::time::timeout(HANDSHAKE, tls.accept(stream)).await.map_err(|_| "the handshake took too long")?;
     let stream = stream.map_err(|error| error.to_string())?;

@@ -18,9 +18,9 @@ use crate::raft::seal::Sealer;
 use crate::raft::types::Peer;
 use crate::store::{Change, Entry, Group, Outcome, Replica, State};
 
-/// Added to the last index. Nodes may have applied entries of the lost group that this state lacks, and an agent
-/// refuses a state that is older than the one it has: the new index must be higher than any that a node has seen.
-const INDEX_GAP: u64 = 1 << 20;
+/// Bits of an index below its epoch. A cluster writes far fewer entries in a second, and indexes stay below 2^53, which
+/// JavaScript's numbers can hold, until the year 2242.
+const EPOCH_SHIFT: u32 = 20;
 
 /// The id and host name of a manager whose record is removed.
 pub type Dropped = (NodeId, String);
@@ -124,6 +124,13 @@ fn others(state: &State, config: &Config) -> (Vec<Change>, Vec<Dropped>) {
     others.map(|node| (Change::delete(&**node), (node.id, node.description.hostname.clone()))).unzip()
 }
 
+/// The first index of a history that continues from `last`. Nodes may have applied entries of other histories: of the
+/// lost group, or of an earlier restore. An agent refuses a state that is older than the one it has, so each history
+/// has an epoch in the upper bits of its indexes: the second in which it began.
+fn first_index(last: u64, now: Timestamp) -> u64 {
+    ((last >> EPOCH_SHIFT) + 2).max(now.0 / 1000) << EPOCH_SHIFT
+}
+
 async fn write(
     config: &Config,
     disk: Arc<Folder>,
@@ -133,7 +140,7 @@ async fn write(
     changes: Vec<Change>,
     now: Timestamp,
 ) -> Result<(), ManagerError> {
-    let index = index + INDEX_GAP;
+    let index = first_index(index, now);
     let entry = Entry { at_ms: now.0, proposer: config.node, groups: vec![Group::from(changes)] };
     let reply = replica.apply(index, &entry.encode()).map_err(|halt| ManagerError::NewCluster(halt.0))?;
     let outcomes: Vec<Outcome> = postcard::from_bytes(&reply).map_err(|e| ManagerError::NewCluster(e.to_string()))?;
@@ -144,4 +151,18 @@ async fn write(
     let cluster = config.cluster.0.to_be_bytes();
     let written = raft_state::write_first(disk, cluster, sealer, replica.snapshot(), index, me).await;
     written.map_err(|source| ManagerError::Directory { dir: config.dir.clone(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_history_is_above_an_earlier_one_whichever_backup_it_continues() {
+        let (noon, second) = (Timestamp(1_800_000_000_000), std::time::Duration::from_secs(1));
+        assert!(first_index(7, noon.after(second)) > first_index(9_000_000, noon) + 1_000_000);
+        let restored = first_index(7, noon);
+        assert!(first_index(restored, Timestamp(0)) > restored + 1_000_000, "also with a clock that is behind");
+        assert!(restored < 1 << 53);
+    }
 }

@@ -26,5 +26,5 @@ pub mod volumes;
 #[cfg(test)]
 mod world;
 
-pub use manager::{Config, Manager, ManagerDeps, ManagerError, NewCluster};
+pub use manager::{Config, Manager, ManagerDeps, ManagerError, NewCluster, Ways};
 pub use stacks::StackParts;

@@ -38,12 +38,17 @@ use crate::raft::disk::Disk;
 use crate::raft::keys::{DataKeys, KeyError, UnlockKey};
 use crate::raft::proposer::Limits;
 use crate::raft::types::Peer;
-use crate::raft::{Proposer, Raft, RaftError, StartError};
+use crate::raft::{Proposer, Raft, RaftError, StartError, Ticks};
 use crate::rpc::Services;
+use crate::rpc::detour::DetourService;
+use crate::rpc::inlet::Inlet;
 use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
+use crate::rpc::tunnel::Tunnel;
 use crate::stacks::StackParts;
-use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
+use crate::store::{
+    Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, SILENCE_VERSION, State, Store,
+};
 use crate::volumes::protection::leases::Grants;
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
@@ -73,6 +78,7 @@ pub struct ManagerDeps {
     pub listener: Box<dyn Listener>,
     /// It has the identity of this node.
     pub connector: Connector,
+    pub ways: Ways,
     pub clock: Clock,
     /// Makes the client for calls to nodes.
     pub remote: fn(Arc<dyn EngineStreams>) -> Arc<dyn RemoteImages>,
@@ -84,6 +90,15 @@ pub struct ManagerDeps {
     pub disk: Arc<dyn Disk>,
     pub raft: RaftConfig,
     pub timing: dispatcher::Timing,
+}
+
+/// What a manager needs for [detours](crate::rpc::detour) and for probes of silent nodes.
+#[derive(Clone)]
+pub struct Ways {
+    /// A connector that takes no detours.
+    pub direct: Connector,
+    pub inlet: Inlet,
+    pub tunnel: Arc<dyn Tunnel>,
 }
 
 /// File with the events of the cluster's objects, beside the log.
@@ -171,7 +186,8 @@ impl Manager {
     }
 
     async fn assemble(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
-        let ManagerDeps { listener, connector, clock, remote, stacks, repositories, acme, disk, raft, timing } = deps;
+        let ManagerDeps { listener, connector, ways, clock, remote, stacks, repositories, acme, disk, raft, timing } =
+            deps;
         let workers = raft.workers;
         let runtime = raft_runtime(workers)?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
@@ -194,7 +210,7 @@ impl Manager {
         let (leadership_tx, leadership) = watch::channel(Leadership::Following { leader: None });
         parts.spawn(dispatcher::leadership::follow(raft.tenure(), raft.leader(), leadership_tx, stop.clone()));
         let cluster_store = Arc::new(StoreAdapter::new(Arc::clone(&store), Arc::clone(&proposer)));
-        let others = Arc::new(Links::new(connector.clone()));
+        let others = Arc::new(Links::new(connector.clone(), ways.tunnel));
         let dispatcher =
             Dispatcher::new(cluster_store, leadership, Arc::clone(&others) as Arc<_>, timing, Arc::clone(&now));
         let dispatcher = Arc::new(dispatcher);
@@ -227,6 +243,7 @@ impl Manager {
         let services = Services::default()
             .with(CaService::new(authority, live.clone()).into_server())
             .with(SessionService(Arc::clone(&dispatcher)).into_server())
+            .with(DetourService::server(ways.direct, ways.inlet.clone(), is_manager(Arc::clone(&store))))
             .with(StreamService(streams).into_server())
             .with(RelayService(Arc::clone(&dispatcher)).into_server())
             .with(AttachmentService::server(Arc::clone(&control)))
@@ -236,10 +253,10 @@ impl Manager {
             .with(MembershipService::server(Arc::clone(&membership)));
         let roles = Arc::new(StoreRoles { store: Arc::clone(&store), leader: raft.leader() });
         let server = Server::new(services, live.clone(), roles);
-        parts.spawn(server.run(listener, stop.clone()));
+        parts.spawn(server.run(ways.inlet.listen(listener), stop.clone()));
         parts.spawn(refuse_removed(Arc::clone(&store), live.revoked().clone(), stop.clone()));
         parts.spawn(lock.run(Arc::clone(&store), raft.clone(), stop.clone()));
-        parts.spawn(apply_snapshot_settings(Arc::clone(&store), raft.clone(), stop.clone()));
+        parts.spawn(apply_raft_settings(Arc::clone(&store), raft.clone(), stop.clone()));
         let leader = crate::leader::Leader {
             store: Arc::clone(&store),
             raft: raft.clone(),
@@ -436,6 +453,10 @@ impl Drop for Manager {
     }
 }
 
+fn is_manager(store: Arc<Store>) -> impl Fn(SocketAddr) -> bool {
+    move |address| store.view().managers().any(|node| node.manager.is_some_and(|manager| manager.address == address))
+}
+
 /// Raft's own threads, unless all work stays in the calling runtime.
 fn raft_runtime(workers: Workers) -> Result<Option<Runtime>, ManagerError> {
     let mut builder = match workers {
@@ -451,12 +472,15 @@ fn raft_runtime(workers: Workers) -> Result<Option<Runtime>, ManagerError> {
         .map_err(ManagerError::Threads)
 }
 
-/// Applies the snapshot settings of the cluster's record to Raft, until `stop`.
-async fn apply_snapshot_settings(store: Arc<Store>, raft: Raft, stop: CancellationToken) {
+/// Applies the settings of the cluster's record to Raft, until `stop`.
+async fn apply_raft_settings(store: Arc<Store>, raft: Raft, stop: CancellationToken) {
     let (mut state, mut watch) = store.view_and_watch();
     loop {
         if let Some(cluster) = state.cluster() {
             raft.retention().set(cluster.spec.snapshot_interval, cluster.spec.keep_old_snapshots);
+            // Managers of earlier releases expect the default heartbeats.
+            let ticks = Ticks { heartbeat: cluster.spec.heartbeat_tick, election: cluster.spec.election_tick };
+            raft.set_ticks(if state.cluster_version() < SILENCE_VERSION { Ticks::default() } else { ticks });
         }
         state = tokio::select! {
             () = stop.cancelled() => return,

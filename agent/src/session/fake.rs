@@ -29,6 +29,8 @@ pub struct Inner {
     pub last: BTreeMap<TaskId, TaskStatus>,
     /// Managers that do not answer.
     pub down: BTreeSet<SocketAddr>,
+    /// How long a connection to each manager takes.
+    pub delays: BTreeMap<SocketAddr, Duration>,
     /// Managers that redirect nodes.
     pub redirects: BTreeMap<SocketAddr, Option<SocketAddr>>,
     /// Managers that are behind: they send nothing newer than this index.
@@ -166,9 +168,8 @@ impl FakeManagers {
     }
 }
 
-#[async_trait::async_trait]
-impl Transport for Arc<FakeManagers> {
-    async fn session(&self, manager: SocketAddr, hello: Hello) -> Result<Link, TransportError> {
+impl FakeManagers {
+    fn session(self: &Arc<Self>, manager: SocketAddr, hello: &Hello) -> Result<Link, TransportError> {
         let welcome = {
             let mut inner = self.inner();
             inner.hellos.push((manager, hello.last_index));
@@ -192,6 +193,16 @@ impl Transport for Arc<FakeManagers> {
         tokio::spawn(Arc::clone(self).serve(manager, from_agent, to_agent));
         let first = stream::once(async move { Ok(welcome) });
         Ok(Link { to_manager, from_manager: first.chain(ReceiverStream::new(from_manager)).boxed() })
+    }
+}
+
+#[async_trait::async_trait]
+impl Transport for Arc<FakeManagers> {
+    async fn connect(&self, manager: SocketAddr) -> Result<Connection, TransportError> {
+        let delay = self.inner().delays.get(&manager).copied().unwrap_or_default();
+        tokio::time::sleep(delay).await;
+        let managers = Arc::clone(self);
+        Ok(Box::new(move |hello| Box::pin(std::future::ready(managers.session(manager, &hello)))))
     }
 
     async fn attach(&self, manager: SocketAddr, nonce: [u8; 16]) -> Result<skep_backend::BoxDuplex, TransportError> {

@@ -24,7 +24,7 @@ use tokio_util::sync::PollSender;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::transport::{Link, Transport, TransportError};
+use super::transport::{Connection, Link, Transport, TransportError};
 
 /// Limit of messages that wait for the connection.
 const QUEUE: usize = 64;
@@ -71,14 +71,9 @@ impl Grpc {
 
 #[async_trait]
 impl Transport for Grpc {
-    async fn session(&self, manager: SocketAddr, hello: Hello) -> Result<Link, TransportError> {
-        let (to_manager, queue) = mpsc::channel::<AgentMessage>(QUEUE);
-        let first = AgentMessage::Hello(hello);
-        let messages = stream::once(async move { first }).chain(ReceiverStream::new(queue));
-        let outgoing = messages.map(|message| wire::AgentMessage::from(&message));
-        let mut client = DispatcherClient::new(self.dial(manager).await?).max_decoding_message_size(MAX_MESSAGE);
-        let incoming = client.session(outgoing).await.map_err(|status| refused(manager, &status))?.into_inner();
-        Ok(Link { to_manager, from_manager: whole_messages(manager, incoming).boxed() })
+    async fn connect(&self, manager: SocketAddr) -> Result<Connection, TransportError> {
+        let channel = self.dial(manager).await?;
+        Ok(Box::new(move |hello| Box::pin(session(manager, channel, hello))))
     }
 
     async fn attach(&self, manager: SocketAddr, nonce: [u8; 16]) -> Result<BoxDuplex, TransportError> {
@@ -95,6 +90,16 @@ impl Transport for Grpc {
         let writer = SinkWriter::new(CopyToBytes::new(PollSender::new(sender).sink_map_err(closed)));
         Ok(Box::new(tokio::io::join(reader, writer)))
     }
+}
+
+async fn session(manager: SocketAddr, channel: Channel, hello: Hello) -> Result<Link, TransportError> {
+    let (to_manager, queue) = mpsc::channel::<AgentMessage>(QUEUE);
+    let first = AgentMessage::Hello(hello);
+    let messages = stream::once(async move { first }).chain(ReceiverStream::new(queue));
+    let outgoing = messages.map(|message| wire::AgentMessage::from(&message));
+    let mut client = DispatcherClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
+    let incoming = client.session(outgoing).await.map_err(|status| refused(manager, &status))?.into_inner();
+    Ok(Link { to_manager, from_manager: whole_messages(manager, incoming).boxed() })
 }
 
 /// The chunks from the manager. Dropping the gRPC stream would reset the call and lose what this side has written but

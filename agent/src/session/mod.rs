@@ -1,9 +1,11 @@
 //! The session with a manager: it receives assignments and sends statuses.
 //!
 //! There is one session at a time, with any manager that answers. When it ends the next manager is tried after a random
-//! pause that grows with each failure, so that the nodes of a lost manager do not all reconnect at the same time.
+//! pause that grows with each failure, so that the nodes of a lost manager do not all reconnect at the same time. If
+//! one does not answer at once, the next is dialled in parallel; only hellos are sent in turn.
 //! Nothing on the node waits for a session: tasks and networks continue with the stored assignments.
 
+mod dialling;
 #[cfg(test)]
 mod fake;
 pub mod grpc;
@@ -11,7 +13,8 @@ pub mod rotation;
 pub mod streams;
 pub mod transport;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,19 +28,22 @@ use skep_proto::model::session::{
 use skep_proto::model::{NodeDescription, NodeRole};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use self::dialling::Dialling;
 use self::rotation::Rotation;
 use self::streams::StreamService;
-use self::transport::{Link, Transport, TransportError};
+use self::transport::{Connection, Link, Transport, TransportError};
 use crate::reports::Reports;
 use crate::state::assignment_set::RefusedSet;
 use crate::state::desired::{ApplyError, Desired};
 
-/// Limit for the connection and the answer to the hello.
+/// Limit for the connection, and for the answer to the hello.
 const OPENING: Duration = Duration::from_secs(5);
+/// How long a manager is dialled alone.
+const STAGGER: Duration = Duration::from_millis(300);
 /// A connection that accepts no message for this time counts as lost.
 const SENDING: Duration = Duration::from_secs(5);
 /// Messages that are handled together at most.
@@ -89,6 +95,8 @@ pub struct Session {
     deps: Deps,
     rotation: Rotation,
     streams: JoinSet<()>,
+    /// Why the leader has dismissed the node. The other managers only redirect it, which must not hide that.
+    dismissal: Option<String>,
 }
 
 /// Why a session ended.
@@ -110,6 +118,8 @@ enum Ended {
     Redirect(Option<SocketAddr>),
     #[error("the manager refuses this node: {0}")]
     Refused(String),
+    #[error("{0}")]
+    Dismissed(String),
 }
 
 impl Session {
@@ -120,6 +130,7 @@ impl Session {
             deps,
             rotation: Rotation::new(managers.iter().map(|m| m.address).collect(), seeds, rng),
             streams: JoinSet::new(),
+            dismissal: None,
         }
     }
 
@@ -139,22 +150,50 @@ impl Session {
         self.streams.shutdown().await;
     }
 
-    /// Tries the next manager, and serves its session until it ends.
+    /// Finds a manager, and serves its session until it ends.
     async fn try_next(&mut self) {
-        let view = self.deps.desired.view();
-        let nodes = view.peers.values().filter_map(|peer| peer.data_path.first().copied());
-        if let Some(candidate) = self.rotation.take_candidate(nodes) {
-            match self.attempt(candidate).await {
-                // A worker: that says nothing about the managers.
-                Ended::Transport(_) | Ended::Silent if self.deps.status.borrow().manager.is_none() => {}
-                ended => return self.after(candidate, &ended),
-            }
+        let (manager, link, welcome) = self.find().await;
+        info!(%manager, session = welcome.session, "session opened");
+        self.dismissal = None;
+        let began = Instant::now();
+        let Err(ended) = self.serve(manager, link, welcome).await;
+        if began.elapsed() >= STABLE {
+            self.rotation.succeeded();
         }
-        let (manager, pause) = self.rotation.take_next();
-        tokio::time::sleep(pause).await;
-        if let Some(manager) = manager {
-            let ended = self.attempt(manager).await;
-            self.after(manager, &ended);
+        self.after(manager, &ended);
+    }
+
+    async fn find(&mut self) -> (SocketAddr, Link, Welcome) {
+        let mut dialling = Dialling::default();
+        // Nodes that were not known as managers. Their failure says nothing about those.
+        let mut candidates = BTreeSet::new();
+        let mut due = Instant::now() + self.rotation.pause();
+        loop {
+            let (manager, connected) = tokio::select! {
+                biased;
+                Some(dialled) = dialling.next() => dialled,
+                () = tokio::time::sleep_until(due) => {
+                    let view = self.deps.desired.view();
+                    let nodes = view.peers.values().filter_map(|peer| peer.data_path.first().copied());
+                    let candidate = self.rotation.take_candidate(nodes);
+                    candidates.extend(candidate);
+                    for manager in candidate.into_iter().chain(self.rotation.take_next()) {
+                        dialling.begin(&self.deps.transport, manager);
+                    }
+                    due = Instant::now() + self.rotation.pause().max(STAGGER);
+                    continue;
+                }
+            };
+            let opening =
+                async { tokio::time::timeout(OPENING, self.open(connected?)).await.unwrap_or(Err(Ended::Silent)) };
+            match opening.await {
+                Ok((link, welcome)) => return (manager, link, welcome),
+                Err(Ended::Transport(_) | Ended::Silent) if candidates.remove(&manager) => {}
+                Err(ended) => {
+                    self.after(manager, &ended);
+                    due = due.min(Instant::now() + self.rotation.pause());
+                }
+            }
         }
     }
 
@@ -175,54 +214,34 @@ impl Session {
                 self.rotation.failed();
             }
         }
+        if let Ended::Dismissed(reason) = ended {
+            self.dismissal = Some(reason.clone());
+        }
         self.deps.status.send_modify(|status| {
             status.manager = None;
-            status.error = error;
+            status.error = self.dismissal.clone().unwrap_or(error);
             status.is_refused |= matches!(ended, Ended::Refused(_));
         });
     }
 
-    /// Opens a session with `manager` and serves it until it ends.
-    async fn attempt(&mut self, manager: SocketAddr) -> Ended {
-        let opened = tokio::time::timeout(OPENING, self.open(manager)).await.unwrap_or(Err(Ended::Silent));
-        match opened {
-            Ok((link, welcome)) => {
-                info!(%manager, session = welcome.session, "session opened");
-                let began = Instant::now();
-                let ended = self.serve(manager, link, welcome).await.map_or_else(|ended| ended, |never| match never {});
-                if began.elapsed() >= STABLE {
-                    self.rotation.succeeded();
-                }
-                ended
-            }
-            Err(ended) => ended,
-        }
-    }
-
-    async fn open(&mut self, manager: SocketAddr) -> Result<(Link, Welcome), Ended> {
+    async fn open(&mut self, connection: Connection) -> Result<(Link, Welcome), Ended> {
         let description = self.deps.description.borrow_and_update().clone();
         let (last_index, positions) = (self.deps.desired.resume_index(), self.deps.desired.positions());
         let hello = Hello { description, last_index, instance: self.deps.instance, positions };
-        let mut link = self.deps.transport.session(manager, hello).await?;
+        let mut link = connection(hello).await?;
         match link.from_manager.next().await {
             Some(Ok(ManagerMessage::Welcome(welcome))) => Ok((link, welcome)),
             Some(Ok(ManagerMessage::Redirect { to })) => Err(Ended::Redirect(to)),
             Some(Ok(ManagerMessage::Refused { reason })) => Err(Ended::Refused(reason)),
+            Some(Ok(ManagerMessage::Dismissed { reason })) => Err(Ended::Dismissed(reason)),
             Some(Ok(_)) => Err(Ended::NoWelcome),
             Some(Err(error)) => Err(error.into()),
             None => Err(Ended::Closed),
         }
     }
 
-    async fn serve(
-        &mut self,
-        manager: SocketAddr,
-        link: Link,
-        welcome: Welcome,
-    ) -> Result<std::convert::Infallible, Ended> {
-        let Link { to_manager, from_manager } = link;
-        let mut from_manager = from_manager.ready_chunks(BATCH);
-        let mut heartbeat = beat(welcome.heartbeat);
+    async fn serve(&mut self, manager: SocketAddr, link: Link, welcome: Welcome) -> Result<Infallible, Ended> {
+        let (period, periods) = watch::channel(welcome.heartbeat);
         self.deps.desired.session_began(welcome.infra);
         self.deps.status.send_modify(|status| {
             status.manager = Some(manager);
@@ -230,6 +249,19 @@ impl Session {
             status.error.clear();
             status.is_refused = false;
         });
+        // Beside the rest, which waits for the disk.
+        let heartbeats = send_heartbeats(link.to_manager.clone(), periods, Arc::clone(&self.deps.clock));
+        tokio::select! {
+            // First, so that a redirect is read before its connection counts as closed.
+            biased;
+            ended = self.exchange(link, &period) => ended,
+            ended = heartbeats => ended,
+        }
+    }
+
+    async fn exchange(&mut self, link: Link, heartbeat: &watch::Sender<Duration>) -> Result<Infallible, Ended> {
+        let Link { to_manager, from_manager } = link;
+        let mut from_manager = from_manager.ready_chunks(BATCH);
         let mut in_network = self.deps.desired.in_network();
         let (mut in_gateway, mut usage) = (self.deps.desired.in_gateway(), self.deps.desired.usage());
         let mut sets = PendingSets::default();
@@ -241,13 +273,12 @@ impl Session {
             }
             tokio::select! {
                 messages = from_manager.next() => {
-                    self.handle_all(messages.ok_or(Ended::Closed)?, &mut sets, &mut heartbeat).await?;
+                    self.handle_all(messages.ok_or(Ended::Closed)?, &mut sets, heartbeat).await?;
                 }
                 Ok(()) = in_network.changed() => {}
                 Ok(()) = in_gateway.changed() => {}
                 Ok(usage) = usage.recv() => send(&to_manager, AgentMessage::Usage(usage)).await?,
                 reports = self.deps.reports.next() => send(&to_manager, statuses(reports)).await?,
-                _ = heartbeat.tick() => send(&to_manager, AgentMessage::Heartbeat { at: (self.deps.clock)() }).await?,
                 Ok(()) = self.deps.description.changed() => {
                     let description = self.deps.description.borrow_and_update().clone();
                     send(&to_manager, AgentMessage::Describe(description)).await?;
@@ -267,7 +298,7 @@ impl Session {
         &mut self,
         messages: Vec<Result<ManagerMessage, TransportError>>,
         pending: &mut PendingSets,
-        heartbeat: &mut tokio::time::Interval,
+        heartbeat: &watch::Sender<Duration>,
     ) -> Result<(), Ended> {
         let mut sets = Vec::new();
         for message in messages {
@@ -286,12 +317,12 @@ impl Session {
         &mut self,
         message: ManagerMessage,
         pending: &mut PendingSets,
-        heartbeat: &mut tokio::time::Interval,
+        heartbeat: &watch::Sender<Duration>,
     ) -> Result<(), Ended> {
         match message {
             // The settings of the cluster have changed.
             ManagerMessage::Welcome(welcome) => {
-                *heartbeat = beat(welcome.heartbeat);
+                heartbeat.send_replace(welcome.heartbeat);
                 self.deps.status.send_modify(|status| status.welcome = Some(welcome));
             }
             ManagerMessage::Assignments(set) => self.assign(vec![set], pending).await?,
@@ -302,6 +333,7 @@ impl Session {
             }
             ManagerMessage::Redirect { to } => return Err(Ended::Redirect(to)),
             ManagerMessage::Refused { reason } => return Err(Ended::Refused(reason)),
+            ManagerMessage::Dismissed { reason } => return Err(Ended::Dismissed(reason)),
             ManagerMessage::KeyKnown { key } => {
                 self.deps.status.send_modify(|status| status.key_known = Some(key));
             }
@@ -340,11 +372,20 @@ impl Session {
     }
 }
 
-/// Ticks at once, and then after each `period`.
-fn beat(period: Duration) -> tokio::time::Interval {
-    let mut heartbeat = tokio::time::interval(period.clamp(HEARTBEAT.0, HEARTBEAT.1));
-    heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    heartbeat
+/// Sends one at once, and then after each period.
+async fn send_heartbeats(
+    to_manager: mpsc::Sender<AgentMessage>,
+    mut periods: watch::Receiver<Duration>,
+    clock: Clock,
+) -> Result<Infallible, Ended> {
+    loop {
+        let period = (*periods.borrow_and_update()).clamp(HEARTBEAT.0, HEARTBEAT.1);
+        send(&to_manager, AgentMessage::Heartbeat { at: clock() }).await?;
+        tokio::select! {
+            () = tokio::time::sleep(period) => {}
+            Ok(()) = periods.changed() => {}
+        }
+    }
 }
 
 /// The assignment messages of one session that are not applied to the node's network yet.

@@ -25,6 +25,8 @@ pub struct Rotation {
     tried: Option<SocketAddr>,
     /// Position among the other nodes: see [`Self::take_candidate`].
     candidate: usize,
+    /// The round in which one of them was tried last.
+    searched: u32,
     failures: u32,
     rng: StdRng,
 }
@@ -41,21 +43,21 @@ impl Rotation {
             redirect: None,
             tried: None,
             candidate: rng.random::<u16>().into(),
+            searched: 0,
             failures: 0,
             rng,
         }
     }
 
-    /// The next manager, and the pause before it is tried.
-    pub fn take_next(&mut self) -> (Option<SocketAddr>, Duration) {
-        let pause = self.pause();
+    pub fn take_next(&mut self) -> Option<SocketAddr> {
         let addresses = self.addresses();
-        let at = |position: usize| addresses.get(position % addresses.len().max(1)).copied();
-        if self.redirect.is_none() && self.failures > 0 && at(self.next) == self.tried {
+        let mut in_turn = || {
             self.next = self.next.wrapping_add(1);
-        }
-        self.tried = self.redirect.take().or(at(self.next));
-        (self.tried, if self.tried.is_some() { pause } else { LAST })
+            addresses.get(self.next.wrapping_sub(1).checked_rem(addresses.len())?).copied()
+        };
+        let next = self.redirect.take().or_else(|| in_turn().filter(|one| Some(*one) != self.tried).or_else(in_turn));
+        self.tried = next;
+        next
     }
 
     /// After many rounds of failures, one of `nodes` for each further round: while this node was away, all managers that
@@ -63,7 +65,8 @@ impl Rotation {
     pub fn take_candidate(&mut self, nodes: impl Iterator<Item = IpAddr>) -> Option<SocketAddr> {
         let known = self.addresses();
         let (port, round) = (known.first()?.port(), u32::try_from(known.len()).ok()?);
-        if self.failures < ROUNDS_UNTIL_SEARCH.saturating_mul(round) || !self.failures.is_multiple_of(round) {
+        let rounds = self.failures / round;
+        if rounds < ROUNDS_UNTIL_SEARCH || std::mem::replace(&mut self.searched, rounds) == rounds {
             return None;
         }
         let others: Vec<_> = nodes.map(|ip| SocketAddr::new(ip, port)).filter(|other| !known.contains(other)).collect();
@@ -79,7 +82,6 @@ impl Rotation {
     /// The manager did not answer, or the session was lost.
     pub fn failed(&mut self) {
         self.failures = self.failures.saturating_add(1);
-        self.next = self.next.wrapping_add(1);
     }
 
     /// The manager redirected this node to another one; `None` for any other.
@@ -101,7 +103,10 @@ impl Rotation {
     }
 
     /// None before the first attempt, short ones until every manager was tried once, then growing ones.
-    fn pause(&mut self) -> Duration {
+    pub fn pause(&mut self) -> Duration {
+        if self.addresses().is_empty() {
+            return LAST;
+        }
         if self.failures == 0 {
             return Duration::ZERO;
         }
@@ -131,7 +136,7 @@ mod tests {
         let mut rotation = rotation();
         let mut asked: Vec<_> = (0..4)
             .map(|_| {
-                let manager = rotation.take_next().0.unwrap();
+                let manager = rotation.take_next().unwrap();
                 rotation.failed();
                 manager
             })
@@ -143,22 +148,22 @@ mod tests {
     #[test]
     fn pauses_grow_with_each_round_stay_below_the_limit_and_end_with_success() {
         let mut rotation = rotation();
-        assert_eq!(rotation.take_next().1, Duration::ZERO);
+        assert_eq!(rotation.pause(), Duration::ZERO);
         for failures in 1..100 {
             rotation.failed();
-            let pause = rotation.take_next().1;
+            let pause = rotation.pause();
             assert!(pause > Duration::ZERO && pause <= LAST);
             if failures <= 4 {
                 assert!(pause <= FIRST);
             }
         }
-        assert!(rotation.take_next().1 >= LAST.mul_f64(0.2));
+        assert!(rotation.pause() >= LAST.mul_f64(0.2));
         rotation.succeeded();
-        assert_eq!(rotation.take_next().1, Duration::ZERO);
+        assert_eq!(rotation.pause(), Duration::ZERO);
     }
 
     fn fail(rotation: &mut Rotation) -> Option<SocketAddr> {
-        let manager = rotation.take_next().0;
+        let manager = rotation.take_next();
         rotation.failed();
         manager
     }
@@ -200,8 +205,8 @@ mod tests {
     #[test]
     fn without_known_managers_the_operators_addresses_are_tried() {
         let mut rotation = Rotation::new(Vec::new(), vec![address(9)], StdRng::seed_from_u64(1));
-        assert_eq!(rotation.take_next().0, Some(address(9)));
+        assert_eq!(rotation.take_next(), Some(address(9)));
         let mut nobody = Rotation::new(Vec::new(), Vec::new(), StdRng::seed_from_u64(1));
-        assert_eq!(nobody.take_next(), (None, LAST));
+        assert_eq!((nobody.take_next(), nobody.pause()), (None, LAST));
     }
 }

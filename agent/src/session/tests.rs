@@ -40,6 +40,7 @@ pub(crate) struct World {
     pub(crate) node: Arc<FakeNode>,
     network: Arc<dyn Network>,
     database: Arc<Database>,
+    commits: Workers,
     agent: Option<Agent>,
     cancel: CancellationToken,
     _description: watch::Sender<NodeDescription>,
@@ -58,6 +59,7 @@ impl World {
             node: FakeNode::new(slowness),
             network,
             database: database(),
+            commits: Workers::INLINE,
             agent: None,
             cancel: CancellationToken::new(),
             _description: description,
@@ -68,7 +70,7 @@ impl World {
     }
 
     pub(crate) fn start(&mut self) {
-        let state = state::with_database(Arc::clone(&self.database), "memory", Workers::INLINE).unwrap();
+        let state = state::with_database(Arc::clone(&self.database), "memory", self.commits).unwrap();
         let deps = AgentDeps {
             executor: Arc::clone(&self.node) as _,
             network: Arc::clone(&self.network),
@@ -166,6 +168,38 @@ async fn a_lost_manager_is_replaced_by_the_next_one_and_tasks_continue() {
     world.eventually("another manager", |w| w.status().manager.is_some_and(|now| now != first)).await;
     assert!(world.node.is_running(1));
     assert_eq!(world.node.starts().values().sum::<u32>(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_manager_delays_the_next_one_only_a_moment() {
+    for silent in [address(1), address(2)] {
+        let (world, began) = (world(), Instant::now());
+        world.managers.change(|inner| inner.delays.insert(silent, Duration::from_secs(3600)));
+        world.eventually("session", |w| w.status().manager.is_some()).await;
+        assert!(began.elapsed() < 2 * STAGGER);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_leader_is_reached_although_a_near_follower_answers_first() {
+    let (world, began) = (world(), Instant::now());
+    world.managers.change(|inner| {
+        inner.delays.insert(address(1), Duration::from_secs(2));
+        inner.redirects.insert(address(2), Some(address(1)));
+    });
+    world.eventually("session", |w| w.status().manager == Some(address(1))).await;
+    assert!(began.elapsed() < Duration::from_secs(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_wait_for_no_disk() {
+    let mut world = world();
+    world.crash().await;
+    world.commits = Workers::Local { delay: || Duration::from_secs(60) };
+    world.start();
+    world.managers.assign(task(1, TaskState::Running));
+    tokio::time::sleep(Duration::from_secs(21)).await;
+    assert_eq!((world.managers.inner().heartbeats, world.node.is_running(1)), (11, false));
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use skep_backend::BoxDuplex;
 use skep_proto::model::session::{AgentMessage, Hello, ManagerMessage};
@@ -11,18 +12,21 @@ use tokio::sync::mpsc;
 
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// Opens a session with a hello.
+    /// Connects to a manager, which learns nothing of the node yet.
     ///
     /// # Errors
-    /// When the manager cannot be reached or does not speak the protocol.
-    async fn session(&self, manager: SocketAddr, hello: Hello) -> Result<Link, TransportError>;
+    /// When the manager cannot be reached.
+    async fn connect(&self, manager: SocketAddr) -> Result<Connection, TransportError>;
 
     /// Opens the byte stream that the manager requested with `nonce`.
     ///
     /// # Errors
-    /// As [`Self::session`].
+    /// When the manager cannot be reached or does not speak the protocol.
     async fn attach(&self, manager: SocketAddr, nonce: [u8; 16]) -> Result<BoxDuplex, TransportError>;
 }
+
+/// Opens a session with a hello.
+pub type Connection = Box<dyn FnOnce(Hello) -> BoxFuture<'static, Result<Link, TransportError>> + Send>;
 
 /// An open session, which ends when this is dropped.
 pub struct Link {

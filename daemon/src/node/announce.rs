@@ -14,6 +14,7 @@ use skep_proto::model::{NodeDescription, Timestamp};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::flushes::Flushes;
 use crate::node::NodeServices;
 
 /// Between two checks of the node's disk, memory and certificate.
@@ -74,6 +75,7 @@ pub async fn health(
 ) {
     let kernel = tokio::task::spawn_blocking(host::kernel).await.unwrap_or_default();
     let (mut interval, mut credentials) = (tokio::time::interval(HEALTH_INTERVAL), live.subscribe());
+    let mut flushes = Flushes::new(root.clone());
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -83,10 +85,11 @@ pub async fn health(
         let root = root.clone();
         let checked = tokio::task::spawn_blocking(move || (host::resources(&root), host::is_disk_full(&root)));
         let (resources, disk_full) = checked.await.unwrap_or_default();
-        let validity = live.current().validity;
-        let checks = kernel.iter().cloned().chain(resources).chain([judge_certificate(validity, live.now())]);
+        let (flush, validity) = (flushes.check().await, live.current().validity);
+        let checks = kernel.iter().cloned().chain(resources).chain([flush, judge_certificate(validity, live.now())]);
         let problems = checks.filter_map(NodeProblem::of).collect();
-        let found = NodeHealth { problems, disk_full, certificate_expires: validity.not_after };
+        let found =
+            NodeHealth { problems, disk_full, certificate_expires: validity.not_after, ..NodeHealth::default() };
         let is_known = describe.borrow().health.as_ref().is_some_and(|known| {
             NodeProblem::are_same(&known.problems, &found.problems)
                 && (known.disk_full, known.certificate_expires) == (disk_full, validity.not_after)

@@ -14,6 +14,7 @@ use skep_identity::{Dialer, TcpDialer};
 use skep_io::thread::Workers;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::{Disk, Folder};
+use skep_manager::rpc::tunnel::Tunnel;
 use skep_manager::rpc::{Listener, TcpAcceptor};
 use skep_network::config::INFRA;
 use skep_proto::model::{Clock, NodeDescription, NodeId};
@@ -37,6 +38,10 @@ impl Host for NodeServices {
 
     fn dialer(&self) -> Arc<dyn Dialer> {
         Arc::new(TcpDialer)
+    }
+
+    fn tunnel(&self) -> Arc<dyn Tunnel> {
+        Arc::new(peers::WireGuardLink(Arc::clone(&self.network)))
     }
 
     async fn listen(&self, address: SocketAddr, may_be_missing: bool) -> io::Result<Box<dyn Listener>> {
@@ -89,9 +94,9 @@ impl Host for NodeServices {
     }
 
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
-        let Membership { live, session, describe, data_path, stop } = membership;
+        let Membership { live, session, describe, data_path, inlet, stop } = membership;
         parts.spawn(encryption::run(Arc::clone(&self), live.clone(), session, describe.clone(), stop.clone()));
-        parts.spawn(peers::serve(Arc::clone(&self), live.clone(), stop.clone()));
+        parts.spawn(peers::serve(Arc::clone(&self), live.clone(), inlet, stop.clone()));
         parts.spawn(announce::health(self.config.root.clone(), live, describe.clone(), stop.clone()));
         parts.spawn(announce::volumes(Arc::clone(&self), describe.clone(), stop.clone()));
         parts.spawn(announce::addresses(self, data_path, describe, stop));

@@ -22,6 +22,8 @@ use skep_manager::dispatcher::Timing;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
 use skep_manager::rpc::Listener;
+use skep_manager::rpc::inlet::Inlet;
+use skep_manager::rpc::tunnel::Tunnel;
 use skep_proto::model::{Clock, NodeDescription, NodeId};
 use skep_volumes::moves::store::VolumeStore;
 use skep_volumes::protection::store::CopyStore;
@@ -39,6 +41,8 @@ pub trait Host: Send + Sync + 'static {
     fn addresses(&self) -> (Vec<Local>, Option<IpAddr>);
 
     fn dialer(&self) -> Arc<dyn Dialer>;
+
+    fn tunnel(&self) -> Arc<dyn Tunnel>;
 
     /// With `may_be_missing`, also on an address that the host does not have yet.
     async fn listen(&self, address: SocketAddr, may_be_missing: bool) -> io::Result<Box<dyn Listener>>;
@@ -108,5 +112,7 @@ pub struct Membership {
     /// The agent sends changes to the managers.
     pub describe: watch::Sender<NodeDescription>,
     pub data_path: IpAddr,
+    /// For the connections that [knock](skep_manager::rpc::tunnel) on the WireGuard link.
+    pub inlet: Inlet,
     pub stop: CancellationToken,
 }

@@ -24,13 +24,13 @@ use skep_backend::ControlError;
 use skep_identity::{Connector, Disk, NodeSeal};
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::keys::UnlockKey;
-use skep_manager::{Config as ManagerConfig, Manager, ManagerDeps, NewCluster, ca, membership};
+use skep_manager::rpc::inlet::Inlet;
+use skep_manager::{Config as ManagerConfig, Manager, ManagerDeps, NewCluster, Ways, ca, membership};
 use skep_proto::model::NodeRole;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
-use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
 
 /// Until a failed step is tried again, and from a change to the check of it: agent and manager learn of the same change
@@ -44,7 +44,7 @@ const DISK_RETRY_DELAY: Duration = Duration::from_secs(3);
 pub struct ManagerRole {
     root: PathBuf,
     connector: Connector,
-    dialer: ManagerDialer,
+    ways: Ways,
     disk: Disk,
     host: Arc<dyn Host>,
     saved: Mutex<SavedMembership>,
@@ -58,7 +58,7 @@ pub struct ManagerRole {
 impl ManagerRole {
     pub fn new(
         root: &Path,
-        (connector, dialer): (Connector, ManagerDialer),
+        (connector, ways): (Connector, Ways),
         disk: Disk,
         host: Arc<dyn Host>,
         saved: SavedMembership,
@@ -67,7 +67,7 @@ impl ManagerRole {
         Self {
             root: root.to_owned(),
             connector,
-            dialer,
+            ways,
             disk,
             host,
             saved,
@@ -149,6 +149,10 @@ impl ManagerRole {
         Err(refusal)
     }
 
+    pub fn inlet(&self) -> Inlet {
+        self.ways.inlet.clone()
+    }
+
     async fn start(
         &self,
         number: u64,
@@ -174,7 +178,8 @@ impl ManagerRole {
             disk: disk.with_context(|| format!("cannot use {}", settings.dir.display()))?,
             raft,
             timing: self.host.dispatcher_timing(),
-            listener: Box::new(self.dialer.listen(listener)),
+            listener,
+            ways: self.ways.clone(),
             connector: self.connector.clone(),
             clock: self.host.clock(),
             remote: |streams| Arc::new(skep_docker::HttpEngines::new(streams)),

@@ -18,7 +18,9 @@ use skep_agent::{Agent, AgentDeps, state};
 use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
 use skep_manager::raft::keys::UnlockKey;
-use skep_manager::{Manager, NewCluster};
+use skep_manager::rpc::detour::{Detours, KnownManager};
+use skep_manager::rpc::inlet::Inlet;
+use skep_manager::{Manager, NewCluster, Ways};
 use skep_proto::model::{NodeDescription, NodeId, NodeRole};
 use skep_volumes::moves::Mover;
 use skep_volumes::node::lease::LeaseClient;
@@ -70,12 +72,15 @@ impl Member {
     ) -> anyhow::Result<Self> {
         let Start { saved, credentials, new_cluster, joins, unlock } = start;
         let live = LiveIdentity::new(credentials, Revoked::default(), host.clock());
-        let dialer = ManagerDialer::new(saved.advertise, host.dialer());
-        let connector = Connector::new(live, Arc::new(dialer.clone()));
-        let connections = (connector.clone(), dialer);
+        let direct = Connector::new(live.clone(), host.dialer());
+        let detours = Arc::new(Detours::new(host.dialer(), direct.clone(), host.tunnel()));
+        let dialer = ManagerDialer { inlet: Inlet::new(saved.advertise), network: detours.clone() };
+        let ways = Ways { direct, inlet: dialer.inlet.clone(), tunnel: host.tunnel() };
+        let connector = Connector::new(live, Arc::new(dialer));
+        let connections = (connector.clone(), ways);
         let role = Arc::new(ManagerRole::new(root, connections, disk.clone(), Arc::clone(host), saved));
         role.resume(new_cluster, unlock).await?;
-        let member = Self::around(Arc::clone(&role), root, host, managers, (connector, disk), joins).await;
+        let member = Self::around(Arc::clone(&role), root, host, managers, (connector, disk, &detours), joins).await;
         if member.is_err() {
             // The next attempt needs the manager's port and files.
             role.stop().await;
@@ -89,7 +94,7 @@ impl Member {
         root: &Path,
         host: &Arc<dyn Host>,
         managers: &Managers,
-        (connector, disk): (Connector, Disk),
+        (connector, disk, detours): (Connector, Disk, &Detours),
         joins: bool,
     ) -> anyhow::Result<Self> {
         let identity = connector.live().identity();
@@ -105,6 +110,7 @@ impl Member {
         let (agent, mover, protector) =
             start_agent(root, &**host, &connector, &saved, describe.clone(), stop.child_token())?;
         let session = agent.status();
+        detours.follow(other_managers(identity.node, &agent));
         managers.set_access(ManagerAccess::Cluster {
             connector: connector.clone(),
             seeds: seeds(&saved),
@@ -116,7 +122,8 @@ impl Member {
         parts.spawn(protector.run(stop.clone()));
         parts.spawn(announce_trust(connector.live().clone(), describe.clone(), stop.clone()));
         let (live, data_path) = (connector.live().clone(), saved.data_path);
-        let membership = Membership { live, session: session.clone(), describe, data_path, stop: stop.clone() };
+        let inlet = role.inlet();
+        let membership = Membership { live, session: session.clone(), describe, data_path, inlet, stop: stop.clone() };
         Arc::clone(host).accompany(membership, &mut parts);
         parts.spawn(renew(connector, disk, session.clone(), stop.clone()));
         let mut member = Self {
@@ -286,6 +293,18 @@ fn refusal_to_leave(reachable: usize, managers: usize) -> String {
 fn seeds(saved: &SavedMembership) -> Vec<SocketAddr> {
     let own = saved.raft_id.is_some().then_some(saved.advertise);
     own.into_iter().chain(saved.managers.iter().copied()).collect()
+}
+
+/// The managers that the agent knows, without this node's own.
+fn other_managers(own: NodeId, agent: &Agent) -> impl Fn() -> Vec<KnownManager> + use<> {
+    // Weak, since connectors outlive the membership, and the agent's database must not.
+    let (session, desired) = (agent.status(), Arc::downgrade(agent.desired()));
+    move || {
+        let view = desired.upgrade().map(|desired| desired.view()).unwrap_or_default();
+        let others = Vec::from_iter(session.borrow().managers.iter().filter(|manager| manager.node != own).cloned());
+        let index = |node| view.peers.get(&node).map(|peer| peer.index);
+        others.iter().map(|manager| KnownManager { address: manager.address, index: index(manager.node) }).collect()
+    }
 }
 
 fn start_agent(

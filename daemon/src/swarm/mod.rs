@@ -300,7 +300,18 @@ impl NodeSwarm {
         let resumed = self.try_resume(unlock).await;
         let node = made.map_err(failed)?;
         resumed.map_err(failed)?;
+        self.change_settings(&request.spec).await?;
         Ok(node)
+    }
+
+    /// Applies the settings of `asked` that are not the defaults, as dockerd does after `--force-new-cluster`.
+    async fn change_settings(&self, asked: &ClusterSpec) -> Result<(), ControlError> {
+        if *asked == ClusterSpec::default() {
+            return Ok(());
+        }
+        let control = self.control()?;
+        let cluster = control.cluster().await?;
+        control.update_cluster(cluster.meta.version, cluster.spec.with_changes_of(asked), Default::default()).await
     }
 
     /// Replaces the Raft directory by one whose group has this manager as its only member.

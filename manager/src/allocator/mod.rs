@@ -14,6 +14,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use skep_proto::model::addressing::{self, Family, SUBNET6, first_host, overlap, unique_local};
+use skep_proto::model::network::LAST_VNI;
 use skep_proto::model::network::Subnet;
 use skep_proto::model::service::{Endpoint, EndpointMode, VirtualIp};
 use skep_proto::model::status::Reason;
@@ -24,7 +25,6 @@ use crate::store::{Change, Group, Kind, NetworkRef, Reference, State, TaskRow, T
 
 /// VXLAN identifiers are allocated from here on, as by swarmkit. Lower ones are for manual use (RFC 7348: 24 bits).
 const FIRST_VNI: u32 = 4097;
-const LAST_VNI: u32 = (1 << 24) - 1;
 /// Tasks that get addresses in one round.
 const ROUND: usize = 2000;
 
@@ -117,7 +117,11 @@ fn networks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
     let mut vnis: BTreeSet<u32> = state.networks().values().filter_map(|n| n.vni).collect();
     let mut taken: Vec<IpNet> = state.networks().values().flat_map(|n| &n.subnets).map(|s| s.subnet).collect();
     for network in waiting {
-        let Some(vni) = (FIRST_VNI..=LAST_VNI).find(|vni| !vnis.contains(vni)) else { return };
+        let Some(vni) =
+            network.spec.asked_vni().into_iter().chain(FIRST_VNI..=LAST_VNI).find(|vni| !vnis.contains(vni))
+        else {
+            return;
+        };
         let Some(subnets) = subnets_for(state, network, &taken) else { continue };
         vnis.insert(vni);
         taken.extend(subnets.iter().map(|s| s.subnet));

@@ -25,6 +25,15 @@ fn networks_get_identifiers_and_subnets_that_do_not_overlap() {
 }
 
 #[test]
+fn a_network_gets_the_identifier_that_it_asks_for() {
+    let mut world = World::new().nodes(1);
+    let option = (skep_proto::model::network::VNI_OPTION.to_owned(), "257".to_owned());
+    let id = world.add_network_with("a", |spec| spec.driver.options.extend([option]));
+    world.settle();
+    assert_eq!(world.view().networks().get(id).unwrap().vni, Some(257));
+}
+
+#[test]
 fn a_service_gets_a_virtual_address_and_its_tasks_one_each() {
     let mut world = World::new().nodes(1);
     let network = world.add_network("net");

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ObjectFilter};
+use skep_proto::model::network::{INGRESS_VNI, LAST_VNI, VNI_OPTION};
 use skep_proto::model::{Meta, Network, NetworkId, NetworkSpec, addressing};
 
 use super::{Control, TIMEOUT, lookup, names};
@@ -99,6 +100,9 @@ fn check(spec: &NetworkSpec) -> Result<(), ControlError> {
     {
         return invalid(format!("the option encrypted={value} is neither true nor false"));
     }
+    if let Some(value) = spec.driver.options.get(VNI_OPTION).filter(|_| !spec.ingress && spec.asked_vni().is_none()) {
+        return invalid(format!("the option {VNI_OPTION}={value} is no number from {} to {LAST_VNI}", INGRESS_VNI + 1));
+    }
     match addressing::contradiction(spec.ipv6, &spec.ipam) {
         Some(text) => invalid(text),
         None => Ok(()),
@@ -109,6 +113,10 @@ fn check(spec: &NetworkSpec) -> Result<(), ControlError> {
 fn check_free(state: &State, spec: &NetworkSpec) -> Result<(), ControlError> {
     let asked: Vec<_> = spec.ipam.iter().filter_map(|config| config.subnet).collect();
     for network in state.networks().values() {
+        if let Some(vni) = network.vni.filter(|vni| !network.pending_delete && spec.asked_vni() == Some(*vni)) {
+            let name = &network.spec.annotations.name;
+            return Err(ControlError::FailedPrecondition(format!("the VXLAN id {vni} is in use by network {name}")));
+        }
         let theirs = network.subnets.iter().map(|s| s.subnet);
         let clash = theirs.flat_map(|a| asked.iter().map(move |b| (a, *b))).find(|(a, b)| addressing::overlap(*a, *b));
         if let Some((subnet, own)) = clash {

@@ -23,6 +23,7 @@ use super::streams::byte_stream::ByteStream;
 use super::streams::relay::{MAX_TASKS, id_bytes, id_of};
 use super::{Dispatcher, Inbound, NoSession, Outbound, Streams, Transport, TransportError};
 use crate::rpc::Peer;
+use crate::rpc::tunnel::Reach;
 
 /// Messages queued for the connection. When the queue is full, the session waits.
 const QUEUE: usize = 4;
@@ -139,6 +140,16 @@ impl RelayRpc for RelayService {
     ) -> Result<Response<relay_wire::DeliveredResponse>, Status> {
         self.0.delivered_here(request.into_inner().index).await;
         Ok(Response::new(relay_wire::DeliveredResponse {}))
+    }
+
+    async fn probe(
+        &self,
+        request: Request<relay_wire::ProbeRequest>,
+    ) -> Result<Response<relay_wire::ProbeResponse>, Status> {
+        let index = request.into_inner().index.try_into().map_err(|_| Status::invalid_argument("index: too large"))?;
+        let reach = self.0.managers.probe(None, index).await;
+        let (host_answers, daemon_answers) = (reach >= Reach::Host, reach == Reach::Daemon);
+        Ok(Response::new(relay_wire::ProbeResponse { host_answers, daemon_answers }))
     }
 
     async fn traffic(

@@ -92,6 +92,8 @@ pub struct Timing {
     pub retry: Duration,
     /// How long a change of WireGuard key waits for a node that is down.
     pub down_counts: Duration,
+    /// How long a lost session counts towards a link that flaps.
+    pub flapping: Duration,
     /// Up to so many nodes the leader serves all sessions.
     pub unshared_nodes: usize,
 }
@@ -108,6 +110,7 @@ impl Default for Timing {
             drain: Duration::from_secs(3),
             retry: Duration::from_millis(500),
             down_counts: nodes::keys::DOWN_COUNTS,
+            flapping: Duration::from_secs(150),
             unshared_nodes: FULL_MESH,
         }
     }
@@ -258,7 +261,8 @@ impl Dispatcher {
         self.sessions.spawn(async move { dispatcher.serve(peer, address, transport).await });
     }
 
-    /// Serves one session of the node `peer`, which connected from `address`, to its end.
+    /// Serves one session of the node `peer`, which connected from `address`, to its end. The address of a node that
+    /// took a detour is unspecified.
     pub async fn serve(&self, peer: Identity, address: IpAddr, mut transport: Transport) {
         let Some(serving) = self.serving() else {
             let redirect = ManagerMessage::Redirect { to: self.leader_address() };

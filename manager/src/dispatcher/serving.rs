@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::directory::{Directory, Key};
 use super::nodes::readiness::Unready;
+use super::nodes::troubles::Troubles;
 use super::router::ChangeRouter;
 use super::session::dirty::DirtyCell;
 use super::session::turns::Turns;
@@ -44,6 +45,7 @@ pub struct Serving {
     pub(super) published: watch::Sender<u64>,
     sessions: Mutex<HashMap<NodeId, Session>>,
     pub(super) turns: Turns,
+    pub(super) troubles: Mutex<Troubles>,
     /// While this manager leads.
     pub(super) watchdog: Mutex<Option<Watchdog>>,
     pub(super) deadlines_changed: Notify,
@@ -120,6 +122,7 @@ impl Serving {
             published: watch::Sender::new(view.index()),
             sessions: Mutex::default(),
             turns: Turns::new(tokio::runtime::Handle::current().metrics().num_workers()),
+            troubles: Mutex::new(Troubles::new(dispatcher.timing.flapping)),
             watchdog: Mutex::default(),
             deadlines_changed: Notify::new(),
             managers: Arc::clone(&dispatcher.managers),
@@ -183,6 +186,7 @@ impl Serving {
         let (sender, streams) = mpsc::channel(64);
         let end = self.over.child_token();
         let (heartbeat, instance) = (self.heartbeat(), origin.instance);
+        lock(&self.troubles).connected(node, instance, Instant::now());
         let session = Session {
             id,
             end: end.clone(),
@@ -332,11 +336,18 @@ impl Serving {
 
     fn follow_state(&self, node: NodeId, before: &dyn ClusterView, now: &dyn ClusterView) {
         match [before, now].map(|view| view.node(node).map(|node| node.state)) {
-            [_, None] => self.dismiss(node),
+            [_, None] => {
+                self.dismiss(node);
+                lock(&self.troubles).forget(node);
+            }
             [before, now] if before == now => {}
             [_, Some(NodeState::Ready)] => self.ensure_deadline(node),
             // The leader has ended its session before, so one that it has now is a new one.
-            [_, Some(NodeState::Down)] if !(self.leads() && self.has_session(node)) => self.dismiss(node),
+            [_, Some(NodeState::Down)] | [Some(NodeState::Ready), Some(NodeState::Unknown)]
+                if !(self.leads() && self.has_session(node)) =>
+            {
+                self.dismiss(node);
+            }
             _ => {}
         }
     }
@@ -376,6 +387,7 @@ impl Serving {
             sleep(self.timing.down_counts / KEY_CHECKS).await;
             lock(&self.router).check_keys();
             self.prune_redirects();
+            lock(&self.troubles).prune(Instant::now());
         }
     }
 

@@ -20,7 +20,7 @@ use super::store_api::{
 use crate::placement::mounts;
 use crate::store::{
     self, Change, GATEWAY_VERSION, Group, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose,
-    ProposeError, Reference, Refusal, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION,
+    ProposeError, Reference, Refusal, SILENCE_VERSION, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION,
 };
 use crate::volumes::orders;
 
@@ -236,6 +236,11 @@ impl ClusterStore for StoreAdapter {
             }
             if state.cluster_version() < GATEWAY_VERSION {
                 changed.description.gateway_error.clear();
+            }
+            if let Some(health) =
+                changed.description.health.as_mut().filter(|_| state.cluster_version() < SILENCE_VERSION)
+            {
+                (health.unready, health.host_answers) = (Vec::new(), false);
             }
             if changed == *node {
                 return Ok(());

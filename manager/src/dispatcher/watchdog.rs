@@ -1,28 +1,42 @@
 //! The leader's part: marks nodes as down whose heartbeats reach no manager.
+//!
+//! ```text
+//! ready ──deadline──► probe ──► down, with or without a host that answers
+//!                       └─────► unknown, and a new deadline: the silence may not be the node's fault
+//! ```
+//! The state `unknown` is in the log, so the next leader does not start the wait again.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::chain;
-use super::nodes::congestion::Congestion;
-use super::nodes::liveness::{Deadlines, Return};
+use super::nodes::silence::{Census, Silence, Verdict};
 use super::serving::{Serving, lock, sleep_until_or_never};
 use super::sharing::LOSS_NOTICED;
 use super::store_api::NodeChange;
+use crate::rpc::tunnel::{PROBE, Reach};
 
 /// Message of a node that missed its heartbeats (Docker's text).
 const HEARTBEAT_FAILURE: &str = "heartbeat failure";
+const DOUBTFUL: &str = "its heartbeats are missing, but it may not be lost";
 /// If a deadline is noticed so much too late, this manager itself did not run, and messages wait to be read.
 const STALL: Duration = Duration::from_millis(500);
+/// Probes at a time. Further nodes count as not answering.
+const MAX_PROBES: usize = 128;
+/// How often a node that returns from an outage of many looks for the others.
+const GATHER_POLL: Duration = Duration::from_millis(50);
 
 /// Exists for one term.
 pub(super) struct Watchdog {
-    deadlines: Deadlines,
-    returning: Return,
-    congestion: Congestion,
+    silence: Silence,
+    /// Until when the nodes that return from an outage of many wait for each other.
+    gathering: Option<Instant>,
 }
 
 struct EndOfTerm<'a>(&'a Serving);
@@ -40,16 +54,22 @@ impl Serving {
 
     /// Leads from now on, until the future is dropped. It never ends.
     pub(super) fn lead(&self) -> impl Future<Output = ()> + '_ {
-        let (nodes, until) = (self.store.view().nodes(), self.end_of_grace());
-        let is_alive = |node: &Node| matches!(node.state, NodeState::Ready | NodeState::Unknown);
-        let returning = Return::new(self.timing.grace);
-        let mut watchdog = Watchdog { deadlines: Deadlines::default(), returning, congestion: Congestion::default() };
-        let alive = Vec::from_iter(nodes.iter().filter(|node| is_alive(node)).map(|node| node.id));
-        alive.iter().for_each(|node| watchdog.deadlines.set(*node, until));
-        watchdog.returning.expect(alive, Instant::now(), until);
+        let (now, timeout) = (Instant::now(), self.timing.node_timeout(self.heartbeat()));
+        let (mut silence, mut expected) = (Silence::new(self.timing.grace), Vec::new());
+        for node in self.store.view().nodes() {
+            // One without a name has just joined.
+            let was_silent = node.state == NodeState::Unknown && !node.description.hostname.is_empty();
+            if was_silent || node.host_answers() {
+                silence.deadlines.set(node.id, now + timeout / 2);
+            } else if is_alive(&node) {
+                silence.deadlines.set(node.id, now + timeout);
+                expected.push(node.id);
+            }
+        }
+        silence.returning.expect(expected, now, self.end_of_grace());
         *self.reports.measurements() = Default::default();
         lock(&self.sharing).for_leader = Default::default();
-        *lock(&self.watchdog) = Some(watchdog);
+        *lock(&self.watchdog) = Some(Watchdog { silence, gathering: None });
         let end = EndOfTerm(self);
         async move {
             let _end = end;
@@ -78,90 +98,201 @@ impl Serving {
     /// The nodes have lost their manager.
     pub(super) fn expect_return(&self, nodes: Vec<NodeId>) {
         let until = self.end_of_grace();
-        if let Some(watchdog) = &mut *lock(&self.watchdog) {
-            watchdog.returning.expect(nodes, Instant::now(), until);
-        }
+        self.with_silence(|silence| silence.returning.expect(nodes, Instant::now(), until));
     }
 
-    /// The node is leaving.
-    pub(super) fn remove_deadline(&self, node: NodeId) {
-        if let Some(watchdog) = &mut *lock(&self.watchdog) {
-            watchdog.deadlines.remove(node);
-            watchdog.congestion.forget(node);
-        }
-    }
-
-    pub(super) async fn mark_down(&self, node: NodeId, message: &str, has_left: bool) {
-        self.dismiss(node);
-        let Some(own) = self.store.view().node(node).filter(|own| own.state != NodeState::Down) else { return };
+    pub(super) async fn mark_left(&self, node: NodeId, message: &str) {
+        self.with_silence(|silence| silence.forget(node));
+        let Some(own) = self.store.view().node(node) else { return };
         // A node that left no longer takes part in the network; one that is lost may still run its tasks.
-        let description = has_left.then(|| NodeDescription { wireguard: None, ..own.description.clone() });
-        let change =
-            NodeChange { node, state: NodeState::Down, message: message.to_owned(), description, address: None };
-        tracing::info!(node.id = %node, "node is down: {message}");
+        let description = NodeDescription { wireguard: None, ..with_host(&own, false) };
+        self.record_absence(node, NodeState::Down, message, Some(description)).await;
+    }
+
+    /// Delays a node that returns while most are down, until the others have had time to return too. Otherwise it would
+    /// get the replacements of all their tasks.
+    pub(super) async fn gather(&self, node: NodeId) {
+        let view = self.store.view();
+        if view.node(node).is_none_or(|own| own.state != NodeState::Down) {
+            return;
+        }
+        let nodes = view.nodes();
+        let is_lost = |other: &&Arc<Node>| other.state == NodeState::Down && other.description.wireguard.is_some();
+        let lost = Vec::from_iter(nodes.iter().filter(is_lost).map(|other| other.id));
+        let all = lost.len() + nodes.iter().filter(|other| is_alive(other) && other.id != self.managers.own()).count();
+        let now = Instant::now();
+        let until = match &mut *lock(&self.watchdog) {
+            Some(watchdog) if (Census { silent: lost.len(), all }).is_mostly_silent() => {
+                watchdog.gathering.take_if(|until| *until + self.timing.grace <= now);
+                *watchdog.gathering.get_or_insert(now + self.timing.grace)
+            }
+            Some(_) | None => return,
+        };
+        while Instant::now() < until && !lost.iter().all(|other| self.has_session(*other)) {
+            sleep(GATHER_POLL).await;
+        }
+    }
+
+    async fn record_absence(
+        &self,
+        node: NodeId,
+        state: NodeState,
+        message: &str,
+        description: Option<NodeDescription>,
+    ) {
+        self.dismiss(node);
+        let change = NodeChange { node, state, message: message.to_owned(), description, address: None };
+        if self.store.view().node(node).is_some_and(|own| own.state != state) {
+            let what = if state == NodeState::Down { "down" } else { "silent" };
+            tracing::info!(node.id = %node, "node is {what}: {message}");
+        }
         if let Err(error) = self.store.change_node(change).await {
-            tracing::warn!(node.id = %node, error = %chain(&error), "cannot mark the node down");
+            tracing::warn!(node.id = %node, error = %chain(&error), "cannot record that the node is absent");
             self.set_deadline_if_absent(node, Instant::now() + self.timing.retry);
         }
     }
 
     fn end_of_grace(&self) -> Instant {
-        Instant::now() + self.timing.grace + self.timing.node_timeout(self.heartbeat())
+        Instant::now() + self.grace()
+    }
+
+    fn grace(&self) -> Duration {
+        self.timing.grace + self.timing.node_timeout(self.heartbeat())
     }
 
     /// Returns whether this manager leads.
     fn extend_deadline(&self, node: NodeId, timeout: Duration) -> bool {
-        let now = Instant::now();
-        self.change_deadlines(|watchdog| {
-            watchdog.returning.arrived(node, now);
-            watchdog.congestion.heard(node, now, timeout);
-            watchdog.deadlines.set(node, now + timeout);
-        })
+        self.with_silence(|silence| silence.heard(node, Instant::now(), timeout)).is_some()
     }
 
     fn set_deadline_if_absent(&self, node: NodeId, until: Instant) {
-        self.change_deadlines(|watchdog| watchdog.deadlines.set_if_absent(node, until));
+        self.with_silence(|silence| silence.deadlines.set_if_absent(node, until));
     }
 
-    fn change_deadlines(&self, change: impl FnOnce(&mut Watchdog)) -> bool {
+    /// `None` unless this manager leads.
+    fn with_silence<T>(&self, change: impl FnOnce(&mut Silence) -> T) -> Option<T> {
         let mut watchdog = lock(&self.watchdog);
-        let Some(watchdog) = &mut *watchdog else { return false };
-        let before = watchdog.deadlines.next();
-        change(watchdog);
-        if before.is_none_or(|before| watchdog.deadlines.next() < Some(before)) {
+        let silence = &mut watchdog.as_mut()?.silence;
+        let before = silence.deadlines.next();
+        let result = change(silence);
+        if silence.deadlines.next().is_some_and(|next| before.is_none_or(|before| next < before)) {
             self.deadlines_changed.notify_one();
         }
-        true
+        Some(result)
     }
 
     async fn watch_nodes(&self) {
+        // Probes and slow writes delay no other node.
+        let mut examined = FuturesUnordered::new();
         loop {
-            let next = lock(&self.watchdog).as_ref().and_then(|watchdog| watchdog.deadlines.next());
+            let next = self.with_silence(|silence| silence.deadlines.next()).flatten();
             let due = next.map(|next| next.max(Instant::now()));
             tokio::select! {
                 () = self.deadlines_changed.notified() => {}
                 () = sleep_until_or_never(next) => {}
+                Some(()) = examined.next() => {}
             }
             if due.is_some_and(|due| due.elapsed() > STALL) {
                 let until = Instant::now() + self.timing.node_timeout(self.heartbeat());
-                self.change_deadlines(|watchdog| watchdog.congestion.last_until(until));
+                self.with_silence(|silence| silence.congestion.last_until(until));
             }
-            let lost = lock(&self.watchdog).as_mut().map(Watchdog::take_lost).unwrap_or_default();
-            // Together: when many nodes are lost at once, their records become few entries of the log.
-            join_all(lost.into_iter().map(|node| self.mark_down(node, HEARTBEAT_FAILURE, false))).await;
+            let expired = self.with_silence(|silence| silence.deadlines.take_expired(Instant::now()));
+            if let Some(expired) = expired.filter(|expired| !expired.is_empty()) {
+                let may_probe = examined.len() < MAX_PROBES;
+                examined.push(self.examine(expired, may_probe));
+            }
         }
+    }
+
+    /// Decides about nodes whose deadlines have passed. Together, so that their records become few entries of the log.
+    async fn examine(&self, expired: Vec<NodeId>, may_probe: bool) {
+        let (view, now, heartbeat) = (self.store.view(), Instant::now(), self.heartbeat());
+        let (mut suspects, mut stragglers) = (Vec::new(), Vec::new());
+        self.with_silence(|silence| {
+            for id in expired {
+                match view.node(id).filter(|node| is_alive(node) || node.host_answers()) {
+                    None => silence.forget(id),
+                    Some(node) if !is_alive(&node) || !silence.excuse(id, now) => suspects.push(node),
+                    Some(_) if silence.returning.is_straggler(id, now - heartbeat) => stragglers.push(id),
+                    Some(_) => {}
+                }
+            }
+        });
+        let doubts = join_all(stragglers.into_iter().map(|node| self.record_doubt(node)));
+        tokio::join!(doubts, self.judge(suspects, may_probe));
+    }
+
+    async fn judge(&self, suspects: Vec<Arc<Node>>, may_probe: bool) {
+        if suspects.is_empty() {
+            return;
+        }
+        let managers = lock(&self.router).directory().peers.managers();
+        let others = Vec::from_iter(managers.iter().filter(|m| m.node != self.managers.own()).map(|m| m.address));
+        let probed = suspects.iter().take(if may_probe { MAX_PROBES } else { 0 });
+        let reaches = join_all(probed.map(|node| self.probe(node, &others))).await;
+        let (view, now, grace, heartbeat) = (self.store.view(), Instant::now(), self.grace(), self.heartbeat());
+        let is_counted = |node: &Arc<Node>| is_alive(node) && node.id != self.managers.own();
+        let counted = Vec::from_iter(view.nodes().into_iter().filter(is_counted).map(|node| node.id));
+        let verdicts = self.with_silence(|silence| {
+            let census = silence.census(&counted, now);
+            let reaches = reaches.into_iter().chain(std::iter::repeat(Reach::Nothing));
+            let verdict = |(suspect, reach): (&Arc<Node>, Reach)| {
+                // With a deadline it has sent a message meanwhile.
+                let node = view.node(suspect.id).filter(|node| !silence.deadlines.has(node.id))?;
+                if !is_alive(&node) {
+                    let answers = silence.still_answers(node.id, reach, census, now + heartbeat);
+                    return (!answers).then_some((node, Verdict::Lost { host_answers: false }));
+                }
+                let verdict = silence.judge(node.id, reach, census, now, grace);
+                if verdict == (Verdict::Lost { host_answers: true }) {
+                    silence.deadlines.set(node.id, now + heartbeat);
+                }
+                Some((node, verdict))
+            };
+            Vec::from_iter(suspects.iter().zip(reaches).filter_map(verdict))
+        });
+        join_all(verdicts.into_iter().flatten().map(|(node, verdict)| async move {
+            match verdict {
+                Verdict::Doubtful => self.record_doubt(node.id).await,
+                Verdict::Lost { host_answers } => {
+                    let description = (host_answers != node.host_answers()).then(|| with_host(&node, host_answers));
+                    self.record_absence(node.id, NodeState::Down, HEARTBEAT_FAILURE, description).await;
+                }
+            }
+        }))
+        .await;
+    }
+
+    async fn record_doubt(&self, node: NodeId) {
+        if self.store.view().node(node).is_some_and(|own| own.state == NodeState::Ready) {
+            self.record_absence(node, NodeState::Unknown, DOUBTFUL, None).await;
+        }
+    }
+
+    /// Asks the other managers too, since only the link between the node and this one may be cut.
+    async fn probe(&self, node: &Node, others: &[SocketAddr]) -> Reach {
+        let probers = others.iter().copied().map(Some).chain([None]).filter(|_| node.description.wireguard.is_some());
+        let mut probes = FuturesUnordered::from_iter(probers.map(|manager| self.managers.probe(manager, node.index)));
+        let first = async {
+            while let Some(reach) = probes.next().await {
+                if reach != Reach::Nothing {
+                    return reach;
+                }
+            }
+            Reach::Nothing
+        };
+        timeout(PROBE + PROBE / 10, first).await.unwrap_or_default()
     }
 }
 
-impl Watchdog {
-    fn take_lost(&mut self) -> Vec<NodeId> {
-        let now = Instant::now();
-        let mut expired = self.deadlines.take_expired(now);
-        expired.retain(|node| {
-            let excuse = self.returning.excuses(*node, now).max(self.congestion.excuses(*node, now));
-            excuse.inspect(|until| self.deadlines.set(*node, *until)).is_none()
-        });
-        expired.iter().for_each(|node| self.congestion.forget(*node));
-        expired
+fn is_alive(node: &Node) -> bool {
+    matches!(node.state, NodeState::Ready | NodeState::Unknown)
+}
+
+fn with_host(node: &Node, answers: bool) -> NodeDescription {
+    let mut description = node.description.clone();
+    if answers || description.health.is_some() {
+        description.health.get_or_insert_default().host_answers = answers;
     }
+    description
 }

@@ -3,19 +3,24 @@
 //! Its slot gets a *standby* task, which waits for a node and says why it finds none. When the standby can be placed,
 //! the first task is stopped; when the node returns, the standby is removed and nothing was interrupted. Every running
 //! task of a lost node takes this way, because only the scheduler knows which of them get the room that is left.
+//!
+//! A task on a lost node whose host still answers probably serves. It is stopped only when its standby runs.
 
 #[cfg(test)]
 mod tests;
 
+use skep_proto::model::kube::order::Order;
+use skep_proto::model::service::UpdateOrder;
 use skep_proto::model::status::Reason;
 use skep_proto::model::{TaskId, TaskState, Timestamp};
 
-use super::slot::Slot;
+use super::restart::Decision;
+use super::slot::{self, Slot};
 use super::{Creation, Input, MustMove, Start, desire, must_move, remove};
 use crate::placement::budget::{self, Kept};
 use crate::placement::eviction;
 use crate::placement::location::{Location, Locator, Query};
-use crate::reconcile::Env;
+use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, State, TaskRow};
 
 /// What becomes of a slot's running task, named by its handle.
@@ -61,11 +66,24 @@ impl<'a> Holds<'a> {
         let is_same_spec = standby.is_some_and(|(_, next)| next.spec_version == row.spec_version);
         let end = match (must_move(state, row).filter(|_| !self.kept.contains_key(&row.id)), standby) {
             (Some(why), _) if !self.can_replace(slot, row, why, number, now) => return Hold::Keep(handle),
+            (Some(_), Some((standby, next))) if self.may_overlap(slot, row) => {
+                let start = desire(standby, next, TaskState::Running).filter(|_| !self.input.waits);
+                return start.map_or(Hold::Keep(handle), Hold::End);
+            }
             (Some(why), Some(_)) if is_same_spec || why == MustMove::Lost => desire(handle, row, TaskState::Shutdown),
             (None, Some((standby, next))) if is_same_spec => remove(standby, next),
             (Some(_) | None, _) => None,
         };
         end.map_or(Hold::None, Hold::End)
+    }
+
+    /// Whether the task is on a host that answers, and another one of its slot may run beside it.
+    fn may_overlap(&self, slot: &Slot<'_>, row: &TaskRow) -> bool {
+        let Input { state, service, .. } = *self.input;
+        row.node.and_then(|node| state.nodes().lookup(node)).is_some_and(|node| node.host_answers())
+            && service.canary.is_none()
+            && Order::of(&service.spec).members.is_none()
+            && self.input.order(slot, UpdateOrder::StartFirst) == UpdateOrder::StartFirst
     }
 
     /// A drain stops every task that has no data on the node, as in Docker.
@@ -104,10 +122,10 @@ fn is_standby(input: &Input<'_>, handle: u32, row: &TaskRow) -> bool {
 }
 
 impl Hold {
-    pub(super) fn plan(self, input: &Input<'_>, slot: &Slot<'_>, number: u32, env: &mut Env<'_>) -> Option<Group> {
+    pub(super) fn plan(self, input: &Input<'_>, slot: &Slot<'_>, number: u32, env: &mut Env<'_>, plan: &mut Plan) {
         let kept = match self {
-            Self::None => return None,
-            Self::End(change) => return Some(Group::of(change)),
+            Self::None => return,
+            Self::End(change) => return plan.groups.push(Group::of(change)),
             Self::Keep(handle) => handle,
         };
         let has_standby = slot.newest_live().is_some_and(|(handle, row)| {
@@ -116,12 +134,20 @@ impl Hold {
                 && must_move(input.state, row).is_none()
         });
         if has_standby {
-            return None;
+            return;
         }
+        // After a replacement has failed beside the kept task, the restart policy decides on the next one.
+        let failed = slot.newest().filter(|(_, row)| row.is_dead() && row.desired == TaskState::Running);
+        let restarts = match failed.map(|(handle, row)| slot::decide(input.state, handle, row, env.now)) {
+            None => input.state.extra(kept).map(|extra| extra.restarts.clone()).unwrap_or_default(),
+            Some(Decision::Leave) => return,
+            Some(Decision::Wait { until }) => return plan.recheck(until),
+            Some(Decision::Replace { at, .. }) if at > env.now => return plan.recheck(at),
+            Some(Decision::Replace { restarts, .. }) => restarts,
+        };
         let others = slot.tasks().filter(|(handle, _)| *handle != kept);
         let stops = others.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
-        let restarts = input.state.extra(kept).map(|extra| extra.restarts.clone()).unwrap_or_default();
         let standby = input.create(Creation::in_slot(number, Start::AfterOthers, restarts), env);
-        Some(stops.chain([standby]).collect::<Vec<_>>().into())
+        plan.groups.push(stops.chain([standby]).collect::<Vec<_>>().into());
     }
 }

@@ -69,7 +69,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     for (number, (verdict, slot)) in judged {
         if let Some(hold) = held.remove(&number) {
             replaced += 1;
-            plan.groups.extend(hold.plan(input, &slot, number, env));
+            hold.plan(input, &slot, number, env, &mut plan);
             continue;
         }
         match verdict {

@@ -9,6 +9,8 @@ use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 
 use super::Listener;
+use super::inlet::Inlet;
+use super::tunnel::{self, Tunnel};
 
 type Accepted = (DuplexStream, SocketAddr);
 
@@ -52,5 +54,17 @@ impl Listener for MemoryListener {
             Some((stream, from)) => Ok((Box::new(stream), from)),
             None => std::future::pending().await,
         }
+    }
+}
+
+/// Leads to the node with that inlet, whatever the index; or to none.
+pub(crate) struct MemoryTunnel(pub Option<Inlet>);
+
+#[async_trait]
+impl Tunnel for MemoryTunnel {
+    async fn dial(&self, _: u16) -> io::Result<Box<dyn Stream>> {
+        let (inlet, (near, far)) = (self.0.clone().ok_or(io::ErrorKind::NetworkDown)?, duplex(64 << 10));
+        tokio::spawn(async move { tunnel::answer(Box::new(far), &inlet).await });
+        Ok(Box::new(near))
     }
 }

@@ -5,13 +5,16 @@
 //! manager, use [`skep_identity::Connector`].
 
 pub mod authorize;
+pub mod detour;
 #[cfg(test)]
 pub(crate) mod fake;
+pub mod inlet;
 pub mod links;
 pub mod server;
 mod services;
 #[cfg(test)]
 mod tests;
+pub mod tunnel;
 
 use std::net::SocketAddr;
 

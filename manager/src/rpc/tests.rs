@@ -46,21 +46,24 @@ struct World {
     stop: CancellationToken,
 }
 
-/// A server without services, which answers allowed calls with `Unimplemented`.
-fn world(limits: Limits, roles: impl Roles) -> World {
-    let mut rng = StdRng::seed_from_u64(1);
-    let cluster = ClusterId::random(&mut rng);
+/// Makes the identities of one cluster.
+pub(super) fn authority() -> impl Fn(NodeRole) -> LiveIdentity {
+    let cluster = ClusterId::random(&mut StdRng::seed_from_u64(1));
     let root = create_root(cluster, START).unwrap();
     let signer = Signer::new(cluster, &root).unwrap();
-    let (net, clock) = (MemoryNet::default(), Arc::new(|| START));
-    let node = |role| {
+    move |role| {
         let key = NodeKey::generate().unwrap();
         let request = Request::read(&key.request().unwrap()).unwrap();
         let certificate = signer.issue(request, key.node(), role, START, LIFE, [1; 16]).unwrap();
         let credentials = Credentials::new(key, &certificate, &root.certificates).unwrap();
-        let live = LiveIdentity::new(credentials, Revoked::default(), clock.clone());
-        Connector::new(live, net.dialer("10.0.0.2"))
-    };
+        LiveIdentity::new(credentials, Revoked::default(), Arc::new(|| START))
+    }
+}
+
+/// A server without services, which answers allowed calls with `Unimplemented`.
+fn world(limits: Limits, roles: impl Roles) -> World {
+    let (net, identity) = (MemoryNet::default(), authority());
+    let node = |role| Connector::new(identity(role), net.dialer("10.0.0.2"));
     let (manager, worker) = (node(NodeRole::Manager), node(NodeRole::Worker));
     let address = "10.0.0.1:2377".parse().unwrap();
     let stop = CancellationToken::new();

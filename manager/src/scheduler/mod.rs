@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeState, TaskState, Timestamp};
-use window::Window;
+use window::{Room, Window};
 
 use crate::placement::affinity::{Candidate, Neighbours};
 use crate::placement::columns::{Bits, Columns, Refused};
@@ -30,6 +30,8 @@ pub use crate::placement::columns::Cache;
 
 /// How often a full window is checked.
 const WINDOW_POLL: Duration = Duration::from_millis(20);
+/// The same for the share of one node.
+const NODE_POLL: Duration = Duration::from_millis(100);
 /// How often a task looks for the one whose network it shares.
 const OWNER_POLL: Duration = Duration::from_millis(500);
 
@@ -59,7 +61,7 @@ impl Planner for Scheduler {
     }
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
-        let plan = plan_within(self.window.room(state, env.now), state, &mut self.cache, env.now);
+        let plan = plan_within(&self.window.room(state, env.now), state, &mut self.cache, env.now);
         self.window.record(&plan.groups, env.now);
         plan
     }
@@ -67,12 +69,12 @@ impl Planner for Scheduler {
 
 /// Places tasks, and explains why the others wait.
 pub fn plan(state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
-    plan_within(usize::MAX, state, cache, now)
+    plan_within(&Room::unlimited(), state, cache, now)
 }
 
-/// The same for about `room` tasks: the last spec may exceed it.
-fn plan_within(room: usize, state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
-    if room == 0 {
+/// The same for about as many tasks as there is room for: the last spec may exceed it.
+fn plan_within(room: &Room, state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
+    if room.tasks == 0 {
         return Plan { groups: Vec::new(), recheck_at: Some(now.after(WINDOW_POLL)) };
     }
     let mut plan = Plan::default();
@@ -91,12 +93,13 @@ fn plan_within(room: usize, state: &State, cache: &mut Cache, now: Timestamp) ->
         own: ServiceTasks::default(),
         volumes: Locator::default(),
         tried: BTreeSet::new(),
+        room,
         cache,
         plan,
     };
     // A share goes to the newest tasks, so that a replacement does not wait for a whole burst.
-    let has_tried_all = round.place_until(room - room / 4, state.unplaced_specs())
-        || round.place_until(room / 4, state.newest_unplaced_specs());
+    let has_tried_all = round.place_until(room.tasks - room.tasks / 4, state.unplaced_specs())
+        || round.place_until(room.tasks / 4, state.newest_unplaced_specs());
     if !has_tried_all || window::assigned(&round.plan.groups).count() >= ROUND {
         round.plan.recheck(now.after(WINDOW_POLL));
     }
@@ -123,6 +126,7 @@ struct Round<'a> {
     volumes: Locator,
     /// The specs that have had their turn.
     tried: BTreeSet<(ServiceRef, u64)>,
+    room: &'a Room,
     neighbours: Option<Neighbours<'a>>,
     plan: Plan,
 }
@@ -143,6 +147,10 @@ impl Round<'_> {
             if let Err(defect) = isolate(|| self.place(service, version)) {
                 let reason = Reason::other(format!("the scheduler failed, which is a defect of skep: {defect}"));
                 self.plan.groups.extend(self.state.explain_spec(service, version, Some(&reason)).map(Group::of));
+            }
+            // They wait for their node: on another one they would be spread unevenly.
+            if self.plan.groups.extract_if(before.., |group| !self.room.admits(group)).count() > 0 {
+                self.plan.recheck(self.now.after(NODE_POLL));
             }
             placed += window::assigned(&self.plan.groups[before..]).count();
         }

@@ -266,6 +266,19 @@ fn tasks_are_assigned_as_fast_as_nodes_accept_them() {
 }
 
 #[test]
+fn a_node_that_accepts_nothing_holds_up_only_its_own_tasks() {
+    let (mut world, mut scheduler) = (World::new().nodes(2), Scheduler::default());
+    let mut add = |world: &mut World, node: &str, replicas| {
+        let constrain =
+            |spec: &mut ServiceSpec| spec.task.placement.constraints = vec![format!("node.hostname=={node}")];
+        world.add_service(node, ServiceMode::Replicated { replicas }, constrain);
+        add_waiting(world, 1, 0);
+        schedule(world, &mut scheduler, Duration::ZERO)
+    };
+    assert_eq!([add(&mut world, "n1", 3000), add(&mut world, "n2", 1)], [500, 1]);
+}
+
+#[test]
 fn a_new_task_does_not_wait_for_a_whole_burst() {
     for (services, replicas) in [(1, 2000), (100, 20)] {
         let (mut world, mut scheduler) = (World::new().nodes(3), Scheduler::default());

@@ -1,20 +1,23 @@
 //! Back pressure: how many tasks may be assigned that their nodes have not accepted yet. Pure.
 //!
 //! Sending a task to its node, and its endpoint to the others, costs far more than placing it. Without a limit, a burst
-//! of tasks would delay heartbeats and Raft until sessions break, which adds to the load.
+//! of tasks would delay heartbeats and Raft until sessions break, which adds to the load. A node that accepts
+//! nothing fills only its own share of the window, and then gets no more tasks.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use skep_proto::model::{TaskState, Timestamp};
 
-use crate::store::{Change, Group, State, TaskRef};
+use crate::store::{Change, Group, NodeRef, State, TaskRef};
 
 /// The smallest window, in tasks.
 pub(super) const MIN_SIZE: usize = 512;
 /// Beyond that, the window is the number of tasks that were accepted in this time. It exceeds the time for which that
 /// status is held back, so the window grows until the cluster is the limit.
 const TARGET_DELAY: Duration = Duration::from_secs(2);
+/// One node has this part of the window.
+const SHARES: usize = 3;
 /// After this time a task no longer counts: its node may be lost.
 pub(super) const EXPIRY: Duration = Duration::from_secs(5);
 
@@ -26,10 +29,17 @@ pub(super) struct Window {
     accepted: VecDeque<(usize, Timestamp)>,
 }
 
+/// What may be assigned now.
+#[derive(Debug)]
+pub(super) struct Room {
+    pub tasks: usize,
+    /// Nodes that have their share.
+    pub full: BTreeSet<NodeRef>,
+}
+
 impl Window {
-    /// How many tasks may be assigned now. None until a quarter of the window is free, because each plan reads all
-    /// nodes.
-    pub(super) fn room(&mut self, state: &State, now: Timestamp) -> usize {
+    /// There is none until a quarter of the window is free, because each plan reads all nodes.
+    pub(super) fn room(&mut self, state: &State, now: Timestamp) -> Room {
         let mut accepted = 0;
         self.open.retain(|(task, at)| {
             let reached = state.row(*task).filter(|_| now.since(*at) < EXPIRY).map(|row| row.state);
@@ -39,11 +49,31 @@ impl Window {
         self.accepted.extend((accepted > 0).then_some((accepted, now)));
         self.accepted.retain(|(_, at)| now.since(*at) < TARGET_DELAY);
         let size = MIN_SIZE.max(self.accepted.iter().map(|(count, _)| count).sum());
-        size.checked_sub(self.open.len()).filter(|room| *room >= size / 4).unwrap_or_default()
+        let mut by_node: BTreeMap<NodeRef, usize> = BTreeMap::new();
+        self.open
+            .iter()
+            .filter_map(|(task, _)| state.row(*task)?.node)
+            .for_each(|node| *by_node.entry(node).or_default() += 1);
+        let share = size.div_ceil(SHARES);
+        let used = by_node.values().map(|open| share.min(*open)).sum();
+        Room {
+            tasks: size.checked_sub(used).filter(|room| *room >= size / 4).unwrap_or_default(),
+            full: by_node.into_iter().filter(|(_, open)| *open >= share).map(|(node, _)| node).collect(),
+        }
     }
 
     pub(super) fn record(&mut self, groups: &[Group], now: Timestamp) {
         self.open.extend(assigned(groups).map(|task| (task, now)));
+    }
+}
+
+impl Room {
+    pub(super) fn unlimited() -> Self {
+        Self { tasks: usize::MAX, full: BTreeSet::new() }
+    }
+
+    pub(super) fn admits(&self, group: &Group) -> bool {
+        !group.changes.iter().any(|change| matches!(change, Change::Assign { node, .. } if self.full.contains(node)))
     }
 }
 

@@ -36,7 +36,11 @@ pub const FORMAT: u8 = 1;
 /// | 9 | sessions on followers; indexes of nodes are reused; details of pods; a status may change the message of a pod's state ([`skep_proto::model::kube::VERSION`]) |
 /// | 10 | statuses and explanations have codes; the order of a workload is a field of its service's spec |
 /// | 11 | the fields for Compose files that were written for one host ([`skep_proto::model::service_storage::COMPOSE_VERSION`]) |
-pub const CLUSTER_VERSION: u32 = 11;
+/// | 12 | a node's record has its unready tasks, and whether its host answers; Raft's ticks take effect |
+pub const CLUSTER_VERSION: u32 = 12;
+
+/// Since this version managers keep what they have observed of a node in its health.
+pub const SILENCE_VERSION: u32 = 12;
 
 /// Since this version managers can read changes with [`Codes`]. Nothing may propose one before.
 pub(super) const CODES_VERSION: u32 = 10;

@@ -21,9 +21,9 @@ pub struct ClusterSpec {
     pub keep_old_snapshots: u64,
     /// Raft entries kept after a snapshot for slow followers.
     pub log_entries_for_slow_followers: u64,
-    /// Raft's heartbeat interval in ticks, for inspection.
+    /// Raft's heartbeat interval, in ticks of 100 ms.
     pub heartbeat_tick: u32,
-    /// Raft's election timeout in ticks, for inspection.
+    /// Raft's shortest election timeout, in ticks of 100 ms.
     pub election_tick: u32,
     /// Interval between heartbeats of a node.
     pub heartbeat_period: Duration,
@@ -51,6 +51,25 @@ impl Default for ClusterSpec {
             autolock: false,
             force_rotate: 0,
         }
+    }
+}
+
+impl ClusterSpec {
+    /// This spec, with the settings in which `asked` differs from the defaults.
+    #[must_use]
+    pub fn with_changes_of(&self, asked: &Self) -> Self {
+        let (mut spec, default) = (self.clone(), Self::default());
+        macro_rules! take {
+            ($($field:ident),*) => {$(
+                if asked.$field != default.$field {
+                    spec.$field = asked.$field;
+                }
+            )*};
+        }
+        take!(task_history, snapshot_interval, keep_old_snapshots, log_entries_for_slow_followers);
+        take!(heartbeat_tick, election_tick, heartbeat_period, cert_expiry, autolock);
+        spec.annotations.labels.extend(asked.annotations.labels.clone());
+        spec
     }
 }
 

@@ -10,6 +10,10 @@ use super::{Annotations, Meta, NetworkId};
 
 /// VXLAN network identifier of the ingress network. The allocator assigns identifiers from 4096.
 pub const INGRESS_VNI: u32 = 16;
+/// Identifiers have 24 bits (RFC 7348, section 5).
+pub const LAST_VNI: u32 = (1 << 24) - 1;
+/// The driver option with the VXLAN network identifier.
+pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// The desired state of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -29,6 +33,15 @@ pub struct NetworkSpec {
     pub ipam: Vec<IpamConfig>,
     /// Options of the IPAM driver, only for inspection.
     pub ipam_options: BTreeMap<String, String>,
+}
+
+impl NetworkSpec {
+    /// The identifier that its options ask for, if a network can have it. Docker lists one for each subnet; here the
+    /// first is that of the whole network.
+    pub fn asked_vni(&self) -> Option<u32> {
+        let first = self.driver.options.get(VNI_OPTION)?.split(',').next()?;
+        first.trim().parse().ok().filter(|vni| (INGRESS_VNI + 1..=LAST_VNI).contains(vni))
+    }
 }
 
 /// A requested subnet.

@@ -9,7 +9,7 @@ use super::doctor::{Check, Outcome};
 use super::task::Platform;
 use super::transfer::TransferReport;
 use super::volume::MAX_REPORTED;
-use super::{Annotations, Labels, Meta, NodeId, Timestamp};
+use super::{Annotations, Labels, Meta, NodeId, TaskId, Timestamp};
 use crate::labels::{ALLOW_LABEL, DOCKER_SOCKET_LABEL};
 
 /// Port of the protocol between nodes, as in Docker.
@@ -92,7 +92,7 @@ impl Availability {
 /// The state of a node, as observed by the managers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeState {
-    /// Has not connected since the current leader was elected.
+    /// Has just joined, or is silent while the leader doubts that it is lost. It keeps its tasks and gets no new ones.
     Unknown,
     /// Lost.
     Down,
@@ -160,6 +160,11 @@ pub struct NodeHealth {
     pub disk_full: bool,
     /// The end of the node's latest certificate.
     pub certificate_expires: Timestamp,
+    /// Its running tasks whose readiness probe fails. The managers record this and the next field, since cluster
+    /// version 12.
+    pub unready: Vec<TaskId>,
+    /// The node is down, but its host answers through the tunnel: its tasks probably run, and keep their traffic.
+    pub host_answers: bool,
 }
 
 /// A check of `skep doctor` that did not pass.
@@ -189,6 +194,16 @@ impl NodeProblem {
 }
 
 impl Node {
+    /// See [`NodeHealth::host_answers`].
+    pub fn host_answers(&self) -> bool {
+        self.state == NodeState::Down && self.description.health.as_ref().is_some_and(|health| health.host_answers)
+    }
+
+    /// See [`NodeHealth::unready`].
+    pub fn unready(&self) -> &[TaskId] {
+        self.description.health.as_ref().map_or(&[], |health| &health.unready)
+    }
+
     /// Whether its tasks may have this privilege. A socket that exists at Docker's path is a file like any other.
     pub fn grants(&self, what: Allowance) -> bool {
         self.spec.allows(what) || (what == Allowance::Socket && !self.description.lacks_docker_socket())

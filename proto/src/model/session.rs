@@ -118,8 +118,13 @@ pub enum ManagerMessage {
     KeyKnown {
         key: [u8; 32],
     },
-    /// Instead of a welcome: the node gets no session.
+    /// Instead of a welcome: this host is a copy of another node, and must not act as that node.
     Refused {
+        /// For the operator.
+        reason: String,
+    },
+    /// Instead of a welcome: the node gets no session, and continues with the assignments that it has.
+    Dismissed {
         /// For the operator.
         reason: String,
     },

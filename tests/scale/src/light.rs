@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 use skep_agent::session::grpc::Grpc;
-use skep_agent::session::transport::{Link, Transport, TransportError};
+use skep_agent::session::transport::{Connection, Link, Transport, TransportError};
 use skep_backend::BoxDuplex;
 use skep_identity::{Connector, Expect, Timing};
 use skep_proto::model::NodeRole;
@@ -34,30 +34,37 @@ pub struct Light(pub Arc<Connector>);
 
 #[async_trait]
 impl Transport for Light {
-    async fn session(&self, manager: SocketAddr, hello: Hello) -> Result<Link, TransportError> {
-        let failed = move |status: Status| TransportError::Call {
-            manager,
-            code: status.code(),
-            message: status.message().to_owned(),
-        };
-        let (to_manager, queue) = mpsc::channel(64);
-        let messages = stream::iter([AgentMessage::Hello(hello)]).chain(ReceiverStream::new(queue));
+    async fn connect(&self, manager: SocketAddr) -> Result<Connection, TransportError> {
         let timing = Timing { keepalive_interval: PING_INTERVAL, keepalive_timeout: PING_TIMEOUT, ..Timing::default() };
         let channel = self.0.with_timing(timing).connect(manager, Expect::Role(NodeRole::Manager)).await;
         let channel = channel.map_err(|error| TransportError::Connect { manager, source: error.into() })?;
-        let mut client = DispatcherClient::new(channel);
-        let incoming = client.session(messages.map(|message| wire::AgentMessage::from(&message))).await;
-        let mut assembler = Assembler::default();
-        let from_manager = incoming.map_err(failed)?.into_inner().filter_map(move |part| {
-            let whole = part.map_err(failed).and_then(|part| Ok(assembler.push(lighten(part))?));
-            std::future::ready(whole.transpose())
-        });
-        Ok(Link { to_manager, from_manager: from_manager.boxed() })
+        Ok(Box::new(move |hello| Box::pin(session(manager, DispatcherClient::new(channel), hello))))
     }
 
     async fn attach(&self, manager: SocketAddr, nonce: [u8; 16]) -> Result<BoxDuplex, TransportError> {
         Grpc::new(self.0.clone()).attach(manager, nonce).await
     }
+}
+
+async fn session(
+    manager: SocketAddr,
+    mut client: DispatcherClient<tonic::transport::Channel>,
+    hello: Hello,
+) -> Result<Link, TransportError> {
+    let failed = move |status: Status| TransportError::Call {
+        manager,
+        code: status.code(),
+        message: status.message().to_owned(),
+    };
+    let (to_manager, queue) = mpsc::channel(64);
+    let messages = stream::iter([AgentMessage::Hello(hello)]).chain(ReceiverStream::new(queue));
+    let incoming = client.session(messages.map(|message| wire::AgentMessage::from(&message))).await;
+    let mut assembler = Assembler::default();
+    let from_manager = incoming.map_err(failed)?.into_inner().filter_map(move |part| {
+        let whole = part.map_err(failed).and_then(|part| Ok(assembler.push(lighten(part))?));
+        std::future::ready(whole.transpose())
+    });
+    Ok(Link { to_manager, from_manager: from_manager.boxed() })
 }
 
 fn lighten(mut part: wire::ManagerMessage) -> wire::ManagerMessage {

@@ -105,7 +105,7 @@ fn connected() -> (Grpc, mpsc::Receiver<AgentMessage>) {
 async fn messages_pass_in_both_directions_and_a_large_one_arrives_whole() {
     let (transport, mut hears) = connected();
     let hello = Hello { description: NodeDescription::default(), last_index: 9, ..Hello::default() };
-    let mut link = transport.session(address(1), hello.clone()).await.unwrap();
+    let mut link = transport.connect(address(1)).await.unwrap()(hello.clone()).await.unwrap();
     assert_eq!(hears.recv().await, Some(AgentMessage::Hello(hello)));
     link.to_manager.send(AgentMessage::Heartbeat { at: skep_proto::model::Timestamp(0) }).await.unwrap();
     assert_eq!(hears.recv().await, Some(AgentMessage::Heartbeat { at: skep_proto::model::Timestamp(0) }));
@@ -133,7 +133,6 @@ async fn a_stream_begins_with_its_nonce_and_each_direction_closes_separately() {
 #[tokio::test]
 async fn an_unreachable_manager_is_named() {
     let transport = Grpc::new(Arc::new(Pipe(Mutex::new(None))));
-    let hello = Hello { description: NodeDescription::default(), last_index: 0, ..Hello::default() };
-    let Err(error) = transport.session(address(1), hello).await else { panic!() };
+    let Err(error) = transport.connect(address(1)).await else { panic!() };
     assert_eq!(error.to_string(), "cannot connect to the manager at 10.0.0.1:2377");
 }

@@ -22,8 +22,7 @@ use crate::time::rfc3339;
 use crate::types::network as json;
 use crate::types::service as json_service;
 
-/// The driver option with the VXLAN network identifier.
-pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+pub use skep_proto::model::network::VNI_OPTION;
 
 /// Name and id of the default ingress network.
 pub const INGRESS: &str = "ingress";

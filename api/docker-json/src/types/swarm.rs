@@ -38,9 +38,9 @@ pub struct Raft {
     /// Stored and shown, without an effect: managers keep up to 10,000 entries or 64 MiB.
     #[serde(skip_serializing_if = "is_default")]
     pub log_entries_for_slow_followers: u64,
-    /// Stored and shown, without an effect: the leader's lease is always 600 ms.
+    /// The least silence of the leader before an election, in ticks of 100 ms; at least 10 take effect.
     pub election_tick: u32,
-    /// Stored and shown, without an effect: the leader sends a heartbeat every 100 ms.
+    /// The time between two heartbeats of the leader, in ticks of 100 ms; at most 5 take effect.
     pub heartbeat_tick: u32,
 }
 

@@ -33,6 +33,8 @@ pub struct Directory {
     endpoints: OrdMap<Owner, Arc<Endpoints>>,
     /// Running tasks that are to stop.
     draining: OrdSet<(Owner, TaskId)>,
+    /// See [`derive::is_stranded`]. They keep their traffic unless another task of their service serves.
+    stranded: OrdSet<(Owner, u32)>,
     services_by_network: OrdSet<(NetworkId, ServiceId)>,
     /// Services that every node routes to.
     pub in_mesh: OrdSet<ServiceId>,
@@ -63,6 +65,7 @@ impl Directory {
             peers: Peers::new(full_mesh),
             endpoints: OrdMap::new(),
             draining: OrdSet::new(),
+            stranded: OrdSet::new(),
             services_by_network: OrdSet::new(),
             in_mesh: OrdSet::new(),
             common: OrdSet::new(),
@@ -86,9 +89,12 @@ impl Directory {
             }
         };
         let nodes = BTreeSet::from_iter(touched.nodes.iter().copied());
-        let is_down = |view: &dyn ClusterView, id| view.node(id).is_some_and(|node| node.state == NodeState::Down);
+        let condition = |view: &dyn ClusterView, id| {
+            view.node(id).map(|node| (node.state == NodeState::Down, node.host_answers(), node.unready().to_vec()))
+        };
         let changed = self.peers.update([&*before, &*view], &nodes, touched.cluster, &mut update);
-        for id in nodes.into_iter().filter(|id| changed.contains(id) || is_down(&*before, *id) != is_down(&*view, *id))
+        for id in
+            nodes.into_iter().filter(|id| changed.contains(id) || condition(&*before, *id) != condition(&*view, *id))
         {
             tasks.extend(view.tasks_on_node(id).iter().map(|task| (task.service, task.handle)));
         }
@@ -105,9 +111,16 @@ impl Directory {
                 tasks.extend(view.tasks_of_service(id).iter().map(|task| (Some(id), task.handle)));
             }
         }
+        let owners = BTreeSet::from_iter(tasks.iter().map(|(owner, _)| *owner));
         for (owner, handle) in tasks {
-            self.update_endpoint(owner, handle, unready, &mut update);
+            if view.task_at(handle).is_some_and(|task| task.service == owner && derive::is_stranded(&*view, &task)) {
+                self.stranded.insert((owner, handle));
+            } else {
+                self.stranded.remove(&(owner, handle));
+                self.update_endpoint((owner, handle), true, unready, &mut update);
+            }
         }
+        owners.into_iter().for_each(|owner| self.update_stranded(owner, unready, &mut update));
         update
     }
 
@@ -155,12 +168,27 @@ impl Directory {
         update.common_services.extend((was_common || self.common.contains(&id)).then_some(id));
     }
 
-    fn update_endpoint(&mut self, owner: Owner, handle: u32, unready: &Unready, update: &mut Update) {
+    fn update_stranded(&mut self, owner: Owner, unready: &Unready, update: &mut Update) {
+        let stranded = Vec::from_iter(self.stranded.range((owner, 0)..=(owner, u32::MAX)).copied());
+        let mut all = self.endpoints(owner).into_iter().flat_map(|all| all.by_handle.iter());
+        let has_other = !stranded.is_empty()
+            && all.any(|(handle, endpoint)| endpoint.view.serving && !self.stranded.contains(&(owner, *handle)));
+        drop(all);
+        stranded.into_iter().for_each(|task| self.update_endpoint(task, !has_other, unready, update));
+    }
+
+    fn update_endpoint(
+        &mut self,
+        (owner, handle): (Owner, u32),
+        may_serve: bool,
+        unready: &Unready,
+        update: &mut Update,
+    ) {
         let view = &*self.view;
         let task = view.task_at(handle).filter(|task| task.service == owner);
         let new = task.as_ref().filter(|task| !fixed::is_displaced(view, task)).and_then(|task| {
             let mut endpoint = derive::endpoint(view, task, owner.is_some_and(|id| self.in_mesh.contains(&id)))?;
-            endpoint.serving &= !unready.has(task.id);
+            endpoint.serving &= may_serve && !unready.has(task.id);
             derive::set_aside_canary(view, task, &mut endpoint);
             Some((self.peers.all.get(&endpoint.node).cloned(), endpoint))
         });

@@ -37,6 +37,11 @@ impl Congestion {
         }
     }
 
+    /// Whether the node's next message is late, or it has sent none.
+    pub fn is_late(&self, node: NodeId, now: Instant) -> bool {
+        self.heard.get(&node).is_none_or(|(at, timeout)| now > *at + *timeout / 2)
+    }
+
     pub fn last_until(&mut self, until: Instant) {
         self.ends = self.ends.max(Some(until));
     }

@@ -13,13 +13,14 @@ pub struct Return {
     /// Whether each node has arrived. While the others connect, its messages may be late too.
     nodes: HashMap<NodeId, bool>,
     ends: Option<Instant>,
+    last_arrival: Option<Instant>,
     /// How long the leader waits for the next node.
     pause: Duration,
 }
 
 impl Return {
     pub fn new(pause: Duration) -> Self {
-        Self { nodes: HashMap::new(), ends: None, pause }
+        Self { nodes: HashMap::new(), ends: None, last_arrival: None, pause }
     }
 
     pub fn expect(&mut self, nodes: Vec<NodeId>, now: Instant, until: Instant) {
@@ -32,7 +33,13 @@ impl Return {
         self.end_if_over(now);
         if self.nodes.get_mut(&node).is_some_and(|has_arrived| !std::mem::replace(has_arrived, true)) {
             self.ends = self.ends.max(Some(now + self.pause));
+            self.last_arrival = Some(now);
         }
+    }
+
+    /// Whether the node is awaited, and no other has arrived since `since`.
+    pub fn is_straggler(&self, node: NodeId, since: Instant) -> bool {
+        self.nodes.get(&node) == Some(&false) && self.last_arrival.is_some_and(|last| last < since)
     }
 
     /// Until when the node does not count as down.
@@ -63,9 +70,13 @@ impl Deadlines {
 
     /// Sets a deadline for a node that has none.
     pub fn set_if_absent(&mut self, node: NodeId, until: Instant) {
-        if !self.by_node.contains_key(&node) {
+        if !self.has(node) {
             self.set(node, until);
         }
+    }
+
+    pub fn has(&self, node: NodeId) -> bool {
+        self.by_node.contains_key(&node)
     }
 
     pub fn remove(&mut self, node: NodeId) {

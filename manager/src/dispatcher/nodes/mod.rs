@@ -7,3 +7,5 @@ pub mod liveness;
 pub mod observed;
 pub mod readiness;
 pub mod routing;
+pub mod silence;
+pub mod troubles;

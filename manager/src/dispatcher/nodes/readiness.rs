@@ -1,7 +1,7 @@
 //! Running tasks that accept no new connections, as their nodes report it from the readiness probe.
 //!
-//! This is volatile and never enters Raft. After the loss of a node's manager, its running tasks count as ready until
-//! it reports otherwise, which it does when its next session begins.
+//! This takes effect at once, and is lost with its manager. The node's record has the same a moment later
+//! ([`skep_proto::model::Node::unready`]), for the next one.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

@@ -9,7 +9,7 @@ use skep_proto::model::service::{EndpointSpec, PublishMode};
 use skep_proto::model::session::{AssignedTask, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Peer, ServiceView};
-use skep_proto::model::{Network, NetworkId, Node, NodeId, NodeState, Service, ServiceMode, TaskState};
+use skep_proto::model::{Network, NetworkId, Node, NodeId, NodeState, Service, TaskState};
 use skep_proto::template::task::{TaskContext, expand_text, is_template};
 
 use crate::dispatcher::store_api::{ClusterView, TaskFacts};
@@ -114,7 +114,7 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
         serving: task.state == TaskState::Running
             && task.desired <= TaskState::Running
             && !is_step
-            && !is_spare(view, task),
+            && view.node(node).is_none_or(|node| !node.unready().contains(&task.id)),
         is_canary: false,
         is_starting: (task.state, task.desired) == (TaskState::Starting, TaskState::Running)
             && !is_step
@@ -136,12 +136,12 @@ pub fn set_aside_canary(view: &dyn ClusterView, task: &TaskFacts, endpoint: &mut
     }
 }
 
-/// Whether a task is on a lost node, and its service may have others. A task that nothing could replace stays assigned
-/// there; if it is the only one it keeps its traffic, because only the daemon may be down.
-fn is_spare(view: &dyn ClusterView, task: &TaskFacts) -> bool {
-    let is_single = |service: Arc<Service>| service.spec.mode == ServiceMode::Replicated { replicas: 1 };
-    task.node.and_then(|node| view.node(node)).is_some_and(|node| node.state == NodeState::Down)
-        && task.service.and_then(|id| view.service(id)).is_some_and(|service| !is_single(service))
+/// Whether a task that nothing could replace is on a lost node, whose host does not answer either.
+pub fn is_stranded(view: &dyn ClusterView, task: &TaskFacts) -> bool {
+    let is_gone = |node: Arc<Node>| node.state == NodeState::Down && !node.host_answers();
+    (task.state, task.desired) == (TaskState::Running, TaskState::Running)
+        && task.service.is_some()
+        && task.node.and_then(|node| view.node(node)).is_some_and(is_gone)
 }
 
 /// Names of a single task on a network: the aliases of its service that contain the slot.

@@ -13,6 +13,7 @@ pub(super) mod transport;
 pub(super) mod turns;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use dirty::{Delay, DirtyCell};
 use skep_identity::Identity;
 use skep_proto::chain;
 use skep_proto::model::node::NodeProblem;
-use skep_proto::model::session::{AgentMessage, ManagerMessage, OpenStream, StatusReport, Welcome};
-use skep_proto::model::{Node, NodeDescription, NodeId, NodeState};
+use skep_proto::model::session::{AgentMessage, Hello, ManagerMessage, OpenStream, StatusReport, Welcome};
+use skep_proto::model::{Node, NodeDescription, NodeId, NodeState, TaskId, TaskState, Timestamp};
 use skep_wire::convert::into_messages;
 use skep_wire::session as wire;
 use tokio::sync::{Notify, mpsc, watch};
@@ -32,6 +33,7 @@ use transport::{Inbound, Outbound, Transport, TransportError};
 use writer::Writer;
 
 use super::nodes::observed;
+use super::nodes::troubles::Refusal;
 use super::serving::{Origin, Registered, Serving, lock, sleep_until_or_never};
 use super::store_api::NodeChange;
 use super::{Leadership, status};
@@ -52,8 +54,8 @@ pub(super) enum Ended {
     Closed,
     #[error("the agent sent no hello")]
     NoHello,
-    #[error("the node is not part of the cluster")]
-    Unknown,
+    #[error(transparent)]
+    Refused(Refusal),
     #[error("the agent has applied a newer state than this manager has")]
     Behind,
     #[error(
@@ -71,6 +73,13 @@ pub(super) enum Ended {
     Replaced,
 }
 
+/// What this manager adds to the node's description.
+#[derive(Default)]
+struct Observed {
+    problems: Vec<NodeProblem>,
+    unready: BTreeSet<TaskId>,
+}
+
 pub(super) struct AgentSession {
     pub(super) serving: Arc<Serving>,
     pub(super) id: u64,
@@ -81,25 +90,27 @@ pub(super) struct AgentSession {
 
 impl AgentSession {
     /// Serves the session to its end.
-    pub(super) async fn run(self, transport: Transport) -> Ended {
+    pub(super) async fn run(mut self, transport: Transport) -> Ended {
         let Transport { mut inbound, mut outbound } = transport;
         let hello = match timeout(self.serving.timing.hello, inbound.recv()).await {
             Ok(Ok(Some(AgentMessage::Hello(hello)))) => hello,
             Ok(Err(error)) => return error.into(),
             _ => return Ended::NoHello,
         };
-        let node = match self.wait_for_node().await {
-            Some(node) => node,
-            None => return Ended::Unknown,
-        };
+        let detour = self.address.is_unspecified().then(Instant::now);
+        let node = self.wait_for_node().await;
+        if detour.is_some() {
+            let known = node.as_ref().and_then(|node| node.address).or(hello.description.data_path.first().copied());
+            self.address = known.unwrap_or(self.address);
+        }
+        let Some(node) = node else { return self.refuse(&hello, &mut *outbound).await };
         if let Some(to) = self.serving.better_manager(node.id, hello.instance) {
             let _ = send(&self.serving, &mut *outbound, ManagerMessage::Redirect { to: Some(to) }).await;
             return Ended::Redirected(to);
         }
         let mut published = self.serving.published.subscribe();
         if timeout(CATCH_UP, published.wait_for(|index| *index >= hello.last_index)).await.is_err() {
-            let _ = send(&self.serving, &mut *outbound, ManagerMessage::Redirect { to: None }).await;
-            return Ended::Behind;
+            return self.refuse(&hello, &mut *outbound).await;
         }
         let origin =
             Origin { instance: hello.instance, address: self.address, data_path: hello.description.data_path.clone() };
@@ -109,14 +120,15 @@ impl AgentSession {
             return ended;
         }
         let Registered { cell, end, mut streams } = self.serving.begin(self.peer.node, self.id, origin);
-        let (described, descriptions) = mpsc::channel(1);
-        let (observe, observed) = watch::channel(Vec::new());
+        let (described, descriptions) = watch::channel(hello.description);
+        let (observe, observed) =
+            watch::channel(Observed { unready: node.unready().iter().copied().collect(), ..Observed::default() });
         let recheck = Notify::new();
         let ended = {
-            let read = self.read(&mut *inbound, described, observe);
+            let read = self.read(&mut *inbound, described, observe, detour);
             let assignments = Box::new(AssignmentSet::new(node.id, &hello.positions));
             let write = self.write(&mut *outbound, &cell, &mut streams, (node.index, assignments), &recheck);
-            let describe = self.describe(hello.description, descriptions, observed, &recheck);
+            let describe = self.describe(descriptions, observed, &recheck);
             tokio::select! {
                 // First, so that an ended session does not mark its node ready again.
                 biased;
@@ -128,7 +140,7 @@ impl AgentSession {
         };
         self.serving.end(self.peer.node, self.id, &cell);
         match ended {
-            Ended::Left => self.serving.mark_down(self.peer.node, LEFT, true).await,
+            Ended::Left => self.serving.mark_left(self.peer.node, LEFT).await,
             Ended::Replaced if self.serving.over.is_cancelled() => {
                 let to = self.leadership.borrow().leader_address();
                 let _ = send(&self.serving, &mut *outbound, ManagerMessage::Redirect { to }).await;
@@ -136,6 +148,23 @@ impl AgentSession {
             _ => {}
         }
         ended
+    }
+
+    /// Sends away a node that the directory does not know or is behind. Only the leader's store is sure to be current.
+    async fn refuse(&self, hello: &Hello, outbound: &mut dyn Outbound) -> Ended {
+        let view = self.serving.store.view();
+        let why = match view.node(self.peer.node) {
+            None => Some(Refusal::Unknown),
+            Some(_) => (view.index() < hello.last_index).then_some(Refusal::Ahead),
+        };
+        let Some(why) = why.filter(|_| self.serving.leads()) else {
+            let to = self.leadership.borrow().leader_address();
+            let _ = send(&self.serving, outbound, ManagerMessage::Redirect { to }).await;
+            return Ended::Behind;
+        };
+        lock(&self.serving.troubles).refuse(self.peer.node, why, self.address, Instant::now());
+        let _ = send(&self.serving, outbound, ManagerMessage::Dismissed { reason: why.to_string() }).await;
+        Ended::Refused(why)
     }
 
     /// The address of another host that is this node.
@@ -161,14 +190,16 @@ impl AgentSession {
                 }
             }
         };
-        timeout(self.serving.timing.hello, find).await.ok().flatten()
+        // The agent waits no longer than for its welcome.
+        timeout(self.serving.timing.hello / 2, find).await.ok().flatten()
     }
 
     async fn read(
         &self,
         inbound: &mut dyn Inbound,
-        described: mpsc::Sender<NodeDescription>,
-        observe: watch::Sender<Vec<NodeProblem>>,
+        described: watch::Sender<NodeDescription>,
+        observe: watch::Sender<Observed>,
+        detour: Option<Instant>,
     ) -> Ended {
         loop {
             let message = match inbound.recv().await {
@@ -179,31 +210,36 @@ impl AgentSession {
             self.serving.received(self.peer.node);
             match message {
                 AgentMessage::Heartbeat { at } => {
-                    let found = observed::problems(at, self.serving.wall_clock(), self.serving.copy_of(self.peer.node));
-                    if !NodeProblem::are_same(&found, &observe.borrow()) {
-                        observe.send_replace(found);
+                    let found = self.problems(at, detour);
+                    if !NodeProblem::are_same(&found, &observe.borrow().problems) {
+                        observe.send_modify(|observed| observed.problems = found);
                     }
                 }
                 AgentMessage::Applied { sets, busy } => {
                     lock(&self.serving.router).applied((self.peer.node, self.id), sets, busy);
                 }
                 AgentMessage::Usage(usage) => self.serving.receive_usage(self.peer.node, usage),
-                AgentMessage::Statuses(reports) => self.receive_statuses(reports),
+                AgentMessage::Statuses(reports) => self.receive_statuses(reports, &observe),
                 AgentMessage::Describe(description) => {
-                    if described.send(description).await.is_err() {
-                        return Ended::Replaced;
-                    }
+                    described.send_replace(description);
                 }
-                AgentMessage::Leaving => {
-                    self.serving.remove_deadline(self.peer.node);
-                    return Ended::Left;
-                }
+                AgentMessage::Leaving => return Ended::Left,
                 AgentMessage::Hello(_) => return Ended::NoHello,
             }
         }
     }
 
-    fn receive_statuses(&self, reports: Vec<StatusReport>) {
+    /// `at` is the node's clock in a heartbeat.
+    fn problems(&self, at: Timestamp, detour: Option<Instant>) -> Vec<NodeProblem> {
+        let (node, now) = (self.peer.node, Instant::now());
+        let mut found = observed::problems(at, self.serving.wall_clock(), self.serving.copy_of(node));
+        let troubles = lock(&self.serving.troubles);
+        let refused = if node == self.serving.managers.own() { troubles.of_refused(now) } else { Vec::new() };
+        found.extend(troubles.of_link(node, detour, now).into_iter().chain(refused).filter_map(NodeProblem::of));
+        found
+    }
+
+    fn receive_statuses(&self, reports: Vec<StatusReport>, observe: &watch::Sender<Observed>) {
         let (view, node) = (self.serving.store.view(), self.peer.node);
         for report in reports {
             match status::accept(&*view, node, &report) {
@@ -215,7 +251,13 @@ impl AgentSession {
                     continue;
                 }
             }
-            self.serving.set_ready(&*view, node, report.task, !report.unready || report.status.state.is_terminal());
+            let is_ready = !report.unready || report.status.state.is_terminal();
+            self.serving.set_ready(&*view, node, report.task, is_ready);
+            observe.send_if_modified(|Observed { unready, .. }| match report.status.state {
+                _ if is_ready => unready.remove(&report.task),
+                TaskState::Running => unready.insert(report.task),
+                _ => false,
+            });
             self.serving.set_vitals(node, self.id, report.task, report.vitals);
         }
     }
@@ -224,26 +266,32 @@ impl AgentSession {
     /// observed here.
     async fn describe(
         &self,
-        mut description: NodeDescription,
-        mut descriptions: mpsc::Receiver<NodeDescription>,
-        mut observed: watch::Receiver<Vec<NodeProblem>>,
+        mut descriptions: watch::Receiver<NodeDescription>,
+        mut observed: watch::Receiver<Observed>,
         recheck: &Notify,
     ) -> Ended {
-        self.refuse_foreign_key(&mut description);
+        self.serving.gather(self.peer.node).await;
         loop {
-            let mut recorded = description.clone();
-            for problem in observed.borrow_and_update().iter() {
-                recorded.health.get_or_insert_default().problems.push(problem.clone());
-            }
+            let mut recorded = descriptions.borrow_and_update().clone();
+            self.refuse_foreign_key(&mut recorded);
+            self.add_observed(&mut recorded, &observed.borrow_and_update());
             self.record(&recorded).await;
             tokio::select! {
                 Ok(()) = observed.changed() => {}
-                Some(next) = descriptions.recv() => {
-                    description = next;
-                    self.refuse_foreign_key(&mut description);
-                }
+                Ok(()) = descriptions.changed() => {}
                 () = recheck.notified() => {}
             }
+        }
+    }
+
+    fn add_observed(&self, description: &mut NodeDescription, observed: &Observed) {
+        let view = self.serving.store.view();
+        let may_serve = |task: &TaskId| view.task(*task).is_some_and(|task| task.desired <= TaskState::Running);
+        let unready = Vec::from_iter(observed.unready.iter().copied().filter(may_serve));
+        if description.health.is_some() || !observed.problems.is_empty() || !unready.is_empty() {
+            let health = description.health.get_or_insert_default();
+            health.problems.extend(observed.problems.iter().cloned());
+            (health.unready, health.host_answers) = (unready, false);
         }
     }
 
@@ -323,7 +371,7 @@ impl AgentSession {
 
 impl AgentSession {
     /// How much longer than for a silent node a task waits for the requests that a gateway has on it.
-    fn time_for_requests(&self, task: skep_proto::model::TaskId) -> Duration {
+    fn time_for_requests(&self, task: TaskId) -> Duration {
         let (view, is_busy) = (self.serving.store.view(), lock(&self.serving.router).is_busy(task));
         let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
         let routes =

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use skep_identity::{Connector, Expect};
@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 
 use super::facts::Report;
 use crate::dispatcher::serving::lock;
+use crate::rpc::tunnel::{self, Reach, Tunnel};
 
 const MAX_ANSWER: usize = 64 << 20;
 
@@ -27,17 +28,21 @@ pub trait Managers: Send + Sync + 'static {
 
     /// See [`crate::dispatcher::Dispatcher::delivered_here`].
     async fn delivered(&self, manager: SocketAddr, index: u64);
+
+    /// Probes the node with that index from that manager, or from this one.
+    async fn probe(&self, manager: Option<SocketAddr>, index: u16) -> Reach;
 }
 
 /// One connection to each manager that is called.
 pub struct Links {
     connector: Connector,
+    tunnel: Arc<dyn Tunnel>,
     channels: Mutex<HashMap<SocketAddr, Channel>>,
 }
 
 impl Links {
-    pub fn new(connector: Connector) -> Self {
-        Self { connector, channels: Mutex::default() }
+    pub fn new(connector: Connector, tunnel: Arc<dyn Tunnel>) -> Self {
+        Self { connector, tunnel, channels: Mutex::default() }
     }
 
     pub(in crate::dispatcher) fn client(&self, manager: SocketAddr) -> RelayClient<Channel> {
@@ -62,6 +67,15 @@ impl Managers for Links {
     async fn delivered(&self, manager: SocketAddr, index: u64) {
         if let Err(status) = self.client(manager).delivered(wire::DeliveredRequest { index }).await {
             tracing::debug!(%manager, "not waiting for the gateways of a manager: {}", status.message());
+        }
+    }
+
+    async fn probe(&self, manager: Option<SocketAddr>, index: u16) -> Reach {
+        let Some(manager) = manager else { return tunnel::probe(&*self.tunnel, index).await };
+        match self.client(manager).probe(wire::ProbeRequest { index: index.into() }).await.map(|r| r.into_inner()) {
+            Ok(wire::ProbeResponse { daemon_answers: true, .. }) => Reach::Daemon,
+            Ok(wire::ProbeResponse { host_answers: true, .. }) => Reach::Host,
+            Ok(_) | Err(_) => Reach::Nothing,
         }
     }
 }

@@ -102,7 +102,7 @@ fn manager(
     stop: &CancellationToken,
 ) -> (Manager, Arc<Dispatcher>) {
     let leadership = watch::Sender::new(leadership);
-    let links = Arc::new(Links::new(connector.clone()));
+    let links = Arc::new(Links::new(connector.clone(), Arc::new(crate::rpc::fake::MemoryTunnel(None))));
     let dispatcher = Arc::new(Dispatcher::new(
         store.clone(),
         leadership.subscribe(),

@@ -6,12 +6,15 @@ use std::sync::Mutex;
 use async_trait::async_trait;
 
 use super::*;
+use crate::rpc::tunnel::Reach;
 
 /// The dispatchers of a cluster by their addresses. One that is absent, or cut off, does not answer.
 #[derive(Default)]
 pub struct FakeNet {
     pub dispatchers: Mutex<HashMap<SocketAddr, Arc<Dispatcher>>>,
     pub cut_off: Mutex<Option<NodeId>>,
+    /// What probes find, by the index of the node.
+    pub reaches: Mutex<HashMap<u16, Reach>>,
 }
 
 pub struct FakeManagers(pub NodeId, pub Arc<FakeNet>);
@@ -45,5 +48,9 @@ impl Managers for FakeManagers {
         if let Some(other) = self.reach(manager).await {
             other.delivered_here(index).await;
         }
+    }
+
+    async fn probe(&self, _: Option<SocketAddr>, index: u16) -> Reach {
+        self.1.reaches.lock().unwrap().get(&index).copied().unwrap_or_default()
     }
 }

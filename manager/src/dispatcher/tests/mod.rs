@@ -27,6 +27,7 @@ mod nodes;
 mod properties;
 mod sessions;
 mod sharing;
+mod silence;
 mod statuses;
 mod store_adapter;
 

@@ -147,6 +147,12 @@ fn expected_endpoints(view: &FakeView) -> BTreeMap<TaskId, EndpointView> {
     let expected = |task: &TaskFacts| {
         let service = task.service.map(|id| &view.services[&id]);
         let mut endpoint = derive::endpoint(view, task, service.is_some_and(|service| derive::is_in_mesh(service)))?;
+        let serves = |other: &TaskFacts| {
+            let is_in_mesh = service.is_some_and(|service| derive::is_in_mesh(service));
+            let is_peer = other.service == task.service && !derive::is_stranded(view, other);
+            is_peer && derive::endpoint(view, other, is_in_mesh).is_some_and(|endpoint| endpoint.serving)
+        };
+        endpoint.serving &= !(derive::is_stranded(view, task) && view.tasks.values().any(serves));
         endpoint.addresses.retain(|own| networks.contains(&own.network));
         let is_visible = service.is_none_or(|service| derive::is_visible(service, &networks));
         (is_visible && (endpoint.mesh.is_some() || !endpoint.addresses.is_empty())).then_some((task.id, endpoint))

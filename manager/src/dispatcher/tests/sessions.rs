@@ -1,6 +1,7 @@
 //! Beginning and end of sessions, and messages that concern the whole session.
 
 use super::*;
+use crate::dispatcher::nodes::troubles::Refusal;
 
 #[tokio::test(start_paused = true)]
 async fn a_node_renews_its_certificate_once_for_each_root() {
@@ -64,12 +65,12 @@ async fn a_manager_that_does_not_lead_redirects_agents_to_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_with_a_newer_state_is_redirected() {
+async fn an_agent_with_a_newer_state_than_the_leaders_is_told_what_to_do() {
     let w = World::new().await;
     let mut agent = w.connect(1, NodeRole::Worker);
     let last_index = w.store.read().index + 1;
     agent.send(AgentMessage::Hello(Hello { description: description(1), last_index, ..Hello::default() })).await;
-    assert_eq!(agent.next().await, Some(ManagerMessage::Redirect { to: None }));
+    assert_eq!(agent.next().await, Some(ManagerMessage::Dismissed { reason: Refusal::Ahead.to_string() }));
     assert_eq!(agent.next().await, None);
 }
 
@@ -81,7 +82,7 @@ async fn a_removed_node_loses_its_session_and_gets_no_other() {
     w.store.remove_node(N1);
     while agent.next().await.is_some() {}
     let mut agent = w.agent(1).await;
-    assert_eq!(agent.next().await, None);
+    assert_eq!(agent.next().await, Some(ManagerMessage::Dismissed { reason: Refusal::Unknown.to_string() }));
     assert_eq!(w.dispatcher.connected(), []);
 }
 

@@ -172,6 +172,8 @@ async fn a_node_without_heartbeats_is_down_in_the_store_and_keeps_its_descriptio
     let record = || log.store.view().nodes().get(N1).cloned().unwrap();
     eventually(|| record().description == bigger).await;
     while one.next().await.is_some() {}
+    // The other node is silent too, so the leader first suspects itself.
+    tokio::time::sleep(Duration::from_secs(300)).await;
     eventually(|| record().state == NodeState::Down).await;
     assert_eq!((record().message.as_str(), &record().description), ("heartbeat failure", &bigger));
 }

@@ -90,3 +90,22 @@ fn a_kept_task_is_replaced_when_room_appears() {
     world.settle();
     assert_eq!(world.nodes_of(id), "n2 n3");
 }
+
+#[test]
+fn a_task_on_a_host_that_answers_is_stopped_only_when_a_replacement_runs() {
+    let (mut world, id) = settled(2, 1, |_| {});
+    let old = world.running(id).remove(0);
+    let starting = |world: &World| world.tasks(id).into_iter().find(|task| task.status.state == TaskState::Assigned);
+    let desired = |world: &World| world.tasks(id).iter().find(|task| task.id == old.id).unwrap().desired;
+    world.agents_run = false;
+    world.update_node(old.node.unwrap(), |node| node.description.health.get_or_insert_default().host_answers = true);
+    set_state(&mut world, &[old.node.unwrap()], NodeState::Down);
+    let first = starting(&world).unwrap();
+    assert_eq!((first.desired, desired(&world)), (TaskState::Running, TaskState::Running));
+    world.end(&first, TaskState::Failed, "it crashed");
+    world.settle();
+    assert_eq!((starting(&world), desired(&world)), (None, TaskState::Running), "the restart delay applies");
+    world.agents_run = true;
+    world.pass(std::time::Duration::from_secs(10));
+    assert_eq!(desired(&world), TaskState::Shutdown);
+}

@@ -35,7 +35,7 @@ record!(NodeDescription {
     volume_epochs,
     gateway_error,
 });
-record!(NodeHealth { problems, disk_full, certificate_expires });
+record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers });
 record!(NodeProblem { check, failed, seen, advice });
 record!(WireGuard { port, key, next });
 record!(NodeTrust { roots, issuer });

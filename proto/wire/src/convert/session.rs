@@ -188,7 +188,12 @@ pub fn into_messages(message: &ManagerMessage) -> Vec<wire::ManagerMessage> {
         ManagerMessage::RenewCertificate { role } => {
             FromManager::RenewCertificate(wire::RenewCertificate { role: role.to_wire() })
         }
-        ManagerMessage::Redirect { to } => FromManager::Redirect(wire::Redirect { to: to.to_wire() }),
+        ManagerMessage::Redirect { to } => {
+            FromManager::Redirect(wire::Redirect { to: to.to_wire(), dismissal: String::new() })
+        }
+        ManagerMessage::Dismissed { reason } => {
+            FromManager::Redirect(wire::Redirect { dismissal: reason.clone(), ..wire::Redirect::default() })
+        }
         ManagerMessage::KeyKnown { key } => FromManager::KeyKnown(wire::KeyKnown { key: key.to_wire() }),
         ManagerMessage::Refused { reason } => FromManager::Refused(reason.clone()),
     };
@@ -252,6 +257,9 @@ impl Assembler {
             FromManager::RenewCertificate(renew) => {
                 let role = NodeRole::from_wire(renew.role).at("renew_certificate.role")?;
                 ManagerMessage::RenewCertificate { role }
+            }
+            FromManager::Redirect(wire::Redirect { dismissal, .. }) if !dismissal.is_empty() => {
+                ManagerMessage::Dismissed { reason: Field::from_wire(dismissal).at("redirect.dismissal")? }
             }
             FromManager::Redirect(redirect) => {
                 ManagerMessage::Redirect { to: Field::from_wire(redirect.to).at("redirect.to")? }

@@ -313,7 +313,7 @@ structs! {
     AssignedVolume { name, epoch, role, peer, is_last, images }
     TransferPeer { node, index }
     TaskImage { reference, auth, pull }
-    NodeHealth { problems, disk_full, certificate_expires }
+    NodeHealth { problems, disk_full, certificate_expires, unready, host_answers }
     NodeProblem { check, failed, seen, advice }
     WireGuard { port, key, next }
     NodeTrust { roots, issuer }

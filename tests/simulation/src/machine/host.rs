@@ -23,13 +23,14 @@ use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::Disk;
 use skep_manager::raft::log::SegmentSizes;
 use skep_manager::rpc::Listener;
+use skep_manager::rpc::tunnel::Tunnel;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
 use tokio::task::JoinSet;
 
 use super::copies::{Bucket, Copies};
-use super::{Machine, disk, lock};
+use super::{Machine, disk, lock, tunnel};
 
 /// As in the daemon.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,6 +64,10 @@ impl Host for Boot {
         Arc::new(lock(&self.machine.tcp).clone())
     }
 
+    fn tunnel(&self) -> Arc<dyn Tunnel> {
+        Arc::new(tunnel::Link { tcp: lock(&self.machine.tcp).clone(), routes: Arc::clone(&self.machine.routes) })
+    }
+
     async fn listen(&self, address: SocketAddr, _: bool) -> io::Result<Box<dyn Listener>> {
         Ok(Box::new(lock(&self.machine.tcp).listen(address.port())))
     }
@@ -80,7 +85,8 @@ impl Host for Boot {
     }
 
     fn dispatcher_timing(&self) -> Timing {
-        Timing { unshared_nodes: self.machine.unshared_nodes, ..Timing::default() }
+        // A short memory of lost sessions, so that a cluster converges soon after its faults.
+        Timing { unshared_nodes: self.machine.unshared_nodes, flapping: Duration::from_secs(20), ..Timing::default() }
     }
 
     fn image_pins(&self) -> Arc<dyn PinImages> {
@@ -138,7 +144,9 @@ impl Host for Boot {
     }
 
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
-        let Membership { live, describe, stop, .. } = membership;
+        let Membership { live, describe, inlet, stop, .. } = membership;
+        let (knocks, knocked) = (tunnel::serve(lock(&self.machine.tcp).clone(), inlet), stop.clone());
+        parts.spawn(async move { knocked.run_until_cancelled(knocks).await.unwrap_or_default() });
         let (serve, served) =
             (Arc::clone(&self.copies).serve_peers(live.identity().node, self.machine.address), stop.clone());
         parts.spawn(async move { served.run_until_cancelled(serve).await.unwrap_or_default() });

@@ -9,6 +9,7 @@ mod host;
 mod net;
 pub mod process;
 pub mod routes;
+mod tunnel;
 pub mod volumes;
 
 use std::io;
@@ -204,6 +205,10 @@ impl Machine {
 
     pub fn reset_connections(&self) {
         lock(&self.tcp).reset();
+    }
+
+    pub fn close_port(&self, port: Option<u16>) {
+        lock(&self.tcp).close_port(port);
     }
 
     /// `None` while no daemon serves.

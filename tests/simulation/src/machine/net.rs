@@ -13,10 +13,12 @@ use skep_identity::{Dialer, Stream};
 use skep_manager::rpc::Listener;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use turmoil::net::{TcpListener, TcpStream};
 
+/// The kernel accepts connections to it, with or without a daemon, and closes them.
+pub const HOST_PORT: u16 = 9;
 /// Of a socket, in each direction.
 const BUFFER: usize = 256 << 10;
 /// Calls or connections that wait.
@@ -29,6 +31,7 @@ pub enum Call {
     Dial(SocketAddr, oneshot::Sender<io::Result<DuplexStream>>),
     Listen(u16, mpsc::Sender<Accepted>),
     Reset,
+    ClosePort(Option<u16>),
 }
 
 /// The daemon's side of the kernel.
@@ -53,6 +56,11 @@ impl Tcp {
     /// Closes all connections, with what they have not delivered.
     pub fn reset(&self) {
         self.call(Call::Reset);
+    }
+
+    /// Drops the packets to that port of all other machines, or no longer any.
+    pub fn close_port(&self, port: Option<u16>) {
+        self.call(Call::ClosePort(port));
     }
 
     /// A machine without power answers none.
@@ -81,10 +89,13 @@ impl Listener for Port {
 /// The kernel's side.
 pub async fn serve(mut calls: mpsc::Receiver<Call>) -> turmoil::Result {
     let (mut connections, mut ports) = (JoinSet::new(), BTreeMap::new());
+    let own = TcpListener::bind((Ipv4Addr::UNSPECIFIED, HOST_PORT)).await?;
+    let closed = watch::Sender::new(None);
     loop {
         tokio::select! {
             Some(call) = calls.recv() => match call {
-                Call::Dial(to, reply) => drop(connections.spawn(dial(to, reply))),
+                Call::Dial(to, reply) => drop(connections.spawn(while_open(to.port(), closed.subscribe(), dial(to, reply)))),
+                Call::ClosePort(port) => _ = closed.send_replace(port),
                 Call::Listen(number, daemon) => {
                     drop(ports.remove(&number));
                     ports.insert(number, (TcpListener::bind((Ipv4Addr::UNSPECIFIED, number)).await?, daemon));
@@ -95,6 +106,7 @@ pub async fn serve(mut calls: mpsc::Receiver<Call>) -> turmoil::Result {
                 Some((stream, pipe)) => drop(connections.spawn(carry(stream, pipe))),
                 None => drop(ports.remove(&number)),
             },
+            Ok(_) = own.accept() => {}
             Some(_) = connections.join_next() => {}
         }
     }
@@ -117,6 +129,18 @@ async fn accept((listener, daemon): &Bound) -> Option<(TcpStream, DuplexStream)>
     // Beyond the backlog a connection is closed.
     drop(daemon.try_send((theirs, from)));
     Some((stream, ours))
+}
+
+/// Stalls a connection while its port is closed.
+async fn while_open(port: u16, mut closed: watch::Receiver<Option<u16>>, connection: impl Future<Output = ()>) {
+    let mut connection = std::pin::pin!(connection);
+    while closed.wait_for(|closed| *closed != Some(port)).await.is_ok() {
+        tokio::select! {
+            biased;
+            _ = closed.changed() => {}
+            () = &mut connection => return,
+        }
+    }
 }
 
 async fn dial(to: SocketAddr, reply: oneshot::Sender<io::Result<DuplexStream>>) {
