@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use skep_proto::units::{format_duration, parse_duration};
 
-use crate::lab::{Lab, UpOptions};
+use crate::lab::{Fault, Lab, UpOptions};
 
 /// Run a whole cluster on this machine: real daemons, each in a network namespace
 #[derive(Debug, Args)]
@@ -48,6 +50,9 @@ enum Action {
         /// Give each node a file system of its own, as on separate hosts
         #[arg(long)]
         separate_files: bool,
+        /// Intercept the flushes of all nodes, which `slow-disk` needs
+        #[arg(long)]
+        disk_faults: bool,
     },
     /// Kill the daemon of a node with SIGKILL; its containers continue
     Kill {
@@ -79,7 +84,51 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Reconnect what `cut` disconnected
+    /// Make every flush of a node slower, in a lab with --disk-faults
+    SlowDisk {
+        /// The node
+        node: String,
+        /// Time added to each flush, such as 300ms
+        #[arg(long, value_name = "DURATION", value_parser = delay)]
+        by: Duration,
+        #[command(flatten)]
+        location: Location,
+    },
+    /// Delay all traffic of a node, or only that of the pair A B
+    Delay {
+        /// The node
+        a: String,
+        /// The other node of a pair
+        b: Option<String>,
+        /// Time added in each direction, such as 150ms
+        #[arg(long, value_name = "DURATION", value_parser = delay)]
+        by: Duration,
+        #[command(flatten)]
+        location: Location,
+    },
+    /// Drop packets of a node at random, or only those of the pair A B
+    Loss {
+        /// The node
+        a: String,
+        /// The other node of a pair
+        b: Option<String>,
+        /// Share of the packets in each direction, 1 to 100
+        #[arg(long, value_parser = clap::value_parser!(u8).range(1..=100))]
+        percent: u8,
+        #[command(flatten)]
+        location: Location,
+    },
+    /// Put a node behind NAT: its source ports are translated, and only answers come in
+    Nat {
+        /// The node
+        node: String,
+        /// Time after which an idle mapping expires
+        #[arg(long, value_name = "DURATION", value_parser = mapping_timeout, default_value = "30s")]
+        timeout: Duration,
+        #[command(flatten)]
+        location: Location,
+    },
+    /// End the cut, slow disk, delay, loss and NAT of a node, or those of the pair A B
     Heal {
         /// The node
         a: String,
@@ -111,6 +160,22 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
+    /// Hold frames back; `delay` starts this
+    #[command(hide = true)]
+    DelayLine {
+        /// The delay in milliseconds
+        millis: u64,
+        #[command(flatten)]
+        location: Location,
+    },
+    /// Hold flushes back; a lab with --disk-faults starts this
+    #[command(hide = true)]
+    DiskSupervisor {
+        /// The node
+        node: String,
+        #[command(flatten)]
+        location: Location,
+    },
 }
 
 pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
@@ -124,6 +189,7 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
             no_cluster,
             data_path_port,
             separate_files,
+            disk_faults,
         } => {
             let options = UpOptions {
                 managers,
@@ -133,6 +199,7 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
                 form_cluster: !no_cluster,
                 data_path_port,
                 separate_files,
+                disk_faults,
             };
             let lab = Lab::up(&location.dir, &options)?;
             lab.print_summary();
@@ -140,11 +207,37 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
         Action::Kill { node, location } => Lab::open(&location.dir)?.kill(&node)?,
         Action::PowerOff { node, location } => Lab::open(&location.dir)?.power_off(&node)?,
         Action::Start { node, location } => Lab::open(&location.dir)?.start(node.as_deref())?,
-        Action::Cut { a, b, location } => Lab::open(&location.dir)?.set_cut(&a, b.as_deref(), true)?,
-        Action::Heal { a, b, location } => Lab::open(&location.dir)?.set_cut(&a, b.as_deref(), false)?,
+        Action::Cut { a, b, location } => Lab::open(&location.dir)?.cut(&a, b.as_deref())?,
+        Action::SlowDisk { node, by, location } => {
+            Lab::open(&location.dir)?.inject(&node, None, Fault::SlowDisk(by))?
+        }
+        Action::Delay { a, b, by, location } => Lab::open(&location.dir)?.inject(&a, b.as_deref(), Fault::Delay(by))?,
+        Action::Loss { a, b, percent, location } => {
+            Lab::open(&location.dir)?.inject(&a, b.as_deref(), Fault::Loss(percent))?;
+        }
+        Action::Nat { node, timeout, location } => {
+            Lab::open(&location.dir)?.inject(&node, None, Fault::Nat(timeout))?
+        }
+        Action::Heal { a, b, location } => Lab::open(&location.dir)?.heal(&a, b.as_deref())?,
         Action::Exec { location, node, command } => return Err(Lab::open(&location.dir)?.exec(&node, &command)),
         Action::Status { location, json } => Lab::open(&location.dir)?.print_status(json)?,
         Action::Down { location } => Lab::down(&location.dir)?,
+        Action::DelayLine { millis, location } => Lab::open(&location.dir)?.run_delay_line(millis)?,
+        Action::DiskSupervisor { node, location } => Lab::open(&location.dir)?.supervise_disk(&node)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn delay(text: &str) -> Result<Duration, String> {
+    duration_within(text, Duration::from_millis(1), Duration::from_secs(60))
+}
+
+fn mapping_timeout(text: &str) -> Result<Duration, String> {
+    duration_within(text, Duration::from_secs(1), Duration::from_secs(3600))
+}
+
+fn duration_within(text: &str, least: Duration, most: Duration) -> Result<Duration, String> {
+    parse_duration(text)
+        .filter(|duration| (least..=most).contains(duration))
+        .ok_or_else(|| format!("expected a duration from {} to {}", format_duration(least), format_duration(most)))
 }

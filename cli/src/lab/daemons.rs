@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
-use rustix::process::{Pid, Signal};
 
-use super::state::{LabState, NodeState, ProcessId};
+use super::process::ProcessId;
+use super::state::{LabState, NodeState};
 
 /// Lines shown of a daemon's log when the lab fails to start.
 const TAIL_LINES: usize = 15;
@@ -18,8 +18,7 @@ pub fn spawn(dir: &Path, state: &mut LabState, name: &str) -> anyhow::Result<()>
     let cgroup = state.cgroup();
     let registries = state.insecure_registries.clone();
     let extra_args = state.daemon_args.clone();
-    let separate_files = state.separate_files;
-    let node = state.node_mut(name)?;
+    let node = state.node(name)?;
     let home = dir.join(&node.name);
     std::fs::create_dir_all(&home)?;
     let log =
@@ -38,14 +37,11 @@ pub fn spawn(dir: &Path, state: &mut LabState, name: &str) -> anyhow::Result<()>
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
     let child = std::thread::scope(|scope| {
         scope
-            .spawn(|| {
-                super::enter(dir, name, separate_files).and_then(|()| command.spawn().context("starting a daemon"))
-            })
+            .spawn(|| super::enter(dir, state, name).and_then(|()| command.spawn().context("starting a daemon")))
             .join()
             .expect("the thread does not panic")
     })?;
-    let pid = i32::try_from(child.id()).context("a pid fits an i32")?;
-    node.process = Some(ProcessId { pid, started: start_time(pid).context("the daemon ended at once")? });
+    state.node_mut(name)?.process = Some(ProcessId::of(&child).context("the daemon ended at once")?);
     Ok(())
 }
 
@@ -54,25 +50,12 @@ pub fn kill(node: &mut NodeState) -> anyhow::Result<bool> {
     if !is_running(node) {
         return Ok(false);
     }
-    if let Some(pid) = node.process.take().and_then(|p| Pid::from_raw(p.pid)) {
-        rustix::process::kill_process(pid, Signal::KILL).context("killing the daemon")?;
-    }
+    node.process.take().map_or(Ok(()), ProcessId::kill).context("killing the daemon")?;
     Ok(true)
 }
 
-/// Whether the started process is still alive. A zombie, or another process with the same pid, does not count.
 pub fn is_running(node: &NodeState) -> bool {
-    node.process.is_some_and(|p| start_time(p.pid) == Some(p.started))
-}
-
-/// Start time of a process (proc(5), `stat`, field 22); `None` for a zombie.
-fn start_time(pid: i32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    if matches!(fields.next()?, "Z" | "X") {
-        return None;
-    }
-    fields.nth(18)?.parse().ok()
+    node.process.is_some_and(ProcessId::is_running)
 }
 
 fn log_path(dir: &Path, name: &str) -> PathBuf {

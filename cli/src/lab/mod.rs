@@ -14,9 +14,11 @@
 
 mod cluster;
 mod daemons;
+mod faults;
 mod files;
 mod links;
 mod network;
+mod process;
 mod state;
 mod sys;
 mod teardown;
@@ -29,6 +31,8 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
+pub use faults::Fault;
+use faults::Target;
 use state::LabState;
 
 #[derive(Debug, Clone)]
@@ -45,6 +49,8 @@ pub struct UpOptions {
     pub data_path_port: u16,
     /// Whether each node has a file system of its own.
     pub separate_files: bool,
+    /// Whether disks can be made slow later.
+    pub disk_faults: bool,
 }
 
 #[derive(Debug)]
@@ -147,11 +153,13 @@ impl Lab {
         if !network::has_bridge(&self.state) {
             self.state.nodes.iter().try_for_each(|node| teardown::power_off(&self.dir, &self.state, node))?;
             network::build_bridge(&self.dir, &self.state)?;
+            faults::restore(&self.dir, &mut self.state)?;
         }
         for name in &names {
             let known = self.state.node(name)?;
             if !network::has_node(&self.dir, known) {
                 network::connect_node(&self.dir, &self.state, known)?;
+                faults::reconnect(&self.dir, &mut self.state)?;
             }
             daemons::spawn(&self.dir, &mut self.state, name)?;
         }
@@ -160,8 +168,43 @@ impl Lab {
         names.iter().try_for_each(|name| runtime.block_on(cluster::wait_for_socket(self.state.node(name)?)))
     }
 
-    /// Disconnects or reconnects one node, or a pair.
-    pub fn set_cut(&self, a: &str, b: Option<&str>, cut: bool) -> anyhow::Result<()> {
+    /// Disconnects one node, or a pair.
+    pub fn cut(&self, a: &str, b: Option<&str>) -> anyhow::Result<()> {
+        self.set_cut(a, b, true)
+    }
+
+    /// Gives a node, or the link between two nodes, a fault that lasts until [`Self::heal`].
+    pub fn inject(&mut self, a: &str, b: Option<&str>, fault: Fault) -> anyhow::Result<()> {
+        require_root()?;
+        let target = self.target(a, b)?;
+        ensure!(
+            self.state.disk_faults || !matches!(fault, Fault::SlowDisk(_)),
+            "the disks of this lab cannot be slowed: create it with `skep lab up --disk-faults`"
+        );
+        let injected = faults::inject(&self.dir, &mut self.state, &target, fault);
+        self.state.save(&self.dir).and(injected)
+    }
+
+    /// Ends the cut and the faults of one node, or those of a pair.
+    pub fn heal(&mut self, a: &str, b: Option<&str>) -> anyhow::Result<()> {
+        let target = self.target(a, b)?;
+        if faults::heal(&self.dir, &mut self.state, &target)? {
+            self.state.save(&self.dir)?;
+        }
+        // A node without power has no port.
+        if b.is_some() || network::has_node(&self.dir, self.state.node(a)?) {
+            self.set_cut(a, b, false)?;
+        }
+        Ok(())
+    }
+
+    fn target(&self, a: &str, b: Option<&str>) -> anyhow::Result<Target> {
+        ensure!(b != Some(a), "a pair needs two different nodes, but both are {a}");
+        std::iter::once(a).chain(b).try_for_each(|name| self.state.node(name).map(drop))?;
+        Ok(Target::new(a, b))
+    }
+
+    fn set_cut(&self, a: &str, b: Option<&str>, cut: bool) -> anyhow::Result<()> {
         let a = self.state.node(a)?;
         match b {
             None => network::set_node_cut(&self.dir, a, cut),
@@ -169,12 +212,22 @@ impl Lab {
         }
     }
 
+    /// Delays frames by this time. Returns only on failure.
+    pub fn run_delay_line(&self, millis: u64) -> anyhow::Result<()> {
+        faults::delay::run_line(&self.state, millis)
+    }
+
+    /// Delays the flushes of a daemon or command, and those of its children, until all have ended.
+    pub fn supervise_disk(&self, node: &str) -> anyhow::Result<()> {
+        faults::disk::supervise(&self.dir, node)
+    }
+
     /// Replaces this process by a command on a node. Returns only on failure.
     pub fn exec(&self, node: &str, command: &[String]) -> anyhow::Error {
         let attempt = || -> anyhow::Result<std::convert::Infallible> {
             let node = self.state.node(node)?;
             let (program, args) = command.split_first().context("no command")?;
-            enter(&self.dir, &node.name, self.state.separate_files)?;
+            enter(&self.dir, &self.state, &node.name)?;
             let error = Command::new(program).args(args).env("DOCKER_HOST", node.docker_host()).exec();
             Err(error).with_context(|| format!("running {program}"))
         };
@@ -189,7 +242,7 @@ impl Lab {
         if as_json {
             let nodes: Vec<_> = rows
                 .map(|(n, state)| {
-                    json!({"name": n.name, "role": n.role(), "address": n.address, "address6": n.address6, "socket": n.socket, "pid": n.pid(), "state": state})
+                    json!({"name": n.name, "role": n.role(), "address": n.address, "address6": n.address6, "socket": n.socket, "pid": n.pid(), "state": state, "faults": self.state.faults.describe(&n.name)})
                 })
                 .collect();
             println!("{}", serde_json::to_string(&json!({ "nodes": nodes }))?);
@@ -205,6 +258,12 @@ impl Lab {
                 n.pid(),
                 n.socket.display()
             );
+        }
+        let faults = self.state.nodes.iter().map(|n| (&n.name, self.state.faults.describe(&n.name).join(", ")));
+        let faults: Vec<_> = faults.filter(|(_, faults)| !faults.is_empty()).collect();
+        if !faults.is_empty() {
+            println!("\n{:<6} FAULTS", "NODE");
+            faults.iter().for_each(|(node, faults)| println!("{node:<6} {faults}"));
         }
         Ok(())
     }
@@ -222,9 +281,12 @@ impl Lab {
 }
 
 /// Moves the calling thread onto a node.
-fn enter(dir: &Path, node: &str, separate_files: bool) -> anyhow::Result<()> {
+fn enter(dir: &Path, state: &LabState, node: &str) -> anyhow::Result<()> {
     network::enter(dir, node)?;
-    if separate_files { files::enter(&dir.join(node)) } else { Ok(()) }
+    if state.disk_faults {
+        faults::disk::attach(dir, node)?;
+    }
+    if state.separate_files { files::enter(&dir.join(node)) } else { Ok(()) }
 }
 
 fn require_root() -> anyhow::Result<()> {

@@ -16,6 +16,14 @@ use super::state::{LabState, NodeState, address6, prefix6};
 /// The namespace of the bridge; no node can have this name.
 const BRIDGE_NAMESPACE: &str = "bridge";
 
+/// Stands for the host where nodes are named; no node can have this name.
+pub const HOST: &str = "host";
+
+/// The bridge's port to a node, or to [`HOST`].
+pub fn port(name: &str) -> String {
+    if name == HOST { HOST.to_owned() } else { format!("p-{name}") }
+}
+
 /// The file that a namespace is mounted on.
 pub fn namespace_path(dir: &Path, name: &str) -> PathBuf {
     dir.join("netns").join(name)
@@ -65,7 +73,7 @@ pub fn build_bridge(dir: &Path, state: &LabState) -> anyhow::Result<()> {
     pin_namespace(&bridge)?;
     let name = host_link(state);
     let host = Links::connect(None)?;
-    host.add_veth(&name, "host", &bridge)?;
+    host.add_veth(&name, HOST, &bridge)?;
     host.add_address(&name, host_address(state.subnet).into(), 24)?;
     if state.nodes.iter().any(|node| node.address6.is_some()) && is_ipv6_enabled() {
         host.add_address(&name, address6(prefix6(&state.id), 1).into(), 64)?;
@@ -73,7 +81,7 @@ pub fn build_bridge(dir: &Path, state: &LabState) -> anyhow::Result<()> {
     let links = Links::connect(Some(&bridge))?;
     links.set_up("lo", true)?;
     links.add_bridge("br0")?;
-    links.set_bridge("host", "br0")?;
+    links.set_bridge(HOST, "br0")?;
     allow_outbound(dir, state)
 }
 
@@ -181,6 +189,25 @@ pub fn set_pair_cut(dir: &Path, a: &NodeState, b: &NodeState, cut: bool) -> anyh
              {verb} element bridge cuts pairs {{ \"{a}\" . \"{b}\", \"{b}\" . \"{a}\" }}"
         ),
     )
+}
+
+/// Replaces nftables tables of the bridge's namespace in one transaction. A table without content is deleted.
+pub fn replace_tables(dir: &Path, tables: &[(&str, Option<String>)]) -> anyhow::Result<()> {
+    let mut script = String::new();
+    for (table, content) in tables {
+        script += &format!("add table {table}\ndelete table {table}\n");
+        if let Some(content) = content {
+            script += &format!("table {table} {{\n{content}\n}}\n");
+        }
+    }
+    nft(Some(&namespace_path(dir, BRIDGE_NAMESPACE)), &script)
+}
+
+/// Runs a function on a thread in the bridge's namespace.
+pub fn on_bridge<T: Send>(dir: &Path, run: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+    std::thread::scope(|scope| {
+        scope.spawn(|| enter(dir, BRIDGE_NAMESPACE).and_then(|()| run())).join().expect("the thread does not panic")
+    })
 }
 
 /// Moves the calling thread into a node's namespace; processes that it starts inherit it.

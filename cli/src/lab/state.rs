@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use skep_io::file::{self, Kind};
 
 use super::UpOptions;
+use super::faults::Faults;
+use super::process::ProcessId;
 
 /// The content of `lab.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -28,6 +30,11 @@ pub struct LabState {
     /// Whether each node has a file system of its own.
     #[serde(default)]
     pub separate_files: bool,
+    /// Whether the flushes of nodes are intercepted, so that their disks can be slow.
+    #[serde(default)]
+    pub disk_faults: bool,
+    #[serde(default)]
+    pub faults: Faults,
     /// Managers first.
     pub nodes: Vec<NodeState>,
 }
@@ -44,14 +51,6 @@ pub struct NodeState {
     pub socket: PathBuf,
     /// The daemon, once it was started.
     pub process: Option<ProcessId>,
-}
-
-/// Identifies a process. A pid alone may have been reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProcessId {
-    pub pid: i32,
-    /// Start time in clock ticks since boot (proc(5), stat field 22).
-    pub started: u64,
 }
 
 impl NodeState {
@@ -71,7 +70,7 @@ impl NodeState {
 
     /// Name of the node's port on the bridge.
     pub fn bridge_port(&self) -> String {
-        format!("p-{}", self.name)
+        super::network::port(&self.name)
     }
 }
 
@@ -110,6 +109,8 @@ impl LabState {
             insecure_registries: options.insecure_registries.clone(),
             daemon_args: options.daemon_args.clone(),
             separate_files: options.separate_files,
+            disk_faults: options.disk_faults,
+            faults: Faults::default(),
             nodes,
         })
     }

@@ -49,6 +49,7 @@ mod kube;
 mod kube_clients;
 mod kube_tasks;
 mod kubectl;
+mod lab_faults;
 mod lab_network;
 mod later_docker;
 mod links;
