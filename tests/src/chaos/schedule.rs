@@ -19,15 +19,23 @@ pub enum Fault {
     Start(String),
     /// Sets the node's link down.
     Cut(String),
-    /// Sets the node's link up.
+    /// Sets the node's link up, and ends its slow disk, delay, loss and NAT.
     Heal(String),
     /// Drops all frames between two nodes.
     Part(String, String),
-    /// Stops dropping frames between two nodes.
+    /// Stops dropping or delaying frames between two nodes.
     Join(String, String),
     /// Fills the disk of one of [`SMALL_DISKS`].
     Fill(String),
     Free(String),
+    /// Adds this many milliseconds to each flush of the node.
+    SlowDisk(String, u64),
+    /// Adds this many milliseconds in each direction, to all traffic of a node or to that with one other node.
+    Delay(String, Option<String>, u64),
+    /// Drops this percentage of the node's frames.
+    Loss(String, u64),
+    /// Puts a worker behind NAT.
+    Nat(String),
 }
 
 /// The nodes whose disks can be filled.
@@ -46,6 +54,11 @@ impl fmt::Display for Fault {
             Self::Join(a, b) => write!(f, "heal {a} {b}"),
             Self::Fill(node) => write!(f, "fill the disk of {node}"),
             Self::Free(node) => write!(f, "free the disk of {node}"),
+            Self::SlowDisk(node, millis) => write!(f, "slow-disk {node} --by {millis}ms"),
+            Self::Delay(node, None, millis) => write!(f, "delay {node} --by {millis}ms"),
+            Self::Delay(a, Some(b), millis) => write!(f, "delay {a} {b} --by {millis}ms"),
+            Self::Loss(node, percent) => write!(f, "loss {node} --percent {percent}"),
+            Self::Nat(node) => write!(f, "nat {node}"),
         }
     }
 }
@@ -54,6 +67,8 @@ impl fmt::Display for Fault {
 const PAUSE: (u64, u64) = (300, 2500);
 /// Minimum and maximum duration of a fault, in milliseconds. Short ones hit nodes that are still starting.
 const GONE: (u64, u64) = (200, 9000);
+/// Added to the duration of a slow disk, delay, loss or NAT, which need time to have an effect.
+const LINGER: u64 = 3000;
 
 /// Returns the faults in order, each with its time, which is before `within`.
 pub fn plan(seed: u64, nodes: &[String], within: Duration) -> Vec<(Duration, Fault)> {
@@ -69,28 +84,38 @@ pub fn plan(seed: u64, nodes: &[String], within: Duration) -> Vec<(Duration, Fau
         busy.retain(|(until, _)| *until > now);
         let node = random.pick(nodes).clone();
         let other = random.pick(nodes).clone();
-        let kind = random.below(16);
+        let kind = random.below(24);
         let gone = GONE.0 + random.below(GONE.1 - GONE.0) * random.below(100) / 100;
         // Usually a majority of managers stays. In one of six cases it may not, and then no write may be acknowledged.
         let may_take_majority = random.below(6) == 0;
         let is_busy = |name: &String| busy.iter().any(|(_, names)| names.contains(name));
         let lost = managers.iter().filter(|m| is_busy(m) || **m == &node).count();
         let fits = lost * 2 < managers.len() || may_take_majority || !node.starts_with('m');
-        let until = now + gone;
+        let until = now + gone + if kind < 16 { 0 } else { LINGER };
+        let is_pair = node != other && !is_busy(&other);
+        let heal = Some(Fault::Heal(node.clone()));
         if !is_busy(&node) && fits && until < within {
             let (begin, end) = match kind {
                 0..4 => (Fault::Kill(node.clone()), Some(Fault::Start(node.clone()))),
                 4..6 => (Fault::PowerOff(node.clone()), Some(Fault::Start(node.clone()))),
-                6..9 => (Fault::Cut(node.clone()), Some(Fault::Heal(node.clone()))),
-                9..11 if node != other && !is_busy(&other) => {
+                6..9 => (Fault::Cut(node.clone()), heal),
+                9..11 if is_pair => {
                     (Fault::Part(node.clone(), other.clone()), Some(Fault::Join(node.clone(), other.clone())))
                 }
                 11..15 if SMALL_DISKS.contains(&&*node) => (Fault::Fill(node.clone()), Some(Fault::Free(node.clone()))),
                 11..13 => (Fault::Kill(node.clone()), Some(Fault::Start(node.clone()))),
-                _ => (Fault::KillNames(node.clone()), None),
+                9..11 | 13..16 => (Fault::KillNames(node.clone()), None),
+                16..18 if !node.starts_with('m') => (Fault::Nat(node.clone()), heal),
+                16..20 => (Fault::SlowDisk(node.clone(), 20 + random.below(281)), heal),
+                20 if is_pair => (
+                    Fault::Delay(node.clone(), Some(other.clone()), 10 + random.below(141)),
+                    Some(Fault::Join(node.clone(), other.clone())),
+                ),
+                20..22 => (Fault::Delay(node.clone(), None, 10 + random.below(141)), heal),
+                _ => (Fault::Loss(node.clone(), 1 + random.below(10)), heal),
             };
             let mut names = BTreeSet::from([node]);
-            if let Fault::Part(_, b) = &begin {
+            if let Fault::Part(_, b) | Fault::Delay(_, Some(b), _) = &begin {
                 names.insert(b.clone());
             }
             planned.push((now, number, begin));
@@ -133,8 +158,14 @@ mod tests {
                 kinds.insert(std::mem::discriminant(&fault));
                 match &fault {
                     Fault::Kill(n) | Fault::PowerOff(n) => assert!(broken.insert(Fault::Start(n.clone())), "{fault}"),
-                    Fault::Cut(n) => assert!(broken.insert(Fault::Heal(n.clone())), "{fault}"),
-                    Fault::Part(a, b) => assert!(broken.insert(Fault::Join(a.clone(), b.clone())), "{fault}"),
+                    Fault::Cut(n)
+                    | Fault::SlowDisk(n, _)
+                    | Fault::Delay(n, None, _)
+                    | Fault::Loss(n, _)
+                    | Fault::Nat(n) => assert!(broken.insert(Fault::Heal(n.clone())), "{fault}"),
+                    Fault::Part(a, b) | Fault::Delay(a, Some(b), _) => {
+                        assert!(broken.insert(Fault::Join(a.clone(), b.clone())), "{fault}")
+                    }
                     Fault::Fill(n) => assert!(broken.insert(Fault::Free(n.clone())), "{fault}"),
                     Fault::KillNames(_) => {}
                     end => assert!(broken.remove(end), "{fault} without a fault"),
@@ -142,6 +173,6 @@ mod tests {
             }
             assert!(broken.is_empty(), "seed {seed} leaves {broken:?}");
         }
-        assert_eq!(kinds.len(), 10, "all kinds of faults occur");
+        assert_eq!(kinds.len(), 14, "all kinds of faults occur");
     }
 }

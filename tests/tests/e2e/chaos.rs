@@ -25,8 +25,8 @@ use crate::kubectl::kubectl_program;
 
 /// Seconds of failures in the short form.
 const SHORT: u64 = 20;
-/// Its seed, which fills both disks.
-const SHORT_SEED: u64 = 2;
+/// Its seed, which fills both disks, and has a slow disk, delay, loss and NAT.
+const SHORT_SEED: u64 = 114_694;
 const CLIENTS: u64 = 6;
 const NETWORK: &str = "chaos";
 /// The subnet is small enough for a leaked address to be noticed.
@@ -89,7 +89,8 @@ impl Drop for Run {
 
 impl Run {
     fn new(seed: u64, seconds: u64) -> Self {
-        let lab = Lab::up_below(&std::env::temp_dir(), 3, 2, &["--daemon-arg=--kubernetes-addr=0.0.0.0:6443"]);
+        let options = ["--disk-faults", "--daemon-arg=--kubernetes-addr=0.0.0.0:6443"];
+        let lab = Lab::up_below(&std::env::temp_dir(), 3, 2, &options);
         images::load_busybox(&lab);
         let disks = SMALL_DISKS.map(|node| (node, SmallDisk::for_node(&lab, node).expect("root can mount"))).into();
         eventually("all nodes are back", || converge::check(&lab));
@@ -186,6 +187,9 @@ impl Run {
             Fault::Join(a, b) => vec!["heal", a, b],
             Fault::Fill(node) => return self.disks[&**node].fill(),
             Fault::Free(node) => return self.disks[&**node].free(),
+            Fault::SlowDisk(..) | Fault::Delay(..) | Fault::Loss(..) | Fault::Nat(_) => {
+                return lab.lab(&fault.to_string()).map(drop);
+            }
             Fault::KillNames(node) => {
                 host::name_servers(&lab.daemon_root(node)).into_iter().for_each(host::kill);
                 return Ok(());
