@@ -2,12 +2,15 @@
 //! `skep top`, the metrics and webhooks have the same findings.
 
 mod backups;
+mod dependencies;
 mod documents;
 mod failure;
 mod gateway;
 mod health;
 mod nodes;
+mod outage;
 mod placement;
+mod routes;
 mod services;
 mod settings;
 mod split;
@@ -16,15 +19,16 @@ mod volumes;
 
 pub(crate) use nodes::no_leader;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Finding, Subject};
 use skep_proto::model::{ClusterVolume, ServiceId};
 
-use crate::overview::Overview;
+use crate::overview::{Overview, ServiceOverview};
 use skep_proto::quantity::{count, number};
 
+pub use dependencies::waits_for;
 pub use failure::{end_of, is_stuck};
 pub use nodes::find_managers;
 
@@ -40,6 +44,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(nodes::find_nodes(overview));
     found.extend(health::find(overview));
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
+    found.extend(routes::find(overview, &found));
     found.extend(gateway::find(overview));
     found.extend(documents::find(overview));
     found.extend(settings::find(overview));
@@ -70,8 +75,13 @@ pub fn tasks_to_read(overview: &Overview) -> Vec<&skep_proto::model::Task> {
 pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let (services, nodes) = (overview.services.len(), overview.nodes.len());
     let failing = found.iter().filter(|f| matches!(f.subject, Subject::Service(_)) && f.outcome == Outcome::Failed);
-    let failing = failing.count();
+    let failing = BTreeSet::from_iter(failing.map(|finding| &finding.subject)).len();
+    let absent = || overview.services.iter().filter(|service| outage::is_absent(overview, service));
+    let is_unknown =
+        |service: &&ServiceOverview| outage::own_tasks(overview, service).any(|task| outage::may_serve(overview, task));
+    let (absent, unknown) = (absent().count(), absent().filter(is_unknown).count());
     let down = overview.nodes.iter().filter(|node| node.is_lost()).count();
+    let silent = overview.nodes.iter().filter(|node| node.is_silent()).count();
     let unwell = overview.nodes.iter().filter(|node| health::has_failed(node)).count();
     let updating = overview.services.iter().filter(|service| service.is_updating()).count();
     let are = |n: usize| if n == 1 { "is" } else { "are" };
@@ -80,8 +90,13 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let is_about_data = |f: &Finding| is_about_volume(f) || f.topic.starts_with("state-");
     let is_data_at_risk = found.iter().any(|f| f.outcome == Outcome::Failed && is_about_data(f));
     let unreadable = overview.documents.unreadable.len();
-    match (failing, down) {
+    let of_all = |n: usize| format!("{} of {}", number(n), count(services, "service"));
+    let of_nodes = [(down, "down"), (silent, "silent")].into_iter().filter(|(n, _)| *n > 0);
+    let of_nodes = of_nodes.map(|(n, state)| format!("{} {} {state}", count(n, "node"), are(n)));
+    let with_nodes = |first: String| Vec::from_iter([first].into_iter().chain(of_nodes.clone())).join(", ");
+    match (failing, down + silent) {
         _ if !has_leader => "The managers have no leader: nothing can be changed".into(),
+        (1.., _) => with_nodes(format!("{} {needs} attention", of_all(failing))),
         (0, 0) if unwell > 0 => {
             format!("{} {} attention", count(unwell, "node"), if unwell == 1 { "needs" } else { "need" })
         }
@@ -89,17 +104,11 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
         (0, 0) if is_data_at_risk => "Backups or standbys need attention".into(),
         (0, 0) if services == 0 => format!("{} ready, no services yet", count(nodes, "node")),
         (0, 0) if updating > 0 => format!("{} {} being updated", count(updating, "service"), are(updating)),
+        _ if unknown > 0 => with_nodes(format!("{} may not be running", of_all(absent))),
+        _ if absent > 0 => with_nodes(format!("{} {} not running", of_all(absent), are(absent))),
         (0, 0) if services == 1 => format!("The only service is running on {}", count(nodes, "node")),
         (0, 0) => format!("All {} services are running on {}", number(services), count(nodes, "node")),
-        (0, down) => format!("{} {} down, all services are running", count(down, "node"), are(down)),
-        (failing, 0) => format!("{} of {} {needs} attention", number(failing), count(services, "service")),
-        (failing, down) => format!(
-            "{} of {} {needs} attention, {} {} down",
-            number(failing),
-            count(services, "service"),
-            count(down, "node"),
-            are(down)
-        ),
+        (0, 1..) => format!("{}, all services are running", Vec::from_iter(of_nodes.clone()).join(", ")),
     }
 }
 

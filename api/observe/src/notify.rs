@@ -42,9 +42,9 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
             let lost = if leader.is_none() { findings::find_managers(&overview()) } else { None };
             leaderless.report(&webhooks, lost, now).await;
             if leader.is_some() && leader == backend.node() {
-                leading
-                    .report(&*control, &webhooks, &findings::find(&overview(), &findings::Outputs::new()), now)
-                    .await;
+                let mut overview = overview();
+                overview.routes = crate::observer::routes(&*control).await;
+                leading.report(&*control, &webhooks, &findings::find(&overview, &findings::Outputs::new()), now).await;
             } else {
                 // What was seen before is outdated when this manager leads again.
                 leading = Leading::default();

@@ -19,7 +19,7 @@ use self::outputs::OutputReader;
 use crate::findings;
 use crate::history::{self, Entry};
 use crate::overview::Overview;
-use skep_backend::ControlError;
+use skep_backend::{ControlError, ControlPlane};
 use skep_operations::Backend;
 
 /// A snapshot of an unchanged state is used for this long: ages and recent failures change without a new state.
@@ -87,14 +87,15 @@ impl Observer {
             return Ok(latest.clone());
         }
         let managers = control.managers().await;
-        let overview = Overview::after(latest.as_ref().map(|latest| &latest.overview), &*state, &managers);
+        let mut overview = Overview::after(latest.as_ref().map(|latest| &latest.overview), &*state, &managers);
+        overview.routes = routes(&*control).await;
         self.inner.outputs.start(&self.backend, &overview);
         self.inner.loads.start(&self.backend, &overview);
         let findings = findings::find(&overview, &self.inner.outputs.known());
         let history = history::history(&overview, &control.events().past);
         let revision = latest.as_ref().map_or(0, |latest| latest.revision + 1).max(now.0);
         let loads = self.inner.loads.latest();
-        let routes = async { control.gateway()?.routes().await }.await.unwrap_or_default();
+        let routes = overview.routes.clone();
         let snapshot = Arc::new(Snapshot { revision, made_at: now, overview, findings, history, loads, routes });
         *latest = Some(snapshot.clone());
         Ok(snapshot)
@@ -142,13 +143,18 @@ impl Observer {
     }
 }
 
+pub(crate) async fn routes(control: &dyn ControlPlane) -> Vec<RouteStatus> {
+    async { control.gateway()?.routes().await }.await.unwrap_or_default()
+}
+
 /// The findings of the present state, with the output of failed tasks.
 ///
 /// # Errors
 /// When this node is not a manager, or the managers have no leader.
 pub async fn current_findings(backend: &Backend) -> Result<Vec<Finding>, ControlError> {
     let control = backend.control()?;
-    let overview = Overview::new(&*control.current_state().await?, &control.managers().await);
+    let mut overview = Overview::new(&*control.current_state().await?, &control.managers().await);
+    overview.routes = routes(&*control).await;
     let outputs = outputs::read_all(backend, &overview).await;
     Ok(findings::find(&overview, &outputs))
 }

@@ -15,6 +15,7 @@ pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::StateBackups;
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
 use skep_proto::model::document::Kind;
+use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
 use skep_proto::model::standby::Standby;
@@ -26,7 +27,7 @@ use skep_backend::control::ManagerStatus;
 use skep_backend::state::{ClusterState, TaskCounts};
 
 pub use documents::DocumentChecks;
-pub use slots::{Slot, is_live};
+pub use slots::{Slot, is_live, place_of};
 
 const ANNOTATED: [&str; 3] = ["persistentvolumeclaims/", "statefulsets.apps/", "ingresses.networking.k8s.io/"];
 
@@ -97,6 +98,8 @@ pub struct Overview {
     pub documents: DocumentChecks,
     /// The objects of Kubernetes whose settings do not all become labels of a service.
     pub annotated: Vec<Arc<skep_proto::model::Document>>,
+    /// With their requests, which are not in the state: empty until the caller has asked the leader.
+    pub routes: Vec<RouteStatus>,
     /// Positions of the nodes.
     positions: HashMap<NodeId, usize>,
 }
@@ -137,6 +140,11 @@ impl NodeOverview {
 
     pub fn is_lost(&self) -> bool {
         self.node.state == NodeState::Down
+    }
+
+    /// It sends no heartbeats, but keeps its tasks. A node that is joining has no name yet.
+    pub fn is_silent(&self) -> bool {
+        matches!(self.node.state, NodeState::Unknown | NodeState::Disconnected) && !self.name().is_empty()
     }
 
     pub fn is_manager(&self) -> bool {
@@ -189,6 +197,11 @@ impl ServiceOverview {
     pub fn is_updating(&self) -> bool {
         let state = self.service.update_status.as_ref().map(|update| update.state);
         matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted))
+    }
+
+    pub fn is_paused(&self) -> bool {
+        let state = self.service.update_status.as_ref().map(|update| update.state);
+        matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
     }
 
     /// Tasks that run with the current spec, during an update.
@@ -269,6 +282,7 @@ impl Overview {
             failing_certificates,
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
+            routes: Vec::new(),
             positions,
         }
     }

@@ -209,6 +209,7 @@ fn all_nodes(cx: &Context<'_>) -> Markup {
     let nodes = &cx.overview().nodes;
     let look = |i: usize| match (nodes[i].is_lost(), nodes[i].is_available()) {
         (true, _) => "bad",
+        _ if nodes[i].is_silent() => "busy",
         (false, true) if load(cx, i).is_some_and(|load| load.0 > 85) => "wait",
         (false, true) => "run",
         (false, false) => "off",
@@ -219,7 +220,7 @@ fn all_nodes(cx: &Context<'_>) -> Markup {
         "nodes-field",
         &html! {
             div #nodes-field {
-                p.quiet { (counted("run")) " nodes ready, " (counted("wait")) " busy, " (counted("off")) " drained or paused, " (counted("bad")) " down." }
+                p.quiet { (counted("run")) " nodes ready, " (counted("wait")) " busy, " (counted("off")) " drained or paused, " (counted("busy")) " silent, " (counted("bad")) " down." }
                 div.comb { p.field {
                     @for (node, look) in nodes.iter().zip(&looks) { a.cell.(*look) href={ "/nodes#" (node.name()) } title=(node.name()) tabindex="-1" {} }
                 } }

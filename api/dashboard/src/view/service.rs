@@ -1,7 +1,7 @@
 //! One service: its state, its tasks with their history, logs, configuration, last change, actions.
 
 use maud::{Markup, html};
-use skep_observe::findings::end_of;
+use skep_observe::findings::{end_of, waits_for};
 use skep_observe::overview::{Condition, ServiceOverview, Slot};
 use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
@@ -27,6 +27,7 @@ pub fn page(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
             div #state {
                 h1 { @if !service.stack().is_empty() { span.quiet { (service.stack()) "_" } } (service.short_name()) }
                 p { (state(service)) " " (ports(cx.overview(), service)) (progress(cx.overview(), service)) }
+                @if let Some(awaited) = waits_for(cx.overview(), service) { p { "It waits for " (awaited) "." } }
                 @for one in found { (overview::finding(cx, one, true)) }
             }
         }))

@@ -23,6 +23,9 @@ use skep_operations::{Backend, BackendError};
 /// How long to wait for a node's report. Its own checks wait for 20 s in all where nothing answers them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Checks whose newest result replaces the one that a node has reported.
+const LEVELS: [&str; 4] = ["storage", "inodes", "memory", "clock"];
+
 /// A node's report, with the manager's clock before and after the request, in milliseconds.
 struct Answer {
     asked: u64,
@@ -112,11 +115,13 @@ fn sample(mut nodes: Vec<NodeStatus>, seed: u64) -> Vec<NodeStatus> {
 }
 
 /// Whether the checks have just found the same, or name a node that does not answer. They say more than the finding.
+/// A check that passes once does not disprove a fault that comes and goes.
 fn repeats_checks(finding: &Finding, nodes: &[NodeDiagnosis]) -> bool {
     match &finding.subject {
         Subject::Node(name) => {
+            let topic = if finding.topic.is_empty() { "daemon" } else { &finding.topic };
             let mut checks = nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.checks);
-            finding.topic.is_empty() || checks.any(|check| check.name == finding.topic)
+            checks.any(|check| check.name == topic && (check.outcome != Outcome::Ok || LEVELS.contains(&topic)))
         }
         Subject::Cluster => {
             let mut checks = nodes.iter().flat_map(|node| &node.checks);
@@ -176,6 +181,22 @@ async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, Con
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_answers_or_was_not_asked_keeps_its_findings() {
+        let of = |node: &str, topic: &str| Finding {
+            subject: Subject::Node(node.into()),
+            topic: topic.into(),
+            ..Finding::default()
+        };
+        let node = |name: &str, checks| NodeDiagnosis { id: name.into(), name: name.into(), checks };
+        let nodes = [
+            node("w1", vec![Check::ok("link", "answers"), Check::ok("storage", "enough")]),
+            node("w2", vec![unreachable("no session", "m1")]),
+        ];
+        let findings = [of("w1", ""), of("w1", "link"), of("w3", ""), of("w1", "storage"), of("w2", "")];
+        assert_eq!(findings.map(|one| repeats_checks(&one, &nodes)), [false, false, false, true, true]);
+    }
 
     #[test]
     fn a_problem_of_many_nodes_is_not_reported_beside_their_checks() {

@@ -64,10 +64,51 @@ pub fn no_leader(reachable: Option<&str>) -> Finding {
 
 pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     let lost: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_lost()).collect();
+    let silent: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_silent()).collect();
+    let mut found = Vec::new();
     if lost.len() > SINGLE {
-        return vec![several_down(overview, &lost)];
+        found.push(several_down(overview, &lost));
+    } else {
+        found.extend(lost.into_iter().map(|node| down(overview, node)));
     }
-    lost.into_iter().map(|node| down(overview, node)).collect()
+    if silent.len() > SINGLE {
+        found.push(several_silent(overview, &silent));
+    } else {
+        found.extend(silent.into_iter().map(one_silent));
+    }
+    found
+}
+
+fn one_silent(node: &NodeOverview) -> Finding {
+    Finding {
+        outcome: Outcome::Warning,
+        subject: Subject::Node(node.name().to_owned()),
+        topic: "silent".into(),
+        problem: format!("Node {} is silent", node.name()),
+        cause: "The leader receives no heartbeats from it, but was just elected or may be cut off itself. The node \
+                keeps its tasks, and gets no new ones."
+            .into(),
+        advice: vec![Advice::command("If it lasts, check the connections between the nodes", "skep doctor")],
+        since: node.node.meta.updated_at,
+        ..Finding::default()
+    }
+}
+
+fn several_silent(overview: &Overview, silent: &[&NodeOverview]) -> Finding {
+    Finding {
+        outcome: Outcome::Failed,
+        subject: Subject::Cluster,
+        topic: "silent".into(),
+        problem: format!("{} of {} are silent", number(silent.len()), count(overview.nodes.len(), "node")),
+        cause: format!(
+            "The leader receives no heartbeats from {}. The managers' own network is suspected, so no task is \
+             replaced yet.",
+            list(silent)
+        ),
+        advice: vec![Advice::command("Check the managers' network and firewall", "skep doctor")],
+        since: silent.iter().map(|node| node.node.meta.updated_at).max().unwrap_or(Timestamp(0)),
+        ..Finding::default()
+    }
 }
 
 fn down(overview: &Overview, node: &NodeOverview) -> Finding {
@@ -75,6 +116,9 @@ fn down(overview: &Overview, node: &NodeOverview) -> Finding {
     let index = overview.nodes.iter().position(|other| other.node.id == node.node.id);
     let left = overview.services.iter().flat_map(|s| &s.slots).filter(|slot| slot.node == index).count();
     let tasks = match left {
+        _ if node.node.host_answers() => {
+            "Its host answers through the tunnel, so only its daemon is away, and its tasks keep their traffic.".into()
+        }
         0 => "Its tasks were replaced on other nodes.".to_owned(),
         n => format!("{} still assigned to it.", if n == 1 { "1 task is".into() } else { format!("{n} tasks are") }),
     };
@@ -90,6 +134,14 @@ fn down(overview: &Overview, node: &NodeOverview) -> Finding {
         || "journalctl -u skep -n 50".to_owned(),
         |address| format!("ssh {address} journalctl -u skep -n 50"),
     );
+    let mut advice =
+        vec![Advice::command("If the host is running, check its clock and read the log of its daemon", log)];
+    if node.node.host_answers() {
+        advice.push(Advice::text("Start its daemon, and check that it reaches the managers' TCP port"));
+    } else {
+        let remove = format!("docker node rm --force {}", quote(name));
+        advice.push(Advice::command("If the host is gone for good, remove the node", remove));
+    }
     Finding {
         outcome: Outcome::Failed,
         subject: Subject::Node(name.to_owned()),
@@ -97,23 +149,21 @@ fn down(overview: &Overview, node: &NodeOverview) -> Finding {
         cause: format!("The managers receive no heartbeats from it. {tasks}{volumes}"),
         topic: String::new(),
         output: Vec::new(),
-        advice: vec![
-            Advice::command("If the host is running, check its clock and read the log of its daemon", log),
-            Advice::command(
-                "If the host is gone for good, remove the node",
-                format!("docker node rm --force {}", quote(name)),
-            ),
-        ],
+        advice,
         since: node.node.meta.updated_at,
     }
 }
 
 fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
+    let hosts = match lost.iter().filter(|node| node.node.host_answers()).count() {
+        0 => String::new(),
+        n => format!(" On {n} of them the host answers through the tunnel, and the tasks keep their traffic."),
+    };
     Finding {
         outcome: Outcome::Failed,
         subject: Subject::Cluster,
         problem: format!("{} of {} are down", number(lost.len()), count(overview.nodes.len(), "node")),
-        cause: format!("The managers receive no heartbeats from {}.", list(lost)),
+        cause: format!("The managers receive no heartbeats from {}.{hosts}", list(lost)),
         topic: "down".into(),
         output: Vec::new(),
         advice: vec![Advice::command("Check the connections between the nodes", "skep doctor")],
@@ -146,6 +196,29 @@ mod tests {
         world.unreachable = world.nodes.iter().map(|node| node.id).collect();
         assert_eq!(problem(&world).as_deref(), Some("The managers have no leader, 0 of 3 managers are reachable"));
         assert_eq!(find_managers(&World::new(&["m1"]).overview()), None, "a single manager is a choice");
+    }
+
+    #[test]
+    fn a_silent_node_is_a_warning_and_many_point_at_the_managers() {
+        let mut world = World::new(&["m1", "w1", "w2", "w3"]);
+        world.node("w1").state = NodeState::Unknown;
+        let found = find_nodes(&world.overview());
+        assert_eq!((found[0].outcome, found[0].problem.as_str()), (Outcome::Warning, "Node w1 is silent"));
+        world.node("w2").state = NodeState::Unknown;
+        world.node("w3").state = NodeState::Disconnected;
+        let found = find_nodes(&world.overview());
+        assert_eq!((found.len(), found[0].problem.as_str()), (1, "3 of 4 nodes are silent"));
+        assert!(crate::findings::summary(&world.overview(), &found).starts_with("3 nodes are silent"));
+    }
+
+    #[test]
+    fn a_node_whose_host_answers_is_not_to_be_removed() {
+        let mut world = World::new(&["m1", "w1"]);
+        world.node("w1").state = NodeState::Down;
+        world.node("w1").description.health.get_or_insert_default().host_answers = true;
+        let found = find_nodes(&world.overview()).remove(0);
+        assert!(found.cause.contains("only its daemon is away"), "{}", found.cause);
+        assert!(found.advice.iter().all(|advice| !advice.command.contains("node rm")));
     }
 
     #[test]

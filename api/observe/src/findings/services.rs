@@ -12,7 +12,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
 use super::failure::{is_stuck, summary};
-use super::{Outputs, placement, volumes};
+use super::{Outputs, dependencies, outage, placement, routes, volumes};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 
@@ -22,10 +22,19 @@ const ROLLBACK_SHOWN: Duration = Duration::from_secs(3600);
 const COUNTED: Duration = Duration::from_secs(600);
 
 pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
-    let found = unplaced(overview, service)
+    let mut found = unplaced(overview, service)
         .or_else(|| failing(overview, service, outputs))
-        .or_else(|| stopped_update(overview, service))
-        .or_else(|| recovering(overview, service))?;
+        .or_else(|| dependencies::find(overview, service))
+        .or_else(|| stopped_update(overview, service).filter(|finding| finding.outcome == Outcome::Failed))
+        .or_else(|| recovering(overview, service))
+        .or_else(|| outage::find(overview, service))
+        .or_else(|| stopped_update(overview, service))?;
+    let addresses = routes::addresses(service);
+    let can_answer = |task| outage::serves(overview, task) || outage::may_serve(overview, task);
+    if !addresses.is_empty() && service.counts.desired > 0 && !outage::own_tasks(overview, service).any(can_answer) {
+        let cause = format!("{} No task answers the requests for {}.", found.cause, addresses.join(", "));
+        found.cause = cause.trim_start().to_owned();
+    }
     Some(Finding { subject: Subject::Service(service.name().to_owned()), ..found })
 }
 
@@ -139,7 +148,7 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
     Some(Finding { outcome: Outcome::Failed, problem, cause, output, advice, since: first, ..Finding::default() })
 }
 
-fn rollback(service: &str) -> Advice {
+pub fn rollback(service: &str) -> Advice {
     Advice::action("Roll back to the previous version", Action::Rollback { service: service.to_owned() })
 }
 
@@ -152,7 +161,7 @@ fn span(now: Timestamp, first: Timestamp) -> String {
 }
 
 /// Whether a rollback would change the tasks.
-fn has_other_task_spec(service: &ServiceOverview) -> bool {
+pub fn has_other_task_spec(service: &ServiceOverview) -> bool {
     service.service.previous.as_ref().is_some_and(|previous| previous.spec.task != service.service.spec.task)
 }
 

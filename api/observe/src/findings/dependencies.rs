@@ -1,0 +1,170 @@
+//! Services that wait for others. The conditions are those of the manager's `orchestrator/dependency.rs`.
+
+use skep_proto::command_line::quote;
+use skep_proto::model::action::Action;
+use skep_proto::model::dependency::{self, Dependency};
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::release::PreDeployRun;
+use skep_proto::model::{ServiceMode, Task, TaskState};
+
+use super::outage::{GRACE, is_absent, own_tasks};
+use crate::overview::{Condition, Overview, ServiceOverview, is_live};
+
+/// The dependencies that hold back its tasks at this moment, as in `db, which is scaled to 0`.
+pub fn waits_for(overview: &Overview, service: &ServiceOverview) -> Option<String> {
+    let unmet = unmet(overview, service);
+    let all: Vec<String> = unmet.iter().map(|one| format!("{}, which {}", one.service, why(overview, one))).collect();
+    (!all.is_empty()).then(|| all.join(", and for "))
+}
+
+pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
+    let first = unmet(overview, service).into_iter().next()?;
+    let update = service.service.update_status.as_ref().filter(|_| service.is_updating() || service.is_paused());
+    let prepared = own_tasks(overview, service).filter(|task| is_prepared(task)).map(|task| task.meta.created_at);
+    let since = update.map(|update| update.started_at).or(prepared.min()).unwrap_or(service.service.meta.updated_at);
+    if overview.now.since(since) < GRACE && !service.is_paused() {
+        return None;
+    }
+    let (name, awaited) = (service.name(), waits_for(overview, service)?);
+    let is_down = is_absent(overview, service);
+    let (problem, cause) = if is_down || update.is_none() {
+        (format!("{name} waits for {awaited}"), "Its tasks start when the conditions of depends_on hold.")
+    } else {
+        (format!("The update of {name} waits for {awaited}"), "The tasks of the previous version continue to run.")
+    };
+    let other = &first.service;
+    let mut advice = vec![match overview.service(other) {
+        None => Advice::text(&format!("Create the service {other}, or remove it from depends_on")),
+        Some(found) if is_scaled_to_zero(found) => {
+            Advice::action(&format!("Start {other}"), Action::Scale { service: other.clone(), replicas: 1 })
+        }
+        Some(_) => Advice::command(
+            &format!("See the tasks of {other}"),
+            format!("docker service ps --no-trunc {}", quote(other)),
+        ),
+    }];
+    if service.is_paused() {
+        advice.push(Advice::action("Or roll back to the previous version", Action::Rollback { service: name.into() }));
+    }
+    let outcome = if is_down || service.is_paused() { Outcome::Failed } else { Outcome::Warning };
+    Some(Finding { outcome, problem, cause: cause.into(), advice, since, ..Finding::default() })
+}
+
+fn is_prepared(task: &Task) -> bool {
+    is_live(task) && task.desired == TaskState::Ready
+}
+
+fn is_scaled_to_zero(service: &ServiceOverview) -> bool {
+    service.service.spec.mode == ServiceMode::Replicated { replicas: 0 }
+}
+
+fn unmet(overview: &Overview, service: &ServiceOverview) -> Vec<Dependency> {
+    let mut all = dependency::read(&service.service.spec.annotations.labels).unwrap_or_default();
+    let release = service.service.release;
+    let has_begun_steps =
+        release.and_then(|release| release.pre_deploy).is_some_and(|run| run != PreDeployRun::default());
+    if all.is_empty() || has_begun_steps || is_scaled_to_zero(service) {
+        return Vec::new();
+    }
+    if release.is_none_or(|release| release.is_cleared) {
+        if !own_tasks(overview, service).any(is_prepared) {
+            return Vec::new();
+        }
+        // A restart does not wait for a job.
+        all.retain(|one| release.is_none() || one.condition != dependency::Condition::CompletedSuccessfully);
+    }
+    all.retain(|one| overview.service(&one.service).map_or(one.is_required, |other| !is_met(overview, other, one)));
+    all
+}
+
+fn is_met(overview: &Overview, other: &ServiceOverview, dependency: &Dependency) -> bool {
+    let is_current = |task: &Task| task.spec_version == other.service.iteration();
+    let is_done = |task: &Task| is_current(task) && task.status.state == TaskState::Complete;
+    let is_up = |task: &Task| {
+        is_live(task) && task.status.state == TaskState::Running && (is_current(task) || other.is_paused())
+    };
+    other.service.release.is_some_and(|release| release.has_completed)
+        || match dependency.condition {
+            dependency::Condition::Started | dependency::Condition::Healthy => own_tasks(overview, other)
+                .any(|task| is_up(task) || (is_done(task) && task.desired <= TaskState::Running)),
+            dependency::Condition::CompletedSuccessfully => {
+                other.condition == Condition::Completed && own_tasks(overview, other).any(is_done)
+            }
+        }
+}
+
+fn why(overview: &Overview, dependency: &Dependency) -> &'static str {
+    let Some(other) = overview.service(&dependency.service) else { return "does not exist" };
+    let has_started = own_tasks(overview, other).any(|task| is_live(task) && task.status.state >= TaskState::Starting);
+    match (other.condition, dependency.condition) {
+        _ if is_scaled_to_zero(other) => "is scaled to 0",
+        (Condition::Failing, _) => "is failing",
+        _ if !unmet(overview, other).is_empty() => "waits for another service",
+        (Condition::Waiting, _) => "has no node",
+        (_, dependency::Condition::CompletedSuccessfully) => "has not completed",
+        (_, dependency::Condition::Healthy) if has_started => "is not healthy yet",
+        (_, dependency::Condition::Healthy | dependency::Condition::Started) => "is not running yet",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::labels::DEPENDS_ON_LABEL;
+    use skep_proto::model::release::Release;
+    use skep_proto::model::service::{UpdateState, UpdateStatus};
+
+    use super::*;
+    use crate::findings::{self, Outputs};
+    use crate::overview::testing::{Observed, World};
+
+    fn world(dependencies: &str, state: TaskState) -> World {
+        let mut world = World::new(&["m1"]);
+        let web = world.add_service("web", 1).task(1, "m1", state);
+        web.with(|web| {
+            web.spec.annotations.labels.insert(DEPENDS_ON_LABEL.into(), dependencies.into());
+            web.release = Some(Release::default());
+        });
+        world.tasks[0].desired = state;
+        world
+    }
+
+    fn found(world: &World) -> Vec<(Outcome, String)> {
+        findings::find(&world.overview(), &Outputs::new()).into_iter().map(|one| (one.outcome, one.problem)).collect()
+    }
+
+    #[test]
+    fn a_service_that_waits_for_a_minute_names_the_unmet_dependencies() {
+        let all = "db:service_healthy,mail:service_started,gone:service_started,optional:service_started?";
+        let mut world = world(all, TaskState::Ready);
+        world.add_service("db", 1).task(1, "m1", TaskState::Running);
+        world.add_service("mail", 0);
+        assert_eq!(found(&world), []);
+        world.now.0 += 60_000;
+        let problem = "web waits for mail, which is scaled to 0, and for gone, which does not exist";
+        assert_eq!(found(&world), [(Outcome::Failed, problem.into())]);
+    }
+
+    #[test]
+    fn an_update_that_waits_is_a_warning_until_it_is_paused() {
+        let mut world = world("migrate:service_completed_successfully", TaskState::Running);
+        world.add_service("migrate", 1).task(1, "m1", TaskState::Running);
+        let (started_at, message) = (world.now, String::new());
+        world.now.0 += 60_000;
+        let problem = "The update of web waits for migrate, which has not completed";
+        for (state, outcome) in [(UpdateState::Updating, Outcome::Warning), (UpdateState::Paused, Outcome::Failed)] {
+            let status = UpdateStatus { state, started_at, completed_at: None, message: message.clone() };
+            world.services[0].update_status = Some(status);
+            assert_eq!(found(&world), [(outcome, problem.into())]);
+        }
+    }
+
+    #[test]
+    fn a_running_service_does_not_wait_for_a_dependency_that_has_stopped() {
+        let mut world = world("mail:service_started", TaskState::Running);
+        world.services[0].release = Some(Release::CLEARED);
+        world.add_service("mail", 0);
+        world.now.0 += 60_000;
+        assert_eq!(found(&world), []);
+    }
+}

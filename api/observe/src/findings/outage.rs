@@ -1,0 +1,212 @@
+//! Services that should run and have no task that serves, whatever the reason.
+//!
+//! The state does not record whether a task that has ended was ever ready. Where that is unknown, an outage counts from
+//! the earlier time: a finding may come early, but never late.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_proto::command_line::quote;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::status::Reason;
+use skep_proto::model::task::{RestartCondition, RestartPolicy};
+use skep_proto::model::{Availability, ServiceMode, Task, TaskState, Timestamp, release};
+
+use super::failure::end_of;
+use super::{nodes, routes};
+use crate::overview::{Condition, NodeOverview, Overview, ServiceOverview, is_live, place_of};
+
+/// An ordinary deploy or restart is over in this time.
+pub const GRACE: Duration = Duration::from_secs(60);
+/// A task that was created this soon after another one ended is its replacement.
+const REPLACED_WITHIN: Duration = Duration::from_secs(10);
+/// A task that failed after this time is assumed to have served until then.
+const LONG_LIFE: Duration = Duration::from_secs(600);
+/// This many attempts in a row are an outage at once, because the history of a slot may cover less than [`GRACE`].
+const ATTEMPTS: usize = 3;
+
+/// Whether it should run, and no task is known to serve at this moment.
+pub fn is_absent(overview: &Overview, service: &ServiceOverview) -> bool {
+    !own_tasks(overview, service).any(|task| serves(overview, task)) && should_run(overview, service)
+}
+
+/// Whether it gets traffic on a node that reports.
+pub fn serves(overview: &Overview, task: &Task) -> bool {
+    let node = node_of(overview, task).filter(|node| node.is_ready());
+    is_live(task) && task.is_ready() && node.is_some_and(|node| !node.node.unready().contains(&task.id))
+}
+
+/// Whether it ran when its node last reported, and the node's host may still be up.
+pub fn may_serve(overview: &Overview, task: &Task) -> bool {
+    task.status.state == TaskState::Running
+        && node_of(overview, task).is_some_and(|node| node.is_silent() || node.node.host_answers())
+}
+
+/// Without those of pre-deploy steps.
+pub fn own_tasks<'a>(overview: &'a Overview, service: &ServiceOverview) -> impl Iterator<Item = &'a Task> + use<'a> {
+    overview.tasks_of(service).iter().filter(|task| !release::is_step(task.spec_version))
+}
+
+pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
+    if !is_absent(overview, service) {
+        return None;
+    }
+    let (since, attempts) = beginning(overview, service);
+    if overview.now.since(since) < GRACE && attempts < ATTEMPTS {
+        return None;
+    }
+    let (name, word) = (service.name(), quote(service.name()));
+    let see_tasks = Advice::command("See the state of its tasks", format!("docker service ps --no-trunc {word}"));
+    let unknown = nodes_with(overview, own_tasks(overview, service).filter(|task| may_serve(overview, task)));
+    if !unknown.is_empty() {
+        return Some(Finding {
+            outcome: Outcome::Warning,
+            problem: format!(
+                "{name} may not be running: its tasks are on {}, without heartbeats",
+                nodes::list(&unknown)
+            ),
+            cause: "They keep their traffic, but a task that fails there is not noticed.".into(),
+            advice: vec![Advice::command("Check the nodes", "skep doctor"), see_tasks],
+            since,
+            ..Finding::default()
+        });
+    }
+    let mut reasons = own_tasks(overview, service).filter(|task| is_live(task)).map(|task| &task.status.reason);
+    let ends_by_itself = reasons.any(|reason| reason.as_ref().is_some_and(Reason::is_volume_in_transit));
+    Some(Finding {
+        outcome: if ends_by_itself { Outcome::Warning } else { Outcome::Failed },
+        problem: format!("{name} is not running: {}", explain(overview, service, attempts)),
+        advice: vec![see_tasks, Advice::command("Read its logs", format!("docker service logs --tail 50 {word}"))],
+        since,
+        ..Finding::default()
+    })
+}
+
+fn node_of<'a>(overview: &'a Overview, task: &Task) -> Option<&'a NodeOverview> {
+    overview.node_of(task.node?)
+}
+
+fn nodes_with<'a>(overview: &'a Overview, tasks: impl Iterator<Item = &'a Task>) -> Vec<&'a NodeOverview> {
+    let mut seen = BTreeSet::new();
+    tasks.filter_map(|task| node_of(overview, task)).filter(|node| seen.insert(node.node.id)).collect()
+}
+
+fn restart_delay(service: &ServiceOverview) -> Duration {
+    let policy = service.service.spec.task.restart.as_ref();
+    policy.and_then(|policy| policy.delay).unwrap_or(RestartPolicy::DEFAULT_DELAY)
+}
+
+fn should_run(overview: &Overview, service: &ServiceOverview) -> bool {
+    let spec = &service.service.spec;
+    let restart = spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default();
+    let tasks = overview.tasks_of(service);
+    let is_wanted = match spec.mode {
+        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => return tasks.iter().any(is_live),
+        ServiceMode::Replicated { replicas } => replicas > 0,
+        // Only live tasks count as desired, and a constraint may rightly match no node.
+        ServiceMode::Global => {
+            let mut newest = tasks.chunk_by(|a, b| place_of(a) == place_of(b)).filter_map(<[Task]>::last);
+            newest.any(|task| is_live(task) || ended_unasked(overview, service, task))
+        }
+    };
+    let is_one_off = service.condition == Condition::Completed && restart != RestartCondition::Any;
+    // A long restart delay after a success is Swarm's way to run something periodically.
+    let is_pause = |task: &Task| is_live(task) && task.desired == TaskState::Ready;
+    let is_between_runs = restart_delay(service) >= GRACE
+        && tasks.iter().any(is_pause)
+        && last_ended(overview, service).is_some_and(|task| task.status.state == TaskState::Complete);
+    is_wanted && (!(is_one_off || is_between_runs) || !routes::addresses(service).is_empty())
+}
+
+fn ended_unasked(overview: &Overview, service: &ServiceOverview, task: &Task) -> bool {
+    let Some(node) = node_of(overview, task).filter(|node| node.node.spec.availability != Availability::Drain) else {
+        return false;
+    };
+    let has_exited = matches!(task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
+    let is_lost = !node.is_ready() && task.status.state != TaskState::Shutdown;
+    task.spec_version == service.service.spec_version && (has_exited || is_lost)
+}
+
+fn last_ended<'a>(overview: &'a Overview, service: &ServiceOverview) -> Option<&'a Task> {
+    own_tasks(overview, service).filter(|task| task.status.state.is_terminal()).max_by_key(|task| task.status.at)
+}
+
+/// When the outage began, and how many tasks have ended since then.
+fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, usize) {
+    let tasks = overview.tasks_of(service);
+    let oldest_live = tasks.iter().filter(|task| is_live(task)).map(|task| task.meta.created_at).min();
+    let last_change = || tasks.iter().map(|task| task.meta.updated_at).fold(service.service.meta.updated_at, Ord::max);
+    let served = own_tasks(overview, service).filter_map(|task| served_until(overview, service, task)).max();
+    let served = served.unwrap_or_default();
+    let mut ended: Vec<&Task> = tasks.iter().filter(|task| !is_live(task) && task.meta.updated_at > served).collect();
+    ended.sort_by_key(|task| std::cmp::Reverse(task.meta.updated_at));
+    let (mut since, mut places) = (oldest_live.unwrap_or_else(last_change), Vec::new());
+    // The history of a service that was off for a while is not a part of this outage.
+    for task in ended {
+        if since.since(task.meta.updated_at) <= REPLACED_WITHIN {
+            since = since.min(task.meta.created_at);
+            if task.status.state.is_terminal() && !release::is_step(task.spec_version) {
+                places.push(place_of(task));
+            }
+        }
+    }
+    places.sort_unstable();
+    (since.max(served), places.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0))
+}
+
+/// `None` unless the task did its work, or was stopped on purpose.
+fn served_until(overview: &Overview, service: &ServiceOverview, task: &Task) -> Option<Timestamp> {
+    let life = task.status.at.since(task.meta.created_at);
+    let is_stopping = task.status.state == TaskState::Running
+        && !is_live(task)
+        && node_of(overview, task).is_some_and(NodeOverview::is_ready);
+    let has_worked = match task.status.state {
+        TaskState::Complete => service.service.spec.mode.is_job() || life > restart_delay(service) + REPLACED_WITHIN,
+        TaskState::Failed => life > LONG_LIFE,
+        state => state == TaskState::Shutdown,
+    };
+    (is_stopping || has_worked).then_some(task.meta.updated_at)
+}
+
+/// For the end of a sentence.
+fn explain(overview: &Overview, service: &ServiceOverview, attempts: usize) -> String {
+    let is_lost = |task: &Task| node_of(overview, task).is_some_and(NodeOverview::is_lost);
+    let live = overview.tasks_of(service).iter().filter(|task| is_live(task) && !is_lost(task));
+    let furthest = live.max_by_key(|task| task.status.state);
+    let open = own_tasks(overview, service).filter(|task| !task.status.state.is_terminal() && is_lost(task));
+    let lost = nodes_with(overview, open);
+    match (furthest, last_ended(overview, service)) {
+        (Some(_), Some(last)) if attempts >= ATTEMPTS => format!("its tasks end soon after their start, {}", end(last)),
+        (Some(task), _) => progress(overview, task),
+        (None, _) if !lost.is_empty() => {
+            format!(
+                "its tasks are on {}, which {} down",
+                nodes::list(&lost),
+                if lost.len() == 1 { "is" } else { "are" }
+            )
+        }
+        (None, Some(last)) => format!("its last task is not replaced, {}", end(last)),
+        (None, None) => "it has no task".into(),
+    }
+}
+
+fn end(task: &Task) -> String {
+    if task.status.state == TaskState::Complete { "exit code 0".into() } else { end_of(task) }
+}
+
+fn progress(overview: &Overview, task: &Task) -> String {
+    let on = node_of(overview, task).map(|node| format!(" on {}", node.name())).unwrap_or_default();
+    match (&task.status.reason, task.status.state) {
+        (Some(reason), _) => reason.to_string(),
+        _ if release::is_step(task.spec_version) => format!("its pre-deploy step{on} has not finished"),
+        (None, TaskState::Running) => format!("its task{on} has started, but is not ready"),
+        (None, TaskState::Starting) => format!("its task{on} has started, but is not healthy or does not listen yet"),
+        (None, TaskState::Ready) => format!("its task{on} waits for the restart delay, or for another task to stop"),
+        (None, TaskState::Preparing) => format!("its task{on} still pulls its image or prepares its mounts"),
+        (None, state) => format!("its task{on} is still {}", state.as_str()),
+    }
+}

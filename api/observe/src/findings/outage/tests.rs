@@ -1,0 +1,146 @@
+use skep_proto::model::NodeState;
+use skep_proto::model::node::NodeHealth;
+
+use super::*;
+use crate::findings::{self, Outputs};
+use crate::overview::testing::{Observed, World};
+
+/// The findings about services.
+fn problems(world: &World) -> Vec<String> {
+    let found = findings::find(&world.overview(), &Outputs::new());
+    let of_services = found.into_iter().filter(|one| matches!(one.subject, findings::Subject::Service(_)));
+    of_services.map(|finding| finding.problem).collect()
+}
+
+fn pass(world: &mut World, seconds: u64) {
+    world.now.0 += seconds * 1000;
+}
+
+fn web(node: &str, state: TaskState) -> World {
+    let mut world = World::new(&["m1", "w1"]);
+    world.add_service("web", 1).task(1, node, state);
+    world
+}
+
+/// Ends the newest task now. Returns its replacement.
+fn replace(world: &mut World, state: TaskState) -> &mut Task {
+    let (now, old) = (world.now, world.tasks.last_mut().unwrap());
+    let mut new = old.clone();
+    (old.desired, old.status.state, old.status.at, old.meta.updated_at) = (TaskState::Shutdown, state, now, now);
+    new.id.0 += 1;
+    (new.status.state, new.status.at, new.meta.created_at, new.meta.updated_at) = (TaskState::Starting, now, now, now);
+    world.tasks.push(new);
+    world.tasks.last_mut().unwrap()
+}
+
+#[test]
+fn a_task_that_is_stuck_in_any_state_is_named_after_a_minute() {
+    for state in TaskState::ALL.into_iter().filter(|state| *state < TaskState::Running) {
+        let mut world = web("w1", state);
+        pass(&mut world, 59);
+        assert_eq!(problems(&world), [""; 0], "{state:?}");
+        assert_eq!(findings::summary(&world.overview(), &[]), "1 of 1 service is not running");
+        pass(&mut world, 1);
+        assert!(problems(&world)[0].starts_with("web is not running: its task on w1"), "{state:?}");
+    }
+}
+
+#[test]
+fn a_failed_attempt_does_not_restart_the_minute_and_an_update_does() {
+    for (end, findings) in [(TaskState::Failed, 1), (TaskState::Shutdown, 0)] {
+        let mut world = web("w1", TaskState::Starting);
+        pass(&mut world, 50);
+        replace(&mut world, end);
+        pass(&mut world, 10);
+        assert_eq!(problems(&world).len(), findings, "{end:?}");
+    }
+}
+
+#[test]
+fn one_crash_after_a_long_life_and_old_failures_are_no_outage() {
+    let mut world = web("w1", TaskState::Running);
+    pass(&mut world, 3600);
+    replace(&mut world, TaskState::Failed);
+    assert_eq!(problems(&world), [""; 0]);
+
+    let mut world = World::new(&["m1"]);
+    world.add_service("web", 1).failed(1, "m1", 1, 7200).task(1, "m1", TaskState::Starting);
+    assert_eq!(problems(&world), [""; 0]);
+}
+
+#[test]
+fn a_program_that_exits_at_once_with_success_is_named() {
+    let mut world = web("w1", TaskState::Starting);
+    for _ in 0..ATTEMPTS {
+        pass(&mut world, 5);
+        replace(&mut world, TaskState::Complete);
+    }
+    assert_eq!(problems(&world), ["web is not running: its tasks end soon after their start, exit code 0"]);
+}
+
+#[test]
+fn a_completed_task_is_a_fault_only_if_it_should_have_been_restarted_or_has_a_route() {
+    let mut world = web("w1", TaskState::Complete);
+    pass(&mut world, 60);
+    assert_eq!(problems(&world), ["web is not running: its last task is not replaced, exit code 0"]);
+    let once = RestartPolicy { condition: RestartCondition::OnFailure, ..RestartPolicy::default() };
+    world.services[0].spec.task.restart = Some(once);
+    assert_eq!(problems(&world), [""; 0]);
+    world.services[0].spec.annotations.labels.insert("skep.route".into(), "http://a.test -> 80".into());
+    let found = findings::find(&world.overview(), &Outputs::new());
+    assert_eq!(found[0].cause, "No task answers the requests for a.test.");
+}
+
+#[test]
+fn the_pause_of_a_periodic_service_and_zero_replicas_are_no_fault() {
+    let mut world = web("w1", TaskState::Running);
+    let hourly = RestartPolicy { delay: Some(Duration::from_secs(3600)), ..RestartPolicy::default() };
+    world.services[0].spec.task.restart = Some(hourly);
+    let next = replace(&mut world, TaskState::Complete);
+    (next.desired, next.status.state) = (TaskState::Ready, TaskState::Ready);
+    world.add_service("idle", 0);
+    pass(&mut world, 1800);
+    assert_eq!(problems(&world), [""; 0]);
+}
+
+#[test]
+fn tasks_that_are_all_unready_are_named() {
+    let mut world = web("w1", TaskState::Running);
+    pass(&mut world, 60);
+    assert_eq!(problems(&world), [""; 0]);
+    let unready = vec![world.tasks[0].id];
+    world.node("w1").description.health = Some(NodeHealth { unready, ..NodeHealth::default() });
+    assert_eq!(problems(&world), ["web is not running: its task on w1 has started, but is not ready"]);
+}
+
+#[test]
+fn tasks_on_nodes_without_heartbeats_are_named() {
+    let unknown = "web may not be running: its tasks are on w1, without heartbeats";
+    for (state, host_answers, problem) in [
+        (NodeState::Down, false, "web is not running: its tasks are on w1, which is down"),
+        (NodeState::Down, true, unknown),
+        (NodeState::Unknown, false, unknown),
+        (NodeState::Disconnected, false, unknown),
+    ] {
+        let mut world = web("w1", TaskState::Running);
+        pass(&mut world, 60);
+        world.node("w1").state = state;
+        world.node("w1").description.health = Some(NodeHealth { host_answers, ..NodeHealth::default() });
+        assert_eq!(problems(&world), [problem]);
+        let overview = world.overview();
+        let summary = findings::summary(&overview, &findings::find(&overview, &Outputs::new()));
+        assert!(summary.starts_with("1 of 1 service"), "{summary}");
+    }
+}
+
+#[test]
+fn a_global_service_is_named_when_its_nodes_are_down_but_not_when_they_are_drained() {
+    let mut world = web("w1", TaskState::Running);
+    world.services[0].spec.mode = ServiceMode::Global;
+    (world.tasks[0].slot, world.tasks[0].desired) = (0, TaskState::Shutdown);
+    world.node("w1").state = NodeState::Down;
+    pass(&mut world, 60);
+    assert_eq!(problems(&world), ["web is not running: its tasks are on w1, which is down"]);
+    world.node("w1").spec.availability = Availability::Drain;
+    assert_eq!(problems(&world), [""; 0]);
+}
