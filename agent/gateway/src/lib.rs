@@ -9,6 +9,7 @@ mod connection;
 mod control;
 mod log;
 mod request;
+mod sys;
 mod table;
 #[cfg(test)]
 mod tests;

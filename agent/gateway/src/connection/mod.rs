@@ -66,7 +66,7 @@ pub fn listen(gateway: &Arc<Gateway>, socket: std::net::TcpListener, is_tls: boo
     Ok(())
 }
 
-pub fn keep_alive(socket: &impl std::os::fd::AsFd) -> io::Result<()> {
+fn keep_alive(socket: &impl std::os::fd::AsFd) -> io::Result<()> {
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
     Ok(sockopt::set_tcp_keepintvl(socket, KEEPALIVE / 6)?)

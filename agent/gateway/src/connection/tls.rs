@@ -11,7 +11,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, Error, ServerConfig};
 use skep_identity::tls::any_certificate;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -33,7 +33,7 @@ pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
 }
 
 /// A task has no name that a certificate could prove, and the network to it is encrypted already.
-pub async fn connect(address: IpAddr, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
+pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(address: IpAddr, stream: S) -> std::io::Result<TlsStream<S>> {
     static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
         let builder =
             ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use hyper::body::{Body, Incoming};
+use hyper::client::conn::TrySendError;
 use hyper::{Request, Response};
 use skep_proto::model::route::Route;
 use tokio::time::timeout;
@@ -12,9 +13,9 @@ use tokio::time::timeout;
 use super::body::{self, Upload};
 use super::exchange::Exchange;
 use super::local_response::LocalResponse;
-use crate::table::Target;
 use crate::table::counters::Counters;
 use crate::table::task::{AVOID_REFUSING, Lease};
+use crate::table::{Target, socket};
 
 /// For one route of a node.
 const MAX_HELD: u32 = 1000;
@@ -42,42 +43,48 @@ pub async fn send(
     loop {
         let mut lease = acquire(exchange, target, options.hold, mark, is_repeatable).await?;
         let copy = is_repeatable.then(|| (request.method().clone(), request.uri().clone(), request.headers().clone()));
+        let may_repeat = is_repeatable && exchange.retries + 1 < MAX_SENDS;
         let sent = {
             let (mut sent, mut seen) =
                 (std::pin::pin!(lease.send(request)), exchange.client.activity.progress.load(Relaxed));
-            let mut silent = Duration::ZERO;
+            let mut waited = Duration::ZERO;
             loop {
-                let period = options.timeout.saturating_sub(silent);
-                let period = if silent.is_zero() { period.min(HANGS_AFTER) } else { period };
+                let period = options.timeout.saturating_sub(waited).min(socket::CHECK);
                 if let Ok(sent) = timeout(period, &mut sent).await {
-                    break sent;
+                    break Some(sent);
+                }
+                if may_repeat && lease.is_silent() && target.backend.members.load().has_other_than(&lease.task) {
+                    break None;
                 }
                 // An upload may take any time.
                 let progress = exchange.client.activity.progress.load(Relaxed);
                 if std::mem::replace(&mut seen, progress) != progress && has_body {
-                    silent = Duration::ZERO;
+                    waited = Duration::ZERO;
                     continue;
                 }
-                silent += period;
-                if silent >= options.timeout {
+                waited += period;
+                if waited >= options.timeout {
                     return Err(LocalResponse::Timeout);
                 }
-                exchange.hangs();
+                if waited >= HANGS_AFTER {
+                    exchange.hangs();
+                }
             }
         };
         let mut error = match sent {
-            Ok(response) => return Ok((response, lease)),
-            Err(error) => error,
+            Some(Ok(response)) => return Ok((response, lease)),
+            Some(Err(error)) => Some(error),
+            None => None,
         };
-        request = match (error.take_message(), copy) {
+        request = match (error.as_mut().and_then(TrySendError::take_message), copy) {
             (Some(unsent), _) if exchange.began.elapsed() < options.hold.max(Duration::from_secs(1)) => unsent,
-            (None, Some(copy)) if exchange.retries + 1 < MAX_SENDS => {
+            (_, Some(copy)) if may_repeat => {
                 (exchange.retries, exchange.has_failed) = (exchange.retries + 1, true);
                 let mut again = Request::new(Upload::default());
                 (*again.method_mut(), *again.uri_mut(), *again.headers_mut()) = copy;
                 again
             }
-            _ => return Err(body::cause(&error.into_error()).unwrap_or(LocalResponse::Failed)),
+            _ => return Err(error.and_then(|error| body::cause(&error.into_error())).unwrap_or(LocalResponse::Failed)),
         };
     }
 }

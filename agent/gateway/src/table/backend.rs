@@ -44,6 +44,12 @@ impl Members {
         of(wants_canary).or_else(|| (wants_canary || self.stable.is_empty()).then(|| of(!wants_canary))?)
     }
 
+    /// Whether a request that fails on `task` has another one to go to.
+    pub fn has_other_than(&self, task: &Task) -> bool {
+        let all = if self.stable.is_empty() { &self.canaries } else { &self.stable };
+        all.iter().any(|other| other.id != task.id && other.is_usable())
+    }
+
     /// The task that a cookie names.
     pub fn find(&self, mark: u64) -> Option<(&Arc<Task>, bool)> {
         let all = self.stable.iter().map(|task| (task, false)).chain(self.canaries.iter().map(|task| (task, true)));

@@ -1,11 +1,12 @@
 //! One task behind a route: its connections, and its requests in flight.
 
 use std::net::IpAddr;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures_util::future::Either;
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
@@ -15,7 +16,8 @@ use skep_proto::model::route::TaskProtocol;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-use crate::connection::{KEEPALIVE, MAX_HEAD, keep_alive, tls};
+use super::socket::Socket;
+use crate::connection::{KEEPALIVE, MAX_HEAD, tls};
 use crate::lock;
 use crate::request::body::Upload;
 
@@ -51,9 +53,15 @@ struct Pool {
     avoid_until: Option<Instant>,
 }
 
-enum Sender {
-    Http1(http1::SendRequest<Upload>),
-    Http2(http2::SendRequest<Upload>),
+struct Sender {
+    http: Http,
+    /// Set by its [`Socket`].
+    is_silent: Arc<AtomicBool>,
+}
+
+enum Http {
+    V1(http1::SendRequest<Upload>),
+    V2(http2::SendRequest<Upload>),
 }
 
 /// The right to send one request. The task is busy until this is dropped.
@@ -108,6 +116,13 @@ impl Task {
         pool.avoid_until.is_none()
     }
 
+    /// Its host has stopped answering, so its idle connections are probably dead too.
+    pub fn avoid_silent(&self) {
+        let mut pool = lock(&self.pool);
+        pool.idle.clear();
+        pool.avoid_until = Some(Instant::now() + AVOID_SILENT);
+    }
+
     /// Whether a refused connection says something about its health.
     pub fn should_listen(&self) -> bool {
         !self.is_withdrawn() && self.offered_at.elapsed() > STARTING
@@ -130,14 +145,14 @@ impl Task {
         let idle = &mut lock(&self.pool).idle;
         let at = idle.iter().rposition(|(of, since, sender)| {
             *of == port
-                && match sender {
-                    Sender::Http1(sender) => sender.is_ready() && (is_repeatable || now - *since < FRESH),
-                    Sender::Http2(sender) => !sender.is_closed(),
+                && match &sender.http {
+                    Http::V1(sender) => sender.is_ready() && (is_repeatable || now - *since < FRESH),
+                    Http::V2(sender) => !sender.is_closed(),
                 }
         })?;
-        if let (_, since, Sender::Http2(shared)) = &mut idle[at] {
+        if let (_, since, Sender { http: Http::V2(shared), is_silent }) = &mut idle[at] {
             *since = now;
-            return Some(Sender::Http2(shared.clone()));
+            return Some(Sender { http: Http::V2(shared.clone()), is_silent: Arc::clone(is_silent) });
         }
         Some(idle.remove(at).2)
     }
@@ -152,7 +167,7 @@ impl Task {
         }
     }
 
-    async fn connect_or_avoid(&self, port: Port, earlier: Option<u16>) -> Option<Sender> {
+    async fn connect_or_avoid(self: &Arc<Self>, port: Port, earlier: Option<u16>) -> Option<Sender> {
         let avoid = match tokio::time::timeout(CONNECT_TIMEOUT, self.connect(port, earlier)).await {
             Ok(Ok(sender)) => return Some(sender),
             Ok(Err(_)) => AVOID_REFUSING,
@@ -165,7 +180,7 @@ impl Task {
     }
 
     async fn connect(
-        &self,
+        self: &Arc<Self>,
         (number, protocol): Port,
         earlier: Option<u16>,
     ) -> Result<Sender, Box<dyn std::error::Error + Send + Sync>> {
@@ -173,21 +188,21 @@ impl Task {
             (Err(_), Some(earlier)) => TcpStream::connect((self.address, earlier)).await?,
             (stream, _) => stream?,
         };
-        stream.set_nodelay(true)?;
-        keep_alive(&stream)?;
+        let is_silent = Arc::new(AtomicBool::new(false));
+        let stream = Socket::new(stream, Arc::downgrade(self), Arc::clone(&is_silent))?;
         let mut http1 = http1::Builder::new();
         http1.max_buf_size(2 * MAX_HEAD).max_headers(200);
-        Ok(match protocol {
+        let http = match protocol {
             TaskProtocol::Http => {
                 let (sender, connection) = http1.handshake(TokioIo::new(stream)).await?;
                 tokio::spawn(connection.with_upgrades());
-                Sender::Http1(sender)
+                Http::V1(sender)
             }
             TaskProtocol::Https => {
                 let (sender, connection) =
                     http1.handshake(TokioIo::new(tls::connect(self.address, stream).await?)).await?;
                 tokio::spawn(connection.with_upgrades());
-                Sender::Http1(sender)
+                Http::V1(sender)
             }
             TaskProtocol::H2c => {
                 let mut http2 = http2::Builder::new(TokioExecutor::new());
@@ -195,38 +210,47 @@ impl Task {
                 http2.timer(TokioTimer::new()).keep_alive_interval(10 * KEEPALIVE);
                 let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
                 tokio::spawn(connection);
-                self.put_idle((number, protocol), Sender::Http2(sender.clone()));
-                Sender::Http2(sender)
+                let shared = Sender { http: Http::V2(sender.clone()), is_silent: Arc::clone(&is_silent) };
+                self.put_idle((number, protocol), shared);
+                Http::V2(sender)
             }
-        })
+        };
+        Ok(Sender { http, is_silent })
     }
 }
 
 impl Sender {
     fn is_closed(&self) -> bool {
-        match self {
-            Self::Http1(sender) => sender.is_closed(),
-            Self::Http2(sender) => sender.is_closed(),
+        match &self.http {
+            Http::V1(sender) => sender.is_closed(),
+            Http::V2(sender) => sender.is_closed(),
         }
     }
 }
 
 impl Lease {
-    pub async fn send(
+    pub fn send(
         &mut self,
         request: Request<Upload>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
-        match self.sender.as_mut().expect("a lease has a connection until it is dropped") {
-            Sender::Http1(sender) => sender.try_send_request(request).await,
-            Sender::Http2(sender) => sender.try_send_request(request).await,
+    ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<Upload>>>> + use<> {
+        match &mut self.sender.as_mut().expect("a lease has a connection until it is dropped").http {
+            Http::V1(sender) => Either::Left(sender.try_send_request(request)),
+            Http::V2(sender) => Either::Right(sender.try_send_request(request)),
         }
+    }
+
+    /// Whether the task's host has stopped answering on this connection.
+    pub fn is_silent(&self) -> bool {
+        self.sender.as_ref().is_some_and(|sender| sender.is_silent.load(Relaxed))
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
         // It may become ready a moment later, or close because its response was not read.
-        if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
+        if !self.is_silent()
+            && let Some(sender @ Sender { http: Http::V1(_), .. }) = self.sender.take()
+        {
             self.task.put_idle(self.port, sender);
         }
         if self.task.in_flight.fetch_sub(1, SeqCst) == 1 && self.task.is_withdrawn() {

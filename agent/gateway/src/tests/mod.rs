@@ -3,6 +3,7 @@
 mod canary;
 mod continuity;
 mod rules;
+mod silence;
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
