@@ -121,6 +121,7 @@ impl Inner {
             CleanupRequest { gone, opened, ..CleanupRequest::default() },
             plan::released_addresses::drained(change),
         );
+        self.watch_withdrawn(change);
         result.and(deleted)
     }
 
@@ -289,6 +290,7 @@ impl Inner {
             CleanupRequest { gone, opened, ..CleanupRequest::default() },
             plan::released_addresses::drained(&change),
         );
+        self.watch_withdrawn(&change);
         node.and(tunnel).and(switches).and(sandboxes).and(deleted).and(names)
     }
 

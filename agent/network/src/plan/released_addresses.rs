@@ -83,7 +83,7 @@ pub fn new_owners(change: &Change<'_>) -> TaskAddresses {
     addresses_of(change.endpoints.iter().filter_map(|(_, new)| new.as_ref()).filter(|endpoint| endpoint.serving))
 }
 
-fn addresses_of<'a>(endpoints: impl Iterator<Item = &'a &'a EndpointView> + Clone) -> TaskAddresses {
+pub fn addresses_of<'a>(endpoints: impl Iterator<Item = &'a &'a EndpointView> + Clone) -> TaskAddresses {
     TaskAddresses {
         overlay: endpoints.clone().flat_map(|e| overlay(e)).collect(),
         node: endpoints.flat_map(|e| mesh(e)).collect(),

@@ -166,6 +166,32 @@ async fn a_host_port_keeps_the_clients_address_and_can_be_published_only_once() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
+async fn a_udp_flow_stays_with_a_draining_task_and_leaves_one_whose_node_has_died() {
+    let mut w = World::new(3);
+    let net = w.network(1);
+    let service = w.service(1, net, "10.0.1.200/24", &[(Protocol::Udp, 8080, 80)]);
+    w.apply().await;
+    serve_udp(&w.task(1, 1, Some(service), net, "10.0.1.10/24").await.netns, 80, "b");
+    w.apply().await;
+    let socket = world::within(&w.hub(), || std::net::UdpSocket::bind("0.0.0.0:0").unwrap()).join().unwrap();
+    socket.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
+    socket.connect("10.99.0.11:8080").unwrap();
+    let ask = || {
+        let mut name = [0];
+        socket.send(b"?").and_then(|_| socket.recv(&mut name)).ok().map(|_| name[0])
+    };
+    world::eventually("an answer", || ask() == Some(b'b'));
+    serve_udp(&w.task(2, 2, Some(service), net, "10.0.1.11/24").await.netns, 80, "c");
+    w.view.endpoints.get_mut(&TaskId(1)).unwrap().serving = false;
+    w.apply().await;
+    tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+    assert_eq!(ask(), Some(b'b'));
+    world::run(&format!("nsenter --net={} ip link set n2 down", w.hub().display()));
+    world::eventually("an answer of the other task", || ask() == Some(b'c'));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn an_early_udp_client_reaches_the_service_once_it_exists() {
     let mut w = World::new(2);
     let net = w.network(1);

@@ -8,6 +8,7 @@
 //! the client sent.
 
 pub(super) mod cleanup;
+mod lost;
 
 use std::collections::BTreeSet;
 use std::io;

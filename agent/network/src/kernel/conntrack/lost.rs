@@ -1,0 +1,104 @@
+//! Deletes the connections to withdrawn tasks whose node has died.
+//!
+//! Such a task stays in the view and looks like one that drains, because its node never reports its end. Its
+//! connections would hang, and a UDP client that keeps sending would never reach another task. The node is asked
+//! directly: one that only the managers have lost still serves the connections that it has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use skep_proto::model::view::{NetworkView, Peer};
+use skep_proto::model::{NodeId, TaskId};
+
+use super::cleanup::CleanupRequest;
+use crate::config::{Underlay, node_addresses};
+use crate::doctor::{EchoRequests, echo};
+use crate::error::{NetworkError, Step};
+use crate::kernel::{Inner, blocking};
+use crate::plan::change::Change;
+use crate::plan::released_addresses;
+
+/// Most tasks that drain are gone before the first check. The pause doubles after each one.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// Number and size in bytes of the echo requests to one address.
+const REQUESTS: u16 = 3;
+const SIZE: u32 = 84;
+
+impl Inner {
+    /// Watches the tasks on other nodes that no longer serve, until they are gone or serve again.
+    pub(crate) fn watch_withdrawn(self: &Arc<Self>, change: &Change<'_>) {
+        let own = self.state().identity.node;
+        let pairs = change.endpoints.iter().filter_map(|(old, new)| old.zip(*new));
+        let withdrawn = pairs.filter(|(old, new)| old.serving && !new.serving && Some(new.node) != own);
+        let tasks: Vec<TaskId> = withdrawn.map(|(_, new)| new.task).collect();
+        if !tasks.is_empty() {
+            tokio::spawn(watch(Arc::downgrade(self), tasks));
+        }
+    }
+
+    /// Those that answer neither through the tunnel nor, in a second round, through it or outside it.
+    async fn dead_nodes(
+        self: &Arc<Self>,
+        view: &NetworkView,
+        nodes: BTreeSet<NodeId>,
+    ) -> Result<BTreeSet<NodeId>, NetworkError> {
+        let mut peers: Vec<&Peer> = nodes.iter().filter_map(|node| view.peers.get(node)).collect();
+        if view.networks.values().all(|network| network.encrypted) {
+            // Without a handshake there are no connections, and a request would start one.
+            let status = self.netd.tunnel().await.step("read the state of the WireGuard link")?;
+            let known = status.iter().flat_map(|status| &status.peers).filter(|peer| peer.handshake_ms.is_some());
+            let keys = BTreeSet::from_iter(known.map(|peer| peer.key));
+            peers.retain(|peer| peer.wireguard.as_ref().is_some_and(|own| keys.contains(&own.key)));
+        }
+        let (own, infra) = {
+            let state = self.state();
+            (state.identity.underlay(), state.infra)
+        };
+        let addresses = |peer: &Peer| -> Vec<IpAddr> {
+            let inside = node_addresses(infra, peer.index).map(|addresses| IpAddr::V4(addresses.wireguard));
+            inside.into_iter().chain(own.reaches(&Underlay::of(&peer.data_path))).collect()
+        };
+        let mut silent: BTreeMap<NodeId, Vec<IpAddr>> = peers.iter().map(|peer| (peer.node, addresses(peer))).collect();
+        for paths in [1, 2] {
+            if silent.is_empty() {
+                break;
+            }
+            let all = silent.values().flat_map(|addresses| addresses.iter().take(paths));
+            let asks: Vec<EchoRequests> = all.map(|to| EchoRequests { to: *to, size: SIZE, count: REQUESTS }).collect();
+            let inner = self.clone();
+            let answered = blocking(move || {
+                let echoes = echo::echo(&inner.netns, rand::random(), &asks).step("send echo requests")?;
+                let answered = asks.iter().zip(echoes).filter(|(_, echo)| !echo.is_silent());
+                Ok::<_, NetworkError>(BTreeSet::from_iter(answered.map(|(ask, _)| ask.to)))
+            });
+            let answered = answered.await?;
+            silent.retain(|_, addresses| !addresses.iter().any(|address| answered.contains(address)));
+        }
+        Ok(silent.into_keys().collect())
+    }
+}
+
+async fn watch(inner: Weak<Inner>, mut tasks: Vec<TaskId>) {
+    let mut pause = FIRST_PAUSE;
+    while !tasks.is_empty() {
+        tokio::time::sleep(pause).await;
+        pause = MAX_PAUSE.min(pause * 2);
+        let Some(inner) = inner.upgrade() else { return };
+        let view = inner.state().view.clone();
+        let withdrawn: Vec<_> =
+            tasks.iter().filter_map(|id| view.endpoints.get(id)).filter(|one| !one.serving).collect();
+        if withdrawn.is_empty() {
+            return;
+        }
+        let dead = inner.dead_nodes(&view, withdrawn.iter().map(|endpoint| endpoint.node).collect()).await;
+        let dead = dead.inspect_err(|error| tracing::debug!(%error, "cannot check the nodes of withdrawn tasks"));
+        let dead = dead.unwrap_or_default();
+        let (lost, alive): (Vec<_>, Vec<_>) = withdrawn.into_iter().partition(|endpoint| dead.contains(&endpoint.node));
+        let gone = released_addresses::addresses_of(lost.iter());
+        inner.delete_connections_later(CleanupRequest { gone, ..CleanupRequest::default() }, Default::default());
+        tasks = alive.iter().map(|endpoint| endpoint.task).collect();
+    }
+}
