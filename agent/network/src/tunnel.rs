@@ -5,9 +5,13 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+
+/// The interval of persistent keepalives. Routers forget a quiet UDP flow after 30 s or more.
+pub const KEEPALIVE: Duration = Duration::from_secs(25);
 
 /// A WireGuard public key (Curve25519).
 pub type Key = [u8; 32];

@@ -27,6 +27,8 @@ pub struct KernelDevice {
 struct PeerSettings {
     endpoint: Option<SocketAddr>,
     allowed: Vec<IpNet>,
+    /// Seconds; 0 for none.
+    keepalive: u16,
 }
 
 /// Changes in the set of peers.
@@ -44,10 +46,7 @@ fn difference(before: &BTreeMap<Key, PeerSettings>, wanted: &BTreeMap<Key, PeerS
         let known = before.get(key);
         if known != Some(set) {
             let is_same = known.is_some_and(|known| known.endpoint == set.endpoint);
-            put.push((
-                *key,
-                PeerSettings { endpoint: set.endpoint.filter(|_| !is_same), allowed: set.allowed.clone() },
-            ));
+            put.push((*key, PeerSettings { endpoint: set.endpoint.filter(|_| !is_same), ..set.clone() }));
         }
     }
     // An address that moves between peers belongs to the peer that is set last.
@@ -56,7 +55,11 @@ fn difference(before: &BTreeMap<Key, PeerSettings>, wanted: &BTreeMap<Key, PeerS
 }
 
 fn wanted(peers: &[Peer]) -> BTreeMap<Key, PeerSettings> {
-    let set = |peer: &Peer| PeerSettings { endpoint: peer.endpoint, allowed: peer.allowed_ips.clone() };
+    let set = |peer: &Peer| PeerSettings {
+        endpoint: peer.endpoint,
+        allowed: peer.allowed_ips.clone(),
+        keepalive: peer.keepalive.map_or(0, |every| u16::try_from(every.as_secs()).unwrap_or(u16::MAX)),
+    };
     peers.iter().map(|peer| (peer.public_key.to_bytes(), set(peer))).collect()
 }
 
@@ -72,15 +75,17 @@ impl KernelDevice {
         Ok(Self { name, set: BTreeMap::new(), key: None })
     }
 
-    /// Takes over the link of an earlier process.
-    pub fn find(link: &str) -> io::Result<Self> {
-        let name = name(link)?;
+    /// Takes over the link that an earlier process has configured for `tunnel`.
+    pub fn find(tunnel: &Tunnel) -> io::Result<Self> {
+        let name = name(&tunnel.link)?;
         let device = Device::get(&name, Backend::Kernel)?;
-        // The current endpoints are not the configured ones, so all peers are set again.
-        let set = device
-            .peers
-            .iter()
-            .map(|peer| (peer.config.public_key.0, PeerSettings { endpoint: None, allowed: Vec::new() }));
+        // All peers are set again, except for their endpoints: only the kernel knows that of a peer behind NAT.
+        let endpoints: BTreeMap<Key, SocketAddr> = tunnel.peers.iter().map(|peer| (peer.key, peer.endpoint)).collect();
+        let set = device.peers.iter().map(|peer| {
+            let key = peer.config.public_key.0;
+            let keepalive = peer.config.persistent_keepalive_interval.unwrap_or(0);
+            (key, PeerSettings { endpoint: endpoints.get(&key).copied(), allowed: Vec::new(), keepalive })
+        });
         Ok(Self { name, set: set.collect(), key: device.public_key.map(|key| key.0) })
     }
 
@@ -98,6 +103,7 @@ impl KernelDevice {
         }
         for (key, set) in &difference.put {
             let mut peer = PeerConfigBuilder::new(&KernelKey(*key)).replace_allowed_ips();
+            peer = peer.set_persistent_keepalive_interval(set.keepalive);
             if let Some(endpoint) = set.endpoint {
                 peer = peer.set_endpoint(endpoint);
             }
@@ -139,7 +145,16 @@ mod tests {
         PeerSettings {
             endpoint: Some(endpoint.parse().unwrap()),
             allowed: allowed.iter().map(|net| net.parse().unwrap()).collect(),
+            keepalive: 0,
         }
+    }
+
+    #[test]
+    fn a_peer_of_an_earlier_release_gets_its_keepalive_and_keeps_its_endpoint() {
+        let before = set("192.0.2.1:1", &["10.0.0.1/32"]);
+        let after = PeerSettings { keepalive: 25, ..before.clone() };
+        let found = difference(&[([1; 32], before)].into(), &[([1; 32], after.clone())].into());
+        assert_eq!(found.put, [([1; 32], PeerSettings { endpoint: None, ..after })]);
     }
 
     #[test]

@@ -206,6 +206,7 @@ async fn converse(mut stream: UnixStream, server: &mpsc::Sender<Command>, gone: 
             | Request::PatchZones(_)
             | Request::Sandboxes
             | Request::PutTunnel(_)
+            | Request::PutTunnelWithKeepalive(_)
             | Request::RemoveTunnel
             | Request::Tunnel
             | Request::Stop) => ask(server, |answer| Command::Ask(request, answer)).await.unwrap_or_else(going),

@@ -50,6 +50,8 @@ pub enum Request {
     HandoverAll,
     /// Changes some names.
     PatchZones(Update),
+    /// The same as `PutTunnel`. A process that sends no keepalives refuses it, and is then replaced.
+    PutTunnelWithKeepalive(Tunnel),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

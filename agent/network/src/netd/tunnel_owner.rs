@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ipnet::{IpNet, Ipv4Net};
+use skep_proto::model::view::FULL_MESH;
 use skep_wireguard::{Config, Device, Handover, Options, Peer, PublicKey, Status};
 
 use super::handshakes::Handshakes;
@@ -18,7 +19,7 @@ use crate::keys;
 use crate::netlink::{Requests, Rtnl, Via};
 use crate::plan::encryption::key_in_use;
 use crate::sys::netns::Netns;
-use crate::tunnel::{Key, Tunnel, TunnelPath, TunnelPeer, TunnelPeerStatus, TunnelStatus};
+use crate::tunnel::{KEEPALIVE, Key, Tunnel, TunnelPath, TunnelPeer, TunnelPeerStatus, TunnelStatus};
 
 /// Interval for checking whether a node uses its next key. Packets that it sends in between are lost.
 pub const KEY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -57,7 +58,7 @@ impl TunnelOwner {
     pub fn adopt(handover: TunnelHandover) -> io::Result<Self> {
         let link = match handover.device {
             Some(device) => Link::Userspace(Device::adopt(device).map_err(io::Error::other)?),
-            None => Link::Kernel(KernelDevice::find(&handover.wanted.link)?),
+            None => Link::Kernel(KernelDevice::find(&handover.wanted)?),
         };
         let mut open =
             Open { active_keys: Vec::new(), wanted: handover.wanted, link, handshakes: Handshakes::default() };
@@ -200,7 +201,9 @@ impl Open {
     fn configure(&mut self) -> io::Result<()> {
         let active_keys = self.choose()?;
         let private_key = keys::load(&self.wanted.keys, self.wanted.key)?;
-        let config = Config { private_key, peers: peers(&self.wanted.peers, &active_keys) };
+        let has_address = || UdpSocket::bind((self.wanted.listen.ip(), 0)).is_ok();
+        let keepalive = keepalive(self.wanted.peers.len(), has_address);
+        let config = Config { private_key, peers: peers(&self.wanted.peers, &active_keys, keepalive) };
         match &mut self.link {
             Link::Userspace(device) => device.configure(config).map_err(io::Error::other)?,
             Link::Kernel(kernel) => kernel.configure(&self.wanted, &config)?,
@@ -226,9 +229,15 @@ impl Open {
     }
 }
 
+/// A node cannot see a stateful firewall in front of it, so it keeps all paths open while that is cheap. Each keepalive
+/// also causes a handshake every three minutes: with more peers, only a node whose address is a router's pays for that.
+fn keepalive(peers: usize, has_address: impl FnOnce() -> bool) -> Option<Duration> {
+    (peers <= FULL_MESH || !has_address()).then_some(KEEPALIVE)
+}
+
 /// The peers for the device. A node that changes its key appears as two peers, and its address belongs to the one that
 /// it uses.
-fn peers(wanted: &[TunnelPeer], active_keys: &[Key]) -> Vec<Peer> {
+fn peers(wanted: &[TunnelPeer], active_keys: &[Key], keepalive: Option<Duration>) -> Vec<Peer> {
     let mut all = Vec::new();
     for (peer, active_key) in wanted.iter().zip(active_keys) {
         for key in std::iter::once(peer.key).chain(peer.next) {
@@ -238,7 +247,7 @@ fn peers(wanted: &[TunnelPeer], active_keys: &[Key]) -> Vec<Peer> {
                 preshared_key: None,
                 endpoint: Some(peer.endpoint),
                 allowed_ips: if key == *active_key { vec![address] } else { Vec::new() },
-                keepalive: None,
+                keepalive: keepalive.filter(|_| key == *active_key),
             });
         }
     }
@@ -293,6 +302,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn among_many_peers_only_a_node_behind_a_router_sends_keepalives() {
+        let all = [keepalive(FULL_MESH, || true), keepalive(FULL_MESH + 1, || true), keepalive(1000, || false)];
+        assert_eq!(all, [Some(KEEPALIVE), None, Some(KEEPALIVE)]);
+    }
+
+    #[test]
     fn a_node_that_changes_its_key_is_two_peers_and_its_address_belongs_to_the_key_in_use() {
         let one = |last: u8, next: Option<u8>| TunnelPeer {
             key: [last; 32],
@@ -302,7 +317,8 @@ mod tests {
         };
         let seen = |active_keys: &[u8]| {
             let active_keys: Vec<Key> = active_keys.iter().map(|key| [*key; 32]).collect();
-            let all = peers(&[one(1, None), one(2, Some(22))], &active_keys);
+            let all = peers(&[one(1, None), one(2, Some(22))], &active_keys, Some(KEEPALIVE));
+            assert!(all.iter().all(|p| p.keepalive.is_none() == p.allowed_ips.is_empty()));
             all.iter().map(|p| (p.public_key.to_bytes()[0], p.allowed_ips.len())).collect::<Vec<_>>()
         };
         assert_eq!(seen(&[1, 2]), [(1, 1), (2, 1), (22, 0)]);

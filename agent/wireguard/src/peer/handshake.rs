@@ -76,7 +76,7 @@ impl Core {
         let mac1 = put_macs(message, &self.pair.mac1_key, cookie);
         self.last_sent = Some((index, mac1));
         out.push(message.to_vec());
-        self.note_passed(now);
+        self.delay_persistent(now);
     }
 
     /// Responds to an initiation that contains the public key of this peer. A replayed or forged one changes nothing.

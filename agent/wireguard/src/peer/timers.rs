@@ -88,7 +88,7 @@ impl Core {
             let timers = &self.settings.timers;
             self.due.silence = Some(now + timers.keepalive + timers.rekey_timeout);
         }
-        self.note_passed(now);
+        self.delay_persistent(now);
     }
 
     /// An authentic message was received. `data`: it was not empty.
@@ -100,11 +100,11 @@ impl Core {
                 Some(_) => self.due.keepalive_again = true,
             }
         }
-        self.note_passed(now);
     }
 
-    /// A message was sent or received.
-    pub(super) fn note_passed(&mut self, now: Duration) {
+    /// A message was sent. Unlike in Linux, a received one does not count: some routers renew a mapping only for
+    /// outgoing packets (RFC 4787, section 4.3).
+    pub(super) fn delay_persistent(&mut self, now: Duration) {
         self.due.persistent = self.persistent.map(|every| now + every);
     }
 

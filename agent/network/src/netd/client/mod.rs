@@ -184,7 +184,13 @@ impl NetdClient for Client {
 #[async_trait::async_trait]
 impl Tunnels for Client {
     async fn put_tunnel(&self, tunnel: Tunnel) -> io::Result<TunnelStatus> {
-        let status = self.of_tunnel(Request::PutTunnel(tunnel)).await?;
+        let reply = self.shared.call(&Request::PutTunnelWithKeepalive(tunnel.clone())).await;
+        let status = if is_not_understood(&reply) {
+            self.replace_older().await;
+            self.of_tunnel(Request::PutTunnel(tunnel)).await?
+        } else {
+            self.tunnel_status(reply)?
+        };
         status.ok_or_else(|| io::Error::other("the process did not report a WireGuard link"))
     }
 
@@ -202,11 +208,15 @@ impl Client {
     /// replaced.
     async fn of_tunnel(&self, request: Request) -> io::Result<Option<TunnelStatus>> {
         let mut reply = self.shared.call(&request).await;
-        if matches!(&reply, Err(NetdError::Refused { reason }) if reason.starts_with(protocol::NOT_UNDERSTOOD)) {
+        if is_not_understood(&reply) {
             tracing::info!("skep net is an earlier version and is replaced");
             self.replace().await.map_err(io::Error::other)?;
             reply = self.shared.call(&request).await;
         }
+        self.tunnel_status(reply)
+    }
+
+    fn tunnel_status(&self, reply: Result<Reply, NetdError>) -> io::Result<Option<TunnelStatus>> {
         match reply {
             Err(NetdError::Refused { reason }) => Err(io::Error::new(io::ErrorKind::Unsupported, reason)),
             Err(error) => Err(io::Error::other(error)),
@@ -214,6 +224,10 @@ impl Client {
             Ok(other) => Err(io::Error::other(self.shared.unexpected(&other))),
         }
     }
+}
+
+fn is_not_understood(reply: &Result<Reply, NetdError>) -> bool {
+    matches!(reply, Err(NetdError::Refused { reason }) if reason.starts_with(protocol::NOT_UNDERSTOOD))
 }
 
 impl Shared {

@@ -1,7 +1,8 @@
 use super::*;
 use crate::netd::zone_snapshot::ZoneSnapshot;
+use crate::tunnel::TunnelPath;
 
-/// A process from before zone patches. Returns all requests that it received.
+/// A process from before zone patches and keepalives. Returns all requests that it received.
 async fn older_process(listener: tokio::net::UnixListener) -> Vec<Request> {
     let mut asked = Vec::new();
     while let Ok((mut stream, _)) = listener.accept().await {
@@ -9,6 +10,9 @@ async fn older_process(listener: tokio::net::UnixListener) -> Vec<Request> {
         let reply = match request {
             Request::Watch => Reply::Process(1),
             Request::PutZones(_) | Request::Stop => Reply::Done,
+            Request::PutTunnel(ref tunnel) => {
+                Reply::Tunnel(Some(TunnelStatus { path: TunnelPath::Kernel, key: tunnel.key, peers: Vec::new() }))
+            }
             _ => Reply::Refused { retry: false, reason: format!("{}: unknown variant", protocol::NOT_UNDERSTOOD) },
         };
         let is_last = request == Request::Stop;
@@ -19,6 +23,26 @@ async fn older_process(listener: tokio::net::UnixListener) -> Vec<Request> {
         }
     }
     asked
+}
+
+#[tokio::test]
+async fn a_process_without_keepalives_is_to_be_replaced_and_gets_its_peers_meanwhile() {
+    let folder = tempfile::tempdir().unwrap();
+    tokio::spawn(older_process(socket::listen(folder.path()).unwrap()));
+    let client = Client::start(ClientConfig::new(folder.path(), "/nonexistent")).await.unwrap();
+    let tunnel = Tunnel {
+        link: "sk-wg".into(),
+        listen: "192.0.2.1:51820".parse().unwrap(),
+        mtu: 1440,
+        address: "100.127.192.1".parse().unwrap(),
+        range: "100.127.192.0/18".parse().unwrap(),
+        keys: folder.path().into(),
+        key: [1; 32],
+        peers: Vec::new(),
+    };
+    client.put_tunnel(tunnel).await.unwrap();
+    assert!(client.shared.zone_sync.lock().replaced);
+    client.stop().await.unwrap();
 }
 
 #[tokio::test]

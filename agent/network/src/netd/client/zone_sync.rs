@@ -71,15 +71,15 @@ impl Client {
         }
     }
 
-    /// Replaces a process of an earlier version that does not support patches.
-    async fn replace_older(&self) {
+    /// Replaces a process of an earlier version that lacks patches or keepalives. It is tried once.
+    pub(super) async fn replace_older(&self) {
         if std::mem::replace(&mut self.shared.zone_sync.lock().replaced, true) {
             return;
         }
         tracing::info!("skep net is an earlier version and is replaced");
         if let Err(error) = self.replace().await {
             tracing::warn!(%error, source = ?std::error::Error::source(&error),
-                "it continues to serve, and receives all zones after each change");
+                "the earlier version continues to serve");
         }
     }
 }

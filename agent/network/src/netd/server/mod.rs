@@ -230,7 +230,7 @@ impl NetdServer {
             }
             Request::PatchZones(update) => self.patch_zones(update).await,
             Request::Sandboxes => Reply::Sandboxes(self.served()),
-            Request::PutTunnel(tunnel) => self.put_tunnel(tunnel).await,
+            Request::PutTunnel(tunnel) | Request::PutTunnelWithKeepalive(tunnel) => self.put_tunnel(tunnel).await,
             Request::RemoveTunnel => {
                 self.tunnel.remove();
                 self.missing = None;

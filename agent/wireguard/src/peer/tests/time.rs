@@ -158,6 +158,19 @@ fn a_persistent_keepalive_starts_the_handshake_and_is_repeated() {
 }
 
 #[test]
+fn persistent_keepalives_leave_a_side_that_only_receives_and_outlast_its_sessions() {
+    let mut connection = Connection::new();
+    let now = connection.now;
+    connection.step(0, |core, _, _| core.set_persistent(Some(secs(25)), now));
+    connection.step(1, |core, _, _| core.set_persistent(Some(secs(5)), now));
+    for _ in 0..20 {
+        connection.seen.clear();
+        connection.pass(secs(26));
+        assert!(connection.seen.iter().any(|(side, _)| *side == 0));
+    }
+}
+
+#[test]
 fn a_new_process_gets_a_session_quickly_although_a_response_is_lost() {
     let mut connection = Connection::new();
     connection.send(0, &[1; 16]);
