@@ -32,6 +32,9 @@ use skep_runner::{NetworkLayer, Owner};
 
 use super::config::Config;
 
+/// How long a worker delays doctor's probes of other nodes. If it is behind NAT, they open the path that the managers'
+/// probes are to test.
+const MANAGERS_FIRST: Duration = Duration::from_secs(1);
 /// UDP port of VXLAN for unencrypted networks.
 const VXLAN_PORT: u16 = 4789;
 /// Time for trying out connections, within the time that doctor has for a node.
@@ -215,13 +218,23 @@ impl NetworkLayer for ClusterNetwork {
         };
         let own = question.members.iter().find(|member| Some(&member.id) == node.as_ref());
         let managing = own.and_then(|own| own.manager).map(|address| address.port());
-        let mut checks = layer.examine_kernel().await;
-        checks.extend(layer.examine_connectivity(CONNECTIVITY).await);
-        if known.is_some() {
-            checks.extend(layer.examine_families(name));
-            checks.extend(layer.examine_pairs(&name).await);
-        }
-        checks.extend(layer.examine_drift().await);
+        let pairs = async {
+            if known.is_none() {
+                return Vec::new();
+            }
+            if own.is_some() && managing.is_none() {
+                tokio::time::sleep(MANAGERS_FIRST).await;
+            }
+            [layer.examine_families(name), layer.examine_pairs(&name).await].concat()
+        };
+        let local = async {
+            let kernel = layer.examine_kernel().await;
+            // The test container loads the node's rules again, which would repair them before they are compared.
+            let drift = layer.examine_drift().await;
+            ([kernel, layer.examine_connectivity(CONNECTIVITY).await].concat(), drift)
+        };
+        let (pairs, (mut checks, drift)) = tokio::join!(pairs, local);
+        checks.extend(pairs.into_iter().chain(drift));
         checks.extend(layer.examine_ports(managing).await);
         Examined { node, checks, known }
     }

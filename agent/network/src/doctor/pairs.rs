@@ -6,9 +6,12 @@ use std::time::Duration;
 use skep_proto::model::doctor::Check;
 
 use super::echo::Echo;
+use crate::tunnel::KEEPALIVE;
 
 /// Round trip time that causes a warning: the nodes of a cluster should be in one region.
 const SLOW: Duration = Duration::from_millis(100);
+/// A session lasts three minutes, and the next keepalive starts another. The rest allows for a few lost handshakes.
+const STALE: Duration = Duration::from_secs(180 + KEEPALIVE.as_secs() + 15);
 
 /// The findings about the path to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,8 +22,10 @@ pub struct PeerProbe {
     pub underlay: IpAddr,
     /// Its WireGuard endpoint; `None` if it has not announced a key.
     pub endpoint: Option<SocketAddr>,
-    /// Its state on this node's WireGuard link; `None` if it is not a peer there.
+    /// Its state on this node's WireGuard link before the first probe; `None` if it is not a peer there.
     pub link: Option<Link>,
+    /// Whether this node sends keepalives, so that an idle tunnel has recent handshakes too.
+    pub is_kept_alive: bool,
     /// MTU of the underlay in bytes, according to this node.
     pub mtu: u32,
     /// MTU of the tunnel in bytes.
@@ -171,6 +176,15 @@ fn tunnel(seen: &PeerProbe, endpoint: SocketAddr, link: &Link) -> Check {
         millis(mean),
         millis(most)
     );
+    if seen.is_kept_alive && link.handshake.is_some_and(|ago| ago > STALE) {
+        let advice = format!(
+            "a router or firewall between the two nodes lets only one of them begin, or forgets UDP flows within {} s: \
+             forward UDP {} to the node behind it, and upgrade that node if it runs an earlier release",
+            KEEPALIVE.as_secs(),
+            endpoint.port()
+        );
+        return Check::warning("tunnel", format!("it was closed until the probes opened it: {text}"), advice);
+    }
     if seen.tunnel.lost() > 0 {
         let outside = format!("; {} of {} outside the tunnel", seen.outside.times.len(), seen.outside.asked);
         let advice = "packets are lost on the way: check the link, its errors (ip -s link) and the load of both nodes";
@@ -234,6 +248,7 @@ mod tests {
             underlay: "192.0.2.7".parse().unwrap(),
             endpoint,
             link: Some(link),
+            is_kept_alive: true,
             mtu: 1500,
             tunnel_mtu: 1440,
             tunnel: echo(5, 5, 1),
@@ -271,6 +286,13 @@ mod tests {
         let check = &judge(&own)[0];
         assert!(check.outcome == Outcome::Failed && check.advice.contains("another program"), "{check:?}");
         assert_eq!(outcomes(&cut).len(), 1, "without any connection the packet size is not judged");
+    }
+
+    #[test]
+    fn a_tunnel_that_only_the_probes_have_opened_is_reported() {
+        let link = healthy().link.map(|link| Link { handshake: Some(Duration::from_secs(600)), ..link });
+        assert_eq!(outcomes(&PeerProbe { link, ..healthy() })[0].1, Outcome::Warning);
+        assert_eq!(outcomes(&PeerProbe { link, is_kept_alive: false, ..healthy() })[0].1, Outcome::Ok);
     }
 
     #[test]

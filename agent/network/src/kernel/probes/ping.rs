@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use skep_proto::model::doctor::Check;
-use skep_proto::model::view::Peer;
+use skep_proto::model::view::{FULL_MESH, Peer};
 
 use crate::config::{Underlay, node_addresses};
 use crate::doctor::{Echo, EchoRequests, Ipv6Path, Link, PeerProbe, echo, judge_pair};
@@ -75,6 +75,7 @@ impl Inner {
                 underlay,
                 endpoint: peer.wireguard.as_ref().map(|own| SocketAddr::new(underlay, own.port)),
                 link: link(peer, tunnel),
+                is_kept_alive: tunnel.is_some_and(|tunnel| tunnel.peers.len() <= FULL_MESH),
                 mtu,
                 tunnel_mtu: full,
                 tunnel: tunnel_small,
