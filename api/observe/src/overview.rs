@@ -144,7 +144,7 @@ impl NodeOverview {
 
     /// It sends no heartbeats, but keeps its tasks. A node that is joining has no name yet.
     pub fn is_silent(&self) -> bool {
-        matches!(self.node.state, NodeState::Unknown | NodeState::Disconnected) && !self.name().is_empty()
+        self.node.state == NodeState::Unknown && !self.name().is_empty()
     }
 
     pub fn is_manager(&self) -> bool {

@@ -93,8 +93,8 @@ fn row(cx: &Context<'_>, index: usize, here: &[Slot]) -> Markup {
         if is_active { ("Drain", Availability::Drain) } else { ("Activate", Availability::Active) };
     let change = Action::SetAvailability { node: name.to_owned(), availability };
     let look = match (found.state, is_active) {
-        (NodeState::Down, _) => "bad",
-        (NodeState::Unknown | NodeState::Disconnected, _) => "busy",
+        (NodeState::Down | NodeState::Disconnected, _) => "bad",
+        (NodeState::Unknown, _) => "busy",
         (NodeState::Ready, true) => "run",
         (NodeState::Ready, false) => "off",
     };

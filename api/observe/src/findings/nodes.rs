@@ -205,7 +205,7 @@ mod tests {
         let found = find_nodes(&world.overview());
         assert_eq!((found[0].outcome, found[0].problem.as_str()), (Outcome::Warning, "Node w1 is silent"));
         world.node("w2").state = NodeState::Unknown;
-        world.node("w3").state = NodeState::Disconnected;
+        world.node("w3").state = NodeState::Unknown;
         let found = find_nodes(&world.overview());
         assert_eq!((found.len(), found[0].problem.as_str()), (1, "3 of 4 nodes are silent"));
         assert!(crate::findings::summary(&world.overview(), &found).starts_with("3 nodes are silent"));

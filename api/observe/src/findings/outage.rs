@@ -37,7 +37,9 @@ pub fn is_absent(overview: &Overview, service: &ServiceOverview) -> bool {
 /// Whether it gets traffic on a node that reports.
 pub fn serves(overview: &Overview, task: &Task) -> bool {
     let node = node_of(overview, task).filter(|node| node.is_ready());
-    is_live(task) && task.is_ready() && node.is_some_and(|node| !node.node.unready().contains(&task.id))
+    // Nodes of earlier releases report no state of a pod.
+    let is_ready = task.is_ready() || (task.status.state == TaskState::Running && task.status.pod.is_none());
+    is_live(task) && is_ready && node.is_some_and(|node| !node.node.unready().contains(&task.id))
 }
 
 /// Whether it ran when its node last reported, and the node's host may still be up.

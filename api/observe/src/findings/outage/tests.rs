@@ -120,7 +120,6 @@ fn tasks_on_nodes_without_heartbeats_are_named() {
         (NodeState::Down, false, "web is not running: its tasks are on w1, which is down"),
         (NodeState::Down, true, unknown),
         (NodeState::Unknown, false, unknown),
-        (NodeState::Disconnected, false, unknown),
     ] {
         let mut world = web("w1", TaskState::Running);
         pass(&mut world, 60);
