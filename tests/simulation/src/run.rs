@@ -1,8 +1,10 @@
 //! One seed, from the first node to the last check.
 //!
 //! ```text
-//! form the cluster ─► deploy ─► storm ─► converge ─┬──────────────────────────┬─► stay quiet ─► remove all ─► nothing left
-//!                                                  └─► accident ─► converge ─┘
+//! form the cluster ─► deploy ─► storm ─► converge ─┬─► stay quiet ─► remove all ─► nothing left
+//!                                           ▲      ├─► ordeal, once ─┐
+//!                                           │      └─► accident ─────┤
+//!                                           └────────────────────────┘
 //! ```
 
 use std::ops::Range;
@@ -18,12 +20,13 @@ use turmoil::Sim;
 
 use crate::faults::Faults;
 use crate::faults::accidents::{Accident, Saved};
-use crate::invariants::{self, Invariant, convergence, no_leftovers};
-use crate::machine::Machine;
+use crate::faults::hardships::{Hardship, Ordeal};
+use crate::invariants::{self, Invariant, convergence, no_leftovers, progress};
+use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::scenario::{AROUND_ACCIDENT, Event, Kind, SPARES, STORM, Scenario};
 use crate::situation::Situation;
-use crate::work::{Phase, nodes};
+use crate::work::{Operation, Phase, nodes};
 use crate::world::World;
 use crate::{sys, trace};
 
@@ -35,6 +38,9 @@ const LOOK: Duration = Duration::from_millis(50);
 const CONVERGENCE: Duration = Duration::from_secs(180);
 /// A converged cluster writes nothing for this long, after it has finished what it keeps for later.
 const QUIET: Duration = Duration::from_secs(15);
+
+/// The seconds that hardships last at least. After a death they last until the findings have been judged.
+const ORDEAL: (u64, u64) = (45, 100);
 
 /// The run has failed; the trace says why.
 struct Failed;
@@ -63,7 +69,7 @@ pub fn run(seed: u64, scenario: &Scenario) -> anyhow::Result<()> {
     let machines = (1..=scenario.managers + scenario.workers + SPARES).map(|number| machine(format!("n{number}")));
     let world = World::new(machines.collect::<Result<_, _>>()?, machine("clone".into())?);
     world.machines.iter().try_for_each(|machine| machine.start(&mut sim))?;
-    let mut run = Run { sim, world, faults: Faults::default(), invariants: invariants::all(), rng };
+    let mut run = Run { sim, world, faults: Faults::new(scenario.longest_delay), invariants: invariants::all(), rng };
     let _ = run.all(scenario);
     // Daemons do not expect their runtimes to end under them, and the process ends anyway.
     std::mem::forget(run);
@@ -75,8 +81,14 @@ impl Run<'_> {
         self.form(scenario)?;
         self.play(&scenario.events, Duration::ZERO..STORM)?;
         self.converge()?;
-        if let Some(accident) = scenario.accident {
-            self.suffer(accident, &scenario.events)?;
+        self.endure(&scenario.hardships)?;
+        let mut last: Option<(Accident, Saved)> = None;
+        for (accident, number) in scenario.accidents.iter().copied().zip(0..) {
+            // A restore that is repeated uses the same backup.
+            let same = last.take().filter(|(before, _)| [*before, accident] == [Accident::Restore; 2]);
+            let saved = same.map_or_else(|| works(Saved::of(&self.world)), |(_, saved)| Ok(saved))?;
+            last = Some((accident, saved.clone()));
+            self.suffer(accident, saved, &scenario.events, STORM + 2 * number * AROUND_ACCIDENT)?;
             self.converge()?;
         }
         self.stay_quiet()?;
@@ -121,10 +133,34 @@ impl Run<'_> {
         self.pass(until(part.end))
     }
 
-    fn suffer(&mut self, accident: Accident, events: &[Event]) -> Result<(), Failed> {
-        let (saved, middle) = (works(Saved::of(&self.world))?, STORM + AROUND_ACCIDENT);
+    fn endure(&mut self, hardships: &[Hardship]) -> Result<(), Failed> {
+        let Some(ordeal) = Ordeal::new(hardships, &self.world, &mut self.rng) else { return Ok(()) };
+        let doomed = ordeal.doomed().and_then(|machine| machine.node());
+        self.complete(Phase::Witness { doomed })?;
+        self.until(convergence::NAME, convergence::check)?;
+        let length = if doomed.is_some() { ORDEAL.1 } else { ORDEAL.0 };
+        lock(&self.world.ledger).last_write = sys::elapsed();
+        self.world.trouble_all(Duration::MAX / 2);
+        self.world.ordeal = Some(ordeal);
+        let is_replaced = |world: &World| world.ordeal.iter().all(|all| progress::is_replaced(world, all).is_ok());
+        let mut second = 0;
+        while second < length || !is_replaced(&self.world) {
+            works(self.faults.endure(second, &mut self.sim, &mut self.world, &mut self.rng))?;
+            Operation::Write.begin(&self.world, StdRng::from_rng(&mut self.rng));
+            self.pass(Duration::from_secs(1))?;
+            second += 1;
+        }
+        self.world.ordeal = None;
+        self.converge()?;
+        self.complete(Phase::Dismiss)?;
+        self.until(convergence::NAME, convergence::check)
+    }
+
+    /// The events from `start` on surround the accident.
+    fn suffer(&mut self, accident: Accident, saved: Saved, events: &[Event], start: Duration) -> Result<(), Failed> {
+        let middle = start + AROUND_ACCIDENT;
         self.until("a backup can be made", |_| saved.is_complete().then_some(()).context("there is none"))?;
-        self.play(events, STORM..middle)?;
+        self.play(events, start..middle)?;
         let aftermath = works(accident.happen(saved, &mut self.faults, &mut self.sim, &mut self.world, &mut self.rng))?;
         self.play(events, middle..middle + AROUND_ACCIDENT)?;
         let Some(aftermath) = aftermath else { return Ok(()) };
@@ -156,7 +192,9 @@ impl Run<'_> {
         self.pass(QUIET)?;
         let index = |world: &World| world.state.as_ref().map(|state| state.index());
         let settled = index(&self.world);
+        self.world.is_settled = true;
         self.pass(QUIET)?;
+        self.world.is_settled = false;
         let is_quiet = Some(()).filter(|()| index(&self.world) == settled);
         check("a converged cluster writes nothing", is_quiet.context("the log has grown"))?;
         check(convergence::NAME, convergence::check(&self.world))

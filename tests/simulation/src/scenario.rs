@@ -11,6 +11,7 @@ use skep_manager::store::CLUSTER_VERSION;
 
 use crate::faults::Fault;
 use crate::faults::accidents::Accident;
+use crate::faults::hardships::Hardship;
 use crate::work::Operation;
 
 /// How long faults and operations happen.
@@ -38,10 +39,13 @@ pub struct Scenario {
     pub keeps_log: bool,
     /// Beyond so many nodes every manager serves sessions: always, never, or depending on who joins and leaves.
     pub unshared_nodes: usize,
-    pub accident: Option<Accident>,
+    /// They follow the storm, together.
+    pub hardships: Vec<Hardship>,
+    /// They follow those, one after the other.
+    pub accidents: Vec<Accident>,
     /// Whether a service is updated many times at the end.
     pub has_long_history: bool,
-    /// By time. Those after the storm surround the accident.
+    /// By time. Those after the storm surround the accidents.
     pub events: Vec<Event>,
 }
 
@@ -87,16 +91,16 @@ impl Scenario {
         let work: Vec<Kind> = work.copied().map(Kind::Operation).collect();
         let version = if rng.random_ratio(1, 4) { rng.random_range(1..CLUSTER_VERSION) } else { CLUSTER_VERSION };
         let upgrades = if version < CLUSTER_VERSION { managers + workers + SPARES } else { 0 };
-        let accident = Accident::value_variants().choose(rng).copied().filter(|_| rng.random_ratio(2, 5));
+        let (hardships, accidents) = (draw_hardships(rng), draw_accidents(rng));
         let usual = Operation::value_variants().iter().filter(|kind| kind.is_essential());
         let usual: Vec<Kind> = usual.copied().map(Kind::Operation).collect();
-        let (storm, later) = (Duration::ZERO..STORM, STORM..STORM + 2 * AROUND_ACCIDENT);
+        let (storm, later) = (Duration::ZERO..STORM, STORM..STORM + 2 * AROUND_ACCIDENT * accidents.len() as u32);
         let mut events = Vec::new();
         for (kinds, count, time) in [
             (faults, rng.random_range(3..25), &storm),
             (vec![Kind::Fault(Fault::Upgrade)], upgrades, &storm),
             (work, rng.random_range(30..120), &storm),
-            (usual, if accident.is_some() { 25 } else { 0 }, &later),
+            (usual, 25 * accidents.len(), &later),
         ] {
             for _ in 0..count {
                 let at = rng.random_range(time.clone());
@@ -113,7 +117,7 @@ impl Scenario {
         }
         events.sort_by_key(|event| event.at);
         let (has_long_history, keeps_log) =
-            (rng.random_ratio(1, 8), rng.random_ratio(if accident.is_some() { 4 } else { 1 }, 8));
+            (rng.random_ratio(1, 8), rng.random_ratio(if accidents.is_empty() { 1 } else { 4 }, 8));
         let unshared_nodes = *[0, usize::MAX, managers + workers - 1].choose(rng).expect("there are some");
         Self {
             managers,
@@ -122,9 +126,29 @@ impl Scenario {
             version,
             keeps_log,
             unshared_nodes,
-            accident,
+            hardships,
+            accidents,
             has_long_history,
             events,
         }
     }
+}
+
+/// In three seeds of five: one or two lasting faults, and mostly a death.
+fn draw_hardships(rng: &mut StdRng) -> Vec<Hardship> {
+    let (deaths, others): (Vec<Hardship>, Vec<_>) = Hardship::value_variants().iter().partition(|one| one.is_death());
+    let count = rng.random_range(1..=2);
+    let mut drawn = Vec::from_iter(others.choose_multiple(rng, count).copied());
+    drawn.extend(deaths.choose(rng).filter(|_| rng.random_ratio(3, 4)));
+    if rng.random_ratio(3, 5) { drawn } else { Vec::new() }
+}
+
+/// In two seeds of five. Half of the further accidents repeat the one before.
+fn draw_accidents(rng: &mut StdRng) -> Vec<Accident> {
+    let mut drawn: Vec<Accident> = Vec::new();
+    while drawn.len() < 3 && rng.random_ratio(2, 5) {
+        let again = drawn.last().filter(|_| rng.random()).copied();
+        drawn.extend(again.or(Accident::value_variants().choose(rng).copied()));
+    }
+    drawn
 }

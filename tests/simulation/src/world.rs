@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_manager::Manager;
 use skep_proto::model::NodeId;
 
+use crate::faults::hardships::Ordeal;
 use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::sys;
@@ -23,6 +24,10 @@ pub struct World {
     pub ledger: Arc<Mutex<Ledger>>,
     /// The machines that have started from an old disk.
     pub restored: BTreeSet<String>,
+    /// While hardships last.
+    pub ordeal: Option<Ordeal>,
+    /// The cluster has converged, and nobody changes it.
+    pub is_settled: bool,
     /// Until when each machine was the target of a fault.
     troubled: BTreeMap<String, Duration>,
 }
@@ -36,6 +41,8 @@ impl World {
             forgotten: 0,
             ledger: Arc::default(),
             restored: BTreeSet::new(),
+            ordeal: None,
+            is_settled: false,
             troubled: BTreeMap::new(),
         }
     }

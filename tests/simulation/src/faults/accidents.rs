@@ -1,5 +1,5 @@
 //! Faults that break what Raft or the nodes' identities assume. The manual allows them only in a cluster that is
-//! otherwise sound, so a seed has at most one, after the cluster has converged.
+//! otherwise sound, so the cluster converges before each.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -36,6 +36,7 @@ pub enum Accident {
 }
 
 /// What was saved of a converged cluster.
+#[derive(Clone)]
 pub struct Saved {
     images: BTreeMap<String, Image>,
     backup: Arc<Mutex<Option<Vec<u8>>>>,
@@ -126,7 +127,7 @@ impl Aftermath {
             Accident::Clone => return Ok(world.copy.power_off(sim, 0).map(|()| false)?),
             Accident::LostQuorum => nodes::init(&machine, true),
             Accident::Restore => {
-                let backup = lock(&saved.backup).take().context("there is no backup")?;
+                let backup = lock(&saved.backup).clone().context("there is no backup")?;
                 let target =
                     Target { root: machine.name.clone().into(), advertise: (machine.address, CLUSTER_PORT).into() };
                 machine.start_after(sim, async move {

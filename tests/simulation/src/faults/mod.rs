@@ -1,6 +1,7 @@
 //! What goes wrong with machines and their links, and when it is over.
 
 pub mod accidents;
+pub mod hardships;
 mod strike;
 
 use std::io;
@@ -70,18 +71,25 @@ enum Sequel {
     Start(Arc<Machine>),
     Pace(Arc<Machine>),
     Link(Arc<Machine>, Arc<Machine>),
+    Delay(Arc<Machine>, Arc<Machine>),
+    Port(Arc<Machine>),
     Reset(Arc<Machine>),
     Disk(Arc<Machine>),
     Clock(Arc<Machine>),
 }
 
-#[derive(Default)]
 pub struct Faults {
+    /// Of a message on a sound link.
+    longest_delay: Duration,
     /// With their times.
     sequels: Vec<(Duration, Sequel)>,
 }
 
 impl Faults {
+    pub fn new(longest_delay: Duration) -> Self {
+        Self { longest_delay, sequels: Vec::new() }
+    }
+
     pub fn cause(&mut self, fault: Fault, sim: &mut Sim<'_>, world: &mut World, rng: &mut StdRng) -> io::Result<()> {
         let all = world.machines.clone();
         let any = all.choose(rng).expect("there are machines");
@@ -177,6 +185,11 @@ impl Faults {
                     sim.release(one.address, other.address);
                     sim.repair(one.address, other.address);
                 }
+                Sequel::Delay(one, other) => {
+                    sim.set_link_latency(one.address, other.address, Duration::ZERO);
+                    sim.set_link_max_message_latency(one.address, other.address, self.longest_delay);
+                }
+                Sequel::Port(machine) => machine.close_port(None),
                 Sequel::Reset(machine) => machine.reset_connections(),
                 Sequel::Disk(machine) => lock(&machine.condition).repair(),
                 Sequel::Clock(machine) => *lock(&machine.clock) = WallClock::TRUE,

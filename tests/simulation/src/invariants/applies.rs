@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use skep_backend::state::ClusterState;
+use skep_proto::model::service::UpdateState;
 use skep_stack::Progress;
 
 use crate::situation::Situation;
@@ -35,8 +36,18 @@ fn compare(applied: Option<Applied>, last: Option<Progress>, state: &dyn Cluster
     }
     ensure!(last.failures.is_empty(), "{:?}", last.failures);
     let services = state.services().into_iter().filter(|service| !service.pending_delete);
-    let found =
-        services.map(|service| (service.spec.annotations.name.clone(), service.spec.task.containers[0].image.clone()));
+    let found = services.map(|service| {
+        // A fault may kill a new task, and the service then returns to its previous spec.
+        let is_undone = service.update_status.as_ref().is_some_and(|update| {
+            matches!(
+                update.state,
+                UpdateState::RollbackStarted | UpdateState::RollbackPaused | UpdateState::RollbackCompleted
+            )
+        });
+        let name = service.spec.annotations.name.clone();
+        let image = images.get(&name).filter(|_| is_undone).unwrap_or(&service.spec.task.containers[0].image);
+        (name, image.clone())
+    });
     let found: BTreeMap<_, _> = found.filter(|(name, _)| name.starts_with(STACK)).collect();
     ensure!(found == images, "the stack has {found:?} instead of {images:?}");
     trace::reach(Situation::StackApplied);

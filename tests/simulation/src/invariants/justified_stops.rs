@@ -71,7 +71,7 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
     let service = task.service.and_then(|id| state.services().get(id)).filter(|service| !service.pending_delete);
     let Some(service) = service else { return true };
     let must_leave = match task.node.and_then(|id| state.nodes().get(id)) {
-        Some(node) => node.state != NodeState::Ready || node.spec.availability == Availability::Drain,
+        Some(node) => node.state == NodeState::Down || node.spec.availability == Availability::Drain,
         // Its node was removed.
         None => task.status.state >= TaskState::Assigned,
     };
@@ -81,6 +81,8 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
         slots.len() as u64 > replicas
     };
     task.spec_version != service.spec_version
+        // A canary that has lost the stable task beside it begins again.
+        || service.canary.is_some()
         || must_leave
         || state.volumes().values().any(|record| record.is_busy() && volumes_of(&task.spec).any(|v| v == record.name()))
         || matches!(service.spec.mode, ServiceMode::Replicated { replicas } if is_surplus(replicas))

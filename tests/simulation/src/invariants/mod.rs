@@ -9,6 +9,7 @@ mod known_networks;
 mod left_workers;
 mod log_matching;
 mod newest_snapshot;
+mod no_harm;
 pub mod no_leftovers;
 mod one_host;
 mod one_leader;
@@ -17,9 +18,11 @@ mod one_start;
 mod one_task_per_slot;
 mod own_secrets;
 mod plans;
+pub mod progress;
 mod routes;
 mod same_state;
 mod sound_nodes;
+mod true_findings;
 mod update_parallelism;
 mod volumes;
 
@@ -70,5 +73,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(one_host::OneHost),
         Box::new(cluster_version::ClusterVersion),
         Box::new(left_workers::LeftWorkers),
+        Box::new(progress::Progress),
+        Box::<no_harm::NoHarm>::default(),
+        Box::<true_findings::TrueFindings>::default(),
     ]
 }

@@ -20,10 +20,11 @@ impl Invariant for SoundNodes {
     }
 
     fn on_state(&mut self, world: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
-        for old in before.nodes().values().filter(|node| node.state == NodeState::Ready) {
+        for old in before.nodes().values().filter(|node| node.state != NodeState::Down) {
             let Some(new) = after.nodes().get(old.id).filter(|new| new.state == NodeState::Down) else { continue };
             let name = &old.description.hostname;
-            ensure!(world.was_troubled(name, RECOVERY), "{name} is down: {}", new.message);
+            // A node that has never had a session has no name yet.
+            ensure!(name.is_empty() || world.was_troubled(name, RECOVERY), "{name} is down: {}", new.message);
         }
         Ok(())
     }

@@ -24,8 +24,6 @@ use crate::world::World;
 pub struct Volumes {
     /// The machine with the data of each volume.
     homes: BTreeMap<String, String>,
-    /// The task that started last with each volume on each machine.
-    writers: BTreeMap<(String, String), TaskId>,
     /// Tasks of a time when some manager was of a release that knows nothing of volumes.
     unprotected: BTreeSet<TaskId>,
     /// Tasks that were frozen when another one started with their volume.
@@ -78,11 +76,11 @@ impl Invariant for Volumes {
         let (here, task) = (&machine.name, unit.task.id);
         for volume in volumes_of(&unit.spec.task) {
             let home = self.homes.get(volume).unwrap_or(here).clone();
-            let latest = self.writers.get(&(volume.clone(), home.clone())).copied();
-            self.writers.insert((volume.clone(), here.clone()), task);
+            let (found, writes) = machine.containers.disk.found_by(task, volume);
+            let latest = world.machines.iter().find(|one| one.name == home).and_then(|one| writes.get(&one.address));
             let is_protected = !self.unprotected.contains(&task);
             if let Some(known) = self.homes.get_mut(volume) {
-                let (found, wanted) = (machine.containers.disk.found_by(task, volume), latest.map(Content::WrittenBy));
+                let wanted = latest.copied().map(Content::Written);
                 if matches!(found, Content::Recovered(_)) || wanted.map_or(home == *here, |wanted| wanted == found) {
                     known.clone_from(here);
                 } else if is_protected {

@@ -107,7 +107,7 @@ struct Inner {
 impl Runtime {
     pub fn new(slowness: Duration, mesh: IpAddr, routes: Arc<Routes>) -> Self {
         let node = FakeNode::with_mesh(slowness, Some(mesh));
-        Self { disk: Volumes::new(Arc::clone(&node)), node, routes, inner: Mutex::default() }
+        Self { disk: Volumes::new(Arc::clone(&node), mesh), node, routes, inner: Mutex::default() }
     }
 
     pub fn node(&self) -> &FakeNode {
@@ -162,6 +162,8 @@ impl Runtime {
     pub fn advance(&self) {
         let mut inner = lock(&self.inner);
         inner.running.retain(|id, _| self.node.is_running(id.0));
+        let volumes = inner.running.values().flat_map(|(unit, _)| volumes_of(&unit.spec.task));
+        volumes.filter(|name| !self.disk.is_frozen(name)).for_each(|name| self.disk.write(name));
         for (id, (unit, _)) in inner.running.iter().filter(|(_, (_, since))| sys::elapsed() >= *since + WARM_UP) {
             let is_starting = self.health(*id) == Some(Some(HealthStatus::Starting));
             match Program::of(&unit.spec.task) {
@@ -187,7 +189,7 @@ impl Runtime {
         let (mut inner, id) = (lock(&self.inner), unit.task.id);
         if self.node.is_running(id.0) && !inner.running.contains_key(&id) {
             inner.running.insert(id, (unit.clone(), sys::elapsed()));
-            volumes_of(&unit.spec.task).for_each(|name| self.disk.write(name, id));
+            volumes_of(&unit.spec.task).for_each(|name| self.disk.open_for(name, id));
             inner.deeds.push(Deed::Started(unit.clone()));
             if Program::of(&unit.spec.task).has_health_check() {
                 self.node.set_health(id, HealthStatus::Starting);

@@ -10,12 +10,12 @@ use skep_backend::protection::Repositories;
 use skep_identity::Dialer;
 use skep_manager::rpc::Listener;
 use skep_network::config::PEERS_PORT;
+use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupOrder, OrderedBackup, RepositoryAccess, SavedBackup, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
 use skep_proto::model::repository::{Backup, Retention};
 use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
-use skep_proto::model::{NodeId, TaskId};
 use skep_volumes::TransferError;
 use skep_volumes::protection::StandbyGrants;
 use skep_volumes::protection::store::{CopyStore, Follower};
@@ -81,13 +81,13 @@ impl Copies {
         }
     }
 
-    /// The answer to a round is the id of the task that wrote last, or 0.
+    /// The answer to a round is the number of the last write, or 0.
     fn answer(&self, kind: u8, epoch: u64, caller: NodeId) -> Option<u128> {
         if kind == GRANT {
             return self.grants.grant(epoch, caller).then_some(0);
         }
         let (name, _) = lock(&self.offers).get(&epoch).filter(|(_, standby)| *standby == caller)?.clone();
-        Some(if let Content::Recovered(task) = self.disk.capture(&name).ok()? { task.0 } else { 0 })
+        Some(if let Content::Recovered(number) = self.disk.capture(&name).ok()? { number.into() } else { 0 })
     }
 }
 
@@ -229,7 +229,7 @@ impl Follower for Rounds {
         let at = sys::elapsed();
         let content = match self.caller.call(self.owner, ROUND, self.epoch).await? {
             0 => Content::Empty,
-            task => Content::Recovered(TaskId(task)),
+            number => Content::Recovered(number as u64),
         };
         work(1000).await;
         self.disk.standbys().insert(self.name.clone(), Generation { content, epoch: self.epoch, at });

@@ -20,7 +20,8 @@ use crate::sys::{self, WriteFailure};
 pub const WORKERS: Workers = Workers::Local { delay: draw_delay };
 
 thread_local! {
-    static SLOWEST_FLUSH: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The shortest time of a flush, and how much longer it may take.
+    static FLUSH: Cell<(Duration, Duration)> = const { Cell::new((Duration::ZERO, Duration::ZERO)) };
     static STALL: Cell<Option<Stall>> = const { Cell::new(None) };
 }
 
@@ -29,6 +30,7 @@ pub type Image = BTreeMap<PathBuf, Vec<u8>>;
 
 /// How well a disk works.
 pub struct Condition {
+    pub fastest_flush: Duration,
     slowest_flush: Duration,
     /// Is added to it.
     pub congestion: Duration,
@@ -52,7 +54,7 @@ pub struct MachineDisk {
 
 impl Condition {
     pub fn sound(slowest_flush: Duration) -> Self {
-        Self { slowest_flush, congestion: Duration::ZERO, failure: None, stall: None }
+        Self { fastest_flush: Duration::ZERO, slowest_flush, congestion: Duration::ZERO, failure: None, stall: None }
     }
 
     /// The disk is full after so many more writes.
@@ -79,7 +81,7 @@ impl Condition {
 
     /// Runs the work of the machine.
     pub fn apply(&mut self, work: impl FnOnce()) {
-        SLOWEST_FLUSH.set(self.slowest_flush + self.congestion);
+        FLUSH.set((self.fastest_flush, self.slowest_flush + self.congestion));
         STALL.set(self.stall);
         self.failure = sys::with_write_failure(self.failure, work);
         self.stall = STALL.take();
@@ -88,7 +90,8 @@ impl Condition {
 
 fn draw_delay() -> Duration {
     let Some(Stall::Next(time)) = STALL.get() else {
-        return SLOWEST_FLUSH.get().mul_f64(rand::random::<f64>().powi(2));
+        let (fastest, spread) = FLUSH.get();
+        return fastest + spread.mul_f64(rand::random::<f64>().powi(2));
     };
     STALL.set(Some(Stall::Began(time)));
     time

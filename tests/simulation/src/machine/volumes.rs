@@ -1,7 +1,8 @@
-//! A machine's volumes. Their content is the task that wrote last, so that a copy that is old, or was made while that
-//! task ran, differs from a good one. Copies go from memory to memory, and fail at random.
+//! A machine's volumes. Running containers write all the time, and a copy's content is the number of its last write, so
+//! that one that lacks a single write differs from a good one. Copies go from memory to memory, and fail at random.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -20,14 +21,19 @@ use crate::sys;
 
 /// The offers of all machines, by name and epoch. A process runs one seed.
 static OFFERS: Mutex<BTreeMap<(String, u64), Weak<Disk>>> = Mutex::new(BTreeMap::new());
+/// The writes to each volume.
+static WRITES: Mutex<BTreeMap<String, Writes>> = Mutex::new(BTreeMap::new());
+
+/// The number of the last write on each machine. The numbers of a volume ascend over all machines.
+pub type Writes = BTreeMap<IpAddr, u64>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Content {
     #[default]
     Empty,
-    WrittenBy(TaskId),
-    /// What that task had written, from a standby or a backup. Later writes may be lost.
-    Recovered(TaskId),
+    Written(u64),
+    /// From a standby or a backup. Later writes may be lost.
+    Recovered(u64),
     Torn,
 }
 
@@ -36,11 +42,12 @@ pub struct Volumes(Arc<Disk>);
 
 struct Disk {
     node: Arc<FakeNode>,
+    machine: IpAddr,
     /// Shared while a container starts.
     starts: RwLock<()>,
     volumes: Mutex<BTreeMap<String, Volume>>,
-    /// What each task found at its start.
-    found: Mutex<BTreeMap<(TaskId, String), Content>>,
+    /// What each task found at its start, and the writes until then.
+    found: Mutex<BTreeMap<(TaskId, String), (Content, Writes)>>,
     standbys: Mutex<BTreeMap<String, Generation>>,
 }
 
@@ -65,9 +72,9 @@ struct Volume {
 }
 
 impl Volumes {
-    pub fn new(node: Arc<FakeNode>) -> Self {
+    pub fn new(node: Arc<FakeNode>, machine: IpAddr) -> Self {
         let (starts, volumes, found, standbys) = Default::default();
-        Self(Arc::new(Disk { node, starts, volumes, found, standbys }))
+        Self(Arc::new(Disk { node, machine, starts, volumes, found, standbys }))
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -91,15 +98,25 @@ impl Volumes {
             .then_some(guard)
     }
 
-    pub fn write(&self, name: &str, task: TaskId) {
-        let mut volumes = lock(&self.0.volumes);
-        let before =
-            volumes.get_mut(name).map(|volume| std::mem::replace(&mut volume.content, Content::WrittenBy(task)));
-        lock(&self.0.found).insert((task, name.to_owned()), before.unwrap_or_default());
+    /// The first write of a task.
+    pub fn open_for(&self, name: &str, task: TaskId) {
+        let content = lock(&self.0.volumes).get(name).map(|volume| volume.content).unwrap_or_default();
+        let writes = lock(&WRITES).get(name).cloned().unwrap_or_default();
+        lock(&self.0.found).insert((task, name.to_owned()), (content, writes));
+        self.write(name);
     }
 
-    pub fn found_by(&self, task: TaskId, name: &str) -> Content {
-        lock(&self.0.found).get(&(task, name.to_owned())).copied().unwrap_or_default()
+    pub fn write(&self, name: &str) {
+        let (mut volumes, mut writes) = (lock(&self.0.volumes), lock(&WRITES));
+        let Some(volume) = volumes.get_mut(name) else { return };
+        let writes = writes.entry(name.to_owned()).or_default();
+        let number = writes.values().max().map_or(1, |last| last + 1);
+        writes.insert(self.0.machine, number);
+        volume.content = Content::Written(number);
+    }
+
+    pub fn found_by(&self, task: TaskId, name: &str) -> (Content, Writes) {
+        lock(&self.0.found).get(&(task, name.to_owned())).cloned().unwrap_or_default()
     }
 
     /// Whether the shims keep the volume's containers from running.
@@ -130,7 +147,7 @@ impl Volumes {
     /// What a frozen copy has.
     pub fn capture(&self, name: &str) -> Result<Content, TransferError> {
         Ok(match lock(&self.0.volumes).get(name).ok_or_else(missing)?.content {
-            Content::WrittenBy(task) => Content::Recovered(task),
+            Content::Written(number) => Content::Recovered(number),
             other => other,
         })
     }

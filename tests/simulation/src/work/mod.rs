@@ -9,6 +9,7 @@ mod volumes;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
@@ -76,6 +77,8 @@ pub struct Ledger {
     pub apply: Option<Applied>,
     /// The managers may have forgotten moves and failovers of volumes.
     pub is_rewound: bool,
+    /// When a write was last acknowledged.
+    pub last_write: Duration,
 }
 
 impl Ledger {

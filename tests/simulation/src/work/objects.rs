@@ -60,6 +60,7 @@ impl Client {
             created?;
             lock(&self.ledger).writes.created(name);
         }
+        lock(&self.ledger).last_write = crate::sys::elapsed();
         Ok(())
     }
 

@@ -10,7 +10,9 @@ use skep_proto::model::container::{Driver, SecretReference};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateState};
 use skep_proto::model::service_storage::COMPOSE_VERSION;
-use skep_proto::model::{Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceSpec, Version};
+use skep_proto::model::{
+    Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceMode, ServiceSpec, Version,
+};
 use tokio::sync::oneshot;
 
 use super::specs::{self, NETWORKS, named};
@@ -29,6 +31,10 @@ pub enum Phase {
     Deploy,
     /// Undoes what users broke on purpose: drained nodes and bad images. Removes nodes that no machine is.
     Recover,
+    /// Creates the services by which an ordeal is judged.
+    Witness { doomed: Option<NodeId> },
+    /// Removes them.
+    Dismiss,
     /// Updates a global service many times.
     Churn,
     /// Removes all services and manifests.
@@ -48,6 +54,8 @@ impl Phase {
             let outcome = match self {
                 Self::Deploy => client.deploy().await,
                 Self::Recover => client.recover(&members, &homes).await,
+                Self::Witness { doomed } => client.create_witnesses(doomed).await,
+                Self::Dismiss => client.remove_witnesses().await,
                 Self::Churn => client.churn().await,
                 Self::Clear => client.clear().await,
             };
@@ -119,6 +127,32 @@ impl Client {
             } else if !is_settled {
                 self.update(service, |spec| spec.task.force_update += 1).await?;
             }
+        }
+        Ok(())
+    }
+
+    async fn create_witnesses(&mut self, doomed: Option<NodeId>) -> Result<(), ControlError> {
+        let nodes = self.control.current_state().await?.nodes();
+        let on_workers = nodes.iter().any(|node| node.manager.is_none()).then(|| "node.role==worker".to_owned());
+        let replicas = |replicas| ServiceMode::Replicated { replicas };
+        let [anywhere, workers, everywhere] = specs::WITNESSES;
+        let all = [
+            (anywhere, replicas(6), None),
+            (workers, replicas(3), on_workers),
+            (everywhere, ServiceMode::Global, None),
+        ];
+        let doomed = doomed.map(|node| (specs::DOOMED, replicas(1), Some(format!("node.id=={node}"))));
+        for (name, mode, constraint) in all.into_iter().chain(doomed) {
+            let spec = specs::plain(name, mode, constraint, &mut self.rng);
+            is_done(self.control.create_service(spec).await.map(drop))?;
+        }
+        Ok(())
+    }
+
+    async fn remove_witnesses(&mut self) -> Result<(), ControlError> {
+        let state = self.control.current_state().await?;
+        for service in specs::WITNESSES.iter().chain([&specs::DOOMED]).filter_map(|name| state.service_named(name)) {
+            self.control.remove_service(&service.id.to_string()).await?;
         }
         Ok(())
     }

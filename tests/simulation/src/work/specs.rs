@@ -23,6 +23,10 @@ pub const SERVICES: [&str; 8] = ["web", "api", "queue", "agent", "job", "db", "a
 pub const SHARING: [&str; 2] = ["app", "worker"];
 pub const SHARED_VOLUME: &str = "media";
 pub const NETWORKS: [&str; 2] = ["front", "back"];
+/// The services by which an ordeal is judged: one that may run anywhere, one on the workers, one on every node.
+pub const WITNESSES: [&str; 3] = ["anywhere", "on-workers", "everywhere"];
+/// It can run only on the machine that an ordeal kills.
+pub const DOOMED: &str = "doomed";
 pub const STACK: &str = "site";
 pub const DEPLOYMENTS: [&str; 2] = ["shop", "blog"];
 
@@ -67,6 +71,17 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
         order: None,
         storage: shared.map(|name| Box::new(ServiceStorage { volumes: vec![name.into()], ..Default::default() })),
     }
+}
+
+/// A service with a published port, without a health check, and otherwise with defaults.
+pub fn plain(name: &str, mode: ServiceMode, constraint: Option<String>, rng: &mut StdRng) -> ServiceSpec {
+    let container = ContainerSpec { image: Program::Serves.image().into(), ..ContainerSpec::default() };
+    let mut task = TaskSpec { containers: vec![container], ..TaskSpec::default() };
+    task.placement.constraints.extend(constraint);
+    let mut endpoint = endpoint(rng);
+    endpoint.ports[0].published = None;
+    let (annotations, endpoint) = (named(name), Some(endpoint));
+    ServiceSpec { annotations, task, mode, update: None, rollback: None, endpoint, order: None, storage: None }
 }
 
 pub fn image(program: Program, rng: &mut StdRng) -> String {

@@ -1,0 +1,124 @@
+//! The product's own findings tell the truth. They name a service that has not run for a minute, and a volume that has
+//! been without its standby or its only copy for that long. They accuse no node or service of a healthy cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::ensure;
+use skep_backend::Swarm;
+use skep_observe::findings::{self, Outputs};
+use skep_observe::overview::Overview;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
+
+use super::Invariant;
+use crate::machine::containers::volumes_of;
+use crate::machine::lock;
+use crate::observed::Observed;
+use crate::sys;
+use crate::world::World;
+
+/// Between two looks at the findings.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A minute, and the time that managers may need to record a loss. It counts from the end of the last passing fault,
+/// which may have kept them from recording anything.
+const SILENT: Duration = Duration::from_secs(75);
+/// A cluster counts as healthy this long after its last fault.
+const HEALED: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub struct TrueFindings {
+    /// The leader's answer to the last look.
+    answer: Arc<Mutex<Option<Vec<Finding>>>>,
+    next_look: Duration,
+    /// Since when each thing is wrong.
+    troubles: BTreeMap<Trouble, Duration>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Trouble {
+    Service(String),
+    Volume(String),
+}
+
+impl Invariant for TrueFindings {
+    fn name(&self) -> &'static str {
+        "the findings tell the truth"
+    }
+
+    fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
+        if sys::elapsed() >= self.next_look {
+            self.next_look = sys::elapsed() + INTERVAL;
+            self.look(world);
+        }
+        let Some(found) = lock(&self.answer).take() else { return Ok(()) };
+        for (trouble, _) in self.troubles.iter().filter(|(_, since)| **since + SILENT < sys::elapsed()) {
+            ensure!(found.iter().any(|finding| trouble.is_named_by(finding)), "none names {trouble:?}: {found:?}");
+        }
+        let is_about_health = |finding: &&Finding| match &finding.subject {
+            Subject::Node(_) => true,
+            // One with a topic is about its certificate.
+            Subject::Service(name) => finding.topic.is_empty() && is_blameless(world, name),
+            Subject::Cluster => finding.topic.is_empty(),
+        };
+        let failed = found.iter().filter(is_about_health).find(|finding| finding.outcome == Outcome::Failed);
+        let is_healthy = || world.is_calm(HEALED) && world.is_settled;
+        ensure!(failed.is_none() || !is_healthy(), "a healthy cluster has {failed:?}");
+        Ok(())
+    }
+}
+
+impl TrueFindings {
+    fn look(&mut self, world: &World) {
+        let is_judged = world.ordeal.is_some() || world.is_calm(Duration::ZERO);
+        let present = world.state.as_ref().filter(|_| is_judged).map(|state| troubles(world, state));
+        let since = |trouble| (self.troubles.get(&trouble).copied().unwrap_or_else(sys::elapsed), trouble);
+        self.troubles = present.into_iter().flatten().map(since).map(|(since, trouble)| (trouble, since)).collect();
+        let (Some(leader), answer) = (world.leader(), Arc::clone(&self.answer)) else { return };
+        leader.serve(|swarm| async move {
+            let Ok(control) = swarm.control() else { return };
+            let managers = control.managers().await;
+            *lock(&answer) = Some(findings::find(&Overview::new(&*control.state(), &managers), &Outputs::new()));
+        });
+    }
+}
+
+impl Trouble {
+    fn is_named_by(&self, finding: &Finding) -> bool {
+        match self {
+            Self::Service(name) => finding.subject == Subject::Service(name.clone()),
+            Self::Volume(name) => {
+                [&finding.problem, &finding.cause].iter().any(|text| text.contains("volume") && text.contains(name))
+            }
+        }
+    }
+}
+
+/// What is wrong on the machines, whatever the managers think.
+fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
+    let running = Vec::from_iter(world.machines.iter().flat_map(|machine| machine.containers.running()));
+    let is_missing = |service: &&Arc<Service>| {
+        matches!(service.spec.mode, ServiceMode::Replicated { replicas: 1.. })
+            && !service.pending_delete
+            && running.iter().all(|unit| unit.spec.key.service != service.id)
+    };
+    let services = state.services().values().filter(is_missing);
+    let is_lost = |node: NodeId| world.members().all(|(_, member)| member != node);
+    let volumes = state.volumes().values().filter(|record| {
+        let copies = record.standbys.iter().filter(|standby| !is_lost(standby.node)).count();
+        (is_lost(record.owner) && state.nodes().get(record.owner).is_some()) || copies < record.protection().standbys
+    });
+    let services = services.map(|service| Trouble::Service(service.spec.annotations.name.clone()));
+    services.chain(volumes.map(|record| Trouble::Volume(record.name().to_owned()))).collect()
+}
+
+/// Whether the service has no data that it may have lost, and no failures that a finding may still remember.
+fn is_blameless(world: &World, name: &str) -> bool {
+    let Some(state) = &world.state else { return false };
+    let mut tasks = state.tasks().filter(|task| task.service_name == name);
+    tasks.all(|task| {
+        volumes_of(&task.spec).next().is_none() && !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+    })
+}
