@@ -23,6 +23,7 @@ mod counter;
 mod credentials;
 mod dashboard;
 mod data;
+mod detours;
 mod docker_py;
 mod dockerfiles;
 mod doctor;

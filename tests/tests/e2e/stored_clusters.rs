@@ -64,7 +64,9 @@ fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
     assert_eq!(processes(&lab), before);
     // Docker's CLI drops the fields that it does not know.
     let notes = api(&lab, "m1").get("/services/site_notes").unwrap();
-    let node = lab.inspect("m1", "node", "m1").unwrap();
+    // The release may have started it on any node.
+    let task = lab.running("m1", "site_notes").remove(0);
+    let node = lab.inspect("m1", "node", task.split_once(' ').unwrap().1).unwrap();
     assert_eq!(notes["Spec"]["Storage"]["Nodes"], serde_json::json!([node["ID"]]));
 }
 
