@@ -84,6 +84,11 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
         // A canary that has lost the stable task beside it begins again.
         || service.canary.is_some()
         || must_leave
-        || state.volumes().values().any(|record| record.is_busy() && volumes_of(&task.spec).any(|v| v == record.name()))
+        || has_busy_volume(state, task)
         || matches!(service.spec.mode, ServiceMode::Replicated { replicas } if is_surplus(replicas))
+}
+
+/// Whether a volume of the task is being moved or restored, which stops all tasks that use it.
+pub fn has_busy_volume(state: &Observed, task: &Task) -> bool {
+    state.volumes().values().any(|record| record.is_busy() && volumes_of(&task.spec).any(|v| v == record.name()))
 }

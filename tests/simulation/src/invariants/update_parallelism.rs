@@ -8,7 +8,7 @@ use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Availability, NodeId, NodeState, Service, ServiceId, ServiceMode, Task, TaskState, Timestamp};
 
 use super::Invariant;
-use super::justified_stops::DELAY;
+use super::justified_stops::{DELAY, has_busy_volume};
 use crate::observed::Observed;
 use crate::sys;
 use crate::world::World;
@@ -40,6 +40,7 @@ impl Invariant for UpdateParallelism {
                 task.desired == TaskState::Shutdown
                     && task.status.state == TaskState::Running
                     && before.task(task.id).is_some_and(|old| old.desired == TaskState::Running)
+                    && !has_busy_volume(before, task)
                     && node.is_some_and(|node| self.unfit.get(&node.id).is_none_or(|at| *at + DELAY < sys::elapsed()))
             };
             // A rollback returns to the version of an earlier update.
