@@ -237,7 +237,7 @@ impl Serving {
             let census = silence.census(&counted, now);
             let reaches = reaches.into_iter().chain(std::iter::repeat(Reach::Nothing));
             let verdict = |(suspect, reach): (&Arc<Node>, Reach)| {
-                // With a deadline it has sent a message meanwhile.
+                // Skip a node that sent a message during the probe: that has set a new deadline.
                 let node = view.node(suspect.id).filter(|node| !silence.deadlines.has(node.id))?;
                 if !is_alive(&node) {
                     let answers = silence.still_answers(node.id, reach, census, now + heartbeat);

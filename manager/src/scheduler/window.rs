@@ -1,8 +1,8 @@
 //! Back pressure: how many tasks may be assigned that their nodes have not accepted yet. Pure.
 //!
 //! Sending a task to its node, and its endpoint to the others, costs far more than placing it. Without a limit, a burst
-//! of tasks would delay heartbeats and Raft until sessions break, which adds to the load. A node that accepts
-//! nothing fills only its own share of the window, and then gets no more tasks.
+//! of tasks would delay heartbeats and Raft until sessions break, which adds to the load. The limit also
+//! applies per node, so an unresponsive node cannot block assignments to the others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Faults that stay. They strike a converged cluster and leave a majority of managers that can talk, so users may
-//! expect it to go on serving and to accept changes.
+//! Persistent faults, injected into a converged cluster. They preserve quorum, so the cluster must stay available for
+//! requests and writes.
 
 use std::io;
 use std::sync::Arc;

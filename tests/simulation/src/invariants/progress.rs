@@ -1,4 +1,4 @@
-//! While hardships last, writes succeed, and the tasks of a dead node are replaced and get no more requests.
+//! Liveness under persistent faults: writes succeed, and a dead node's tasks are replaced and taken out of routing.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The product's own findings tell the truth. They name a service that has not run for a minute, and a volume that has
-//! been without its standby or its only copy for that long. They accuse no node or service of a healthy cluster.
+//! Findings have no false negatives: they report a service that has not run for a minute, and a volume that has been
+//! without its standby or its only copy for that long. Nor do they report a node or service of a healthy cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
