@@ -152,9 +152,11 @@ fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&
         }
         Step::MakeFile { kind, name, file } => (name, new_file(*kind, name, *file, request)),
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
-            let replaces = state.service_named(name).map(|present| Base64(digest(&present.spec)));
+            let present = state.service_named(name);
+            let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
+            let successors = present.map(|present| crate::record::successors(&present)).unwrap_or_default();
             let spec = service(spec, request).map_err(|why| format!("the service {name}: {why}"));
-            (name, spec.map(|spec| Object::Service { spec: Box::new(Spec(spec)), replaces }))
+            (name, spec.map(|spec| Object::Service { spec: Box::new(Spec(spec)), replaces, successors }))
         }
         Step::RemoveService { name, id } => (name, Ok(Object::NoService(id.clone()))),
         Step::RemoveNetwork { name, id } => (name, Ok(Object::NoNetwork(id.clone()))),

@@ -110,7 +110,7 @@ pub struct FileContent {
 }
 
 /// Bytes that are text in JSON.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Base64(pub Vec<u8>);
 
 impl Serialize for Base64 {

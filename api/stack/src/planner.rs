@@ -155,9 +155,11 @@ fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Opti
                 FileKind::Config => Step::CreateConfig(ConfigSpec { annotations, data, templating }),
             })
         }
-        Object::Service { spec, replaces: None } => Some(Step::CreateService(with_ids(spec.0, files))),
-        Object::Service { spec, replaces: Some(seen) } => {
-            let present = state.service_named(name).filter(|present| record::digest(&present.spec) == seen.0);
+        Object::Service { spec, replaces: None, .. } => Some(Step::CreateService(with_ids(spec.0, files))),
+        Object::Service { spec, replaces: Some(seen), successors } => {
+            let present = state.service_named(name).filter(|present| {
+                record::digest(&present.spec) == seen.0 || successors.contains(&record::unscaled_digest(&present.spec))
+            });
             let present = present.ok_or("another client has changed it since the plan was made")?;
             Some(Step::UpdateService(present.id, present.meta.version, with_ids(spec.0, files)))
         }

@@ -11,7 +11,8 @@ use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 pub use skep_proto::model::document::records::{ApplyRecord as Record, ApplyStage as Stage};
 use skep_proto::model::document::{Kind, Stored, Unreadable};
-use skep_proto::model::{Document, FileKind, ServiceSpec};
+use skep_proto::model::service::{FailureAction, UpdateState};
+use skep_proto::model::{Document, FileKind, Service, ServiceMode, ServiceSpec, autoscale};
 use skep_wire::convert::{decode, encode};
 
 use crate::messages::{Base64, FileContent, Progress};
@@ -143,6 +144,9 @@ pub enum Object {
     Service {
         spec: Box<Spec>,
         replaces: Option<Base64>,
+        /// See [`successors`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        successors: Vec<Base64>,
     },
     /// With the id of the object to remove.
     NoService(String),
@@ -190,4 +194,27 @@ impl<'de> Deserialize<'de> for Spec {
 /// Identifies a spec. The version of a service would not do: the cluster changes it too.
 pub fn digest(spec: &ServiceSpec) -> Vec<u8> {
     Sha256::digest(encode(spec)).to_vec()
+}
+
+/// Identifies a spec apart from a number of tasks that the autoscaler decides.
+pub fn unscaled_digest(spec: &ServiceSpec) -> Base64 {
+    let mut spec = spec.clone();
+    autoscale::keep_count(&mut spec, ServiceMode::Replicated { replicas: 0 });
+    Base64(digest(&spec))
+}
+
+/// The [`unscaled_digest`]s of the specs that the cluster may give a service by itself, by autoscaling or by a rollback.
+/// An apply replaces those too.
+pub fn successors(service: &Service) -> Vec<Base64> {
+    let Service { spec, previous, update_status, canary, .. } = service;
+    let is_rolling_out = update_status.as_ref().is_none_or(|status| status.state == UpdateState::Updating);
+    let undoes_failures = spec.update.as_ref().is_some_and(|update| update.failure_action == FailureAction::Rollback);
+    let previous = previous.as_ref().filter(|_| canary.is_some() || (is_rolling_out && undoes_failures));
+    let rolled_back = previous.map(|previous| {
+        let mut previous = previous.spec.clone();
+        previous.keep_storage_in_rollback(spec);
+        previous
+    });
+    let scaled = Some(spec).filter(|spec| autoscale::has_any(&spec.annotations.labels));
+    scaled.into_iter().chain(&rolled_back).map(unscaled_digest).collect()
 }

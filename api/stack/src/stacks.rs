@@ -163,7 +163,7 @@ impl Stacks {
         let Some(backend) = &self.backend else { return Vec::new() };
         let mut searches = Vec::new();
         for Target { name, wanted, .. } in targets {
-            if let Object::Service { spec, replaces } = wanted {
+            if let Object::Service { spec, replaces, .. } = wanted {
                 let changed = replaces.is_some().then_some(name.as_str());
                 searches.push(backend.pin_images(&mut spec.0, changed, Resolve::Changed));
             }

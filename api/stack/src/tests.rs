@@ -86,6 +86,37 @@ fn a_service_that_another_client_changes_meanwhile_fails_alone() {
 }
 
 #[test]
+fn an_automatic_rollback_is_not_the_change_of_another_client() {
+    for (action, image) in [("rollback", "demo_a x:3"), ("pause", "demo_a x:1")] {
+        let file = |tag| {
+            format!("services: {{a: {{image: 'x:{tag}', deploy: {{update_config: {{failure_action: {action}}}}}}}}}")
+        };
+        let mut fake = Fake::default();
+        fake.apply(&file(1));
+        let first = fake.services["demo_a"].spec.clone();
+        fake.apply(&file(2));
+        let previous = skep_proto::model::service::PreviousSpec { spec: first.clone(), spec_version: 0 };
+        Arc::make_mut(fake.services.get_mut("demo_a").unwrap()).previous = Some(Box::new(previous));
+        fake.store(&file(3), Stage::Running);
+        Arc::make_mut(fake.services.get_mut("demo_a").unwrap()).spec = first;
+        fake.settle();
+        assert_eq!(images(&fake), [image]);
+    }
+}
+
+#[test]
+fn autoscaling_is_not_the_change_of_another_client() {
+    let file =
+        |tag| format!("services: {{a: {{image: 'x:{tag}', x-route: a.test, x-autoscale: {{max: 9, requests: 5}}}}}}");
+    let mut fake = Fake::default();
+    fake.apply(&file(1));
+    fake.store(&file(2), Stage::Running);
+    scale(&mut fake, "demo_a", 7);
+    fake.settle();
+    assert_eq!(images(&fake), ["demo_a x:2"]);
+}
+
+#[test]
 fn a_service_that_the_cluster_refuses_fails_alone() {
     let mut fake = Fake::default();
     fake.refused = vec!["demo_a"];

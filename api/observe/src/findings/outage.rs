@@ -12,6 +12,7 @@ use std::time::Duration;
 use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{Availability, ServiceMode, Task, TaskState, Timestamp, release};
@@ -58,7 +59,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         return None;
     }
     let (since, attempts) = beginning(overview, service);
-    if overview.now.since(since) < GRACE && attempts < ATTEMPTS {
+    if overview.now.since(since) < GRACE && attempts < ATTEMPTS && !replaces_unplaced(overview, service) {
         return None;
     }
     let (name, word) = (service.name(), quote(service.name()));
@@ -86,6 +87,19 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         since,
         ..Finding::default()
     })
+}
+
+/// Whether an update has just replaced tasks that never had a node. Those leave no history, and the scheduler has not
+/// judged the new ones yet.
+fn replaces_unplaced(overview: &Overview, service: &ServiceOverview) -> bool {
+    let update = service.service.update_status.as_ref().map(|status| status.state);
+    matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted))
+        && overview.now.since(service.service.meta.created_at) >= GRACE
+        && !overview.tasks_of(service).is_empty()
+        && overview.tasks_of(service).iter().all(|task| task.node.is_none() || task.status.state.is_terminal())
+        && own_tasks(overview, service)
+            .filter_map(|task| served_until(overview, service, task))
+            .all(|until| overview.now.since(until) >= GRACE)
 }
 
 fn node_of<'a>(overview: &'a Overview, task: &Task) -> Option<&'a NodeOverview> {

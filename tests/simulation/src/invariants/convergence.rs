@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use skep_backend::Swarm;
 use skep_backend::control::LocalState;
+use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::transfer::TransferStage;
@@ -34,6 +35,18 @@ pub fn check(world: &World) -> anyhow::Result<()> {
         ensure!(is_at_rest, "the work on a volume has not ended: {record:?}");
     }
     manifests(state)
+}
+
+/// Clients send no requests after the storm, so the autoscaler comes to rest at the minimum. An update holds it back.
+pub fn is_scaled_down(world: &World) -> anyhow::Result<()> {
+    for service in world.state.iter().flat_map(|state| state.services().values()) {
+        let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
+        let update = service.update_status.as_ref().map(|status| status.state);
+        let is_held = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
+        let name = &service.spec.annotations.name;
+        ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
+    }
+    check(world)
 }
 
 /// Every daemon runs without an error.

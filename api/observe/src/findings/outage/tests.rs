@@ -143,3 +143,16 @@ fn a_global_service_is_named_when_its_nodes_are_down_but_not_when_they_are_drain
     world.node("w1").spec.availability = Availability::Drain;
     assert_eq!(problems(&world), [""; 0]);
 }
+
+#[test]
+fn an_update_of_tasks_without_a_node_does_not_interrupt_the_finding() {
+    let mut world = web("w1", TaskState::Pending);
+    pass(&mut world, 90);
+    let (now, task) = (world.now, &mut world.tasks[0]);
+    (task.node, task.meta.created_at, task.meta.updated_at) = (None, now, now);
+    assert_eq!(problems(&world), [""; 0]);
+    let (state, message) = (UpdateState::Updating, String::new());
+    let status = skep_proto::model::service::UpdateStatus { state, started_at: now, completed_at: None, message };
+    world.services[0].update_status = Some(status);
+    assert_eq!(problems(&world), ["web is not running: its task is still pending"]);
+}
