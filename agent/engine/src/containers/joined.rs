@@ -1,5 +1,7 @@
 //! What a container shares with running ones: namespaces, and shared memory.
 
+use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
 use skep_proto::model::ContainerId;
@@ -10,24 +12,32 @@ use super::{ContainerError, Containers, StartOptions};
 use crate::runtime::namespaces::{Joined, Netns};
 
 impl Containers {
-    /// Finds the namespaces for a start.
+    /// Finds the namespaces for a start. The file must stay open until the container runs.
     ///
     /// # Errors
     /// [`ContainerError::Conflict`] when another container does not run, [`ContainerError::Invalid`] when it does not
     /// share its IPC namespace.
-    pub(super) fn joined(&self, entry: &Entry, options: &StartOptions) -> Result<Joined, ContainerError> {
+    pub(super) fn joined(
+        &self,
+        entry: &Entry,
+        options: &StartOptions,
+    ) -> Result<(Joined, Option<File>), ContainerError> {
         let isolation = entry.record().config.isolation;
         let pid = isolation.pid_of.map(|of| self.namespace(of, "pid", "PID namespace")).transpose()?;
         let mut joined = Joined { netns: self.netns(&options.network)?, pid, ..Joined::default() };
+        let mut pinned = None;
         if let Some(of) = isolation.ipc_of {
             joined.ipc = Some(self.namespace(of, "ipc", "IPC")?);
             joined.shm = Some(self.shared_memory(of)?);
         } else if let Some(of) = options.ipc_of {
-            joined.ipc = Some(self.namespace(of, "ipc", "IPC")?);
+            // That container may end at any moment, which must not fail this one.
+            pinned = self.namespace(of, "ipc", "IPC").ok().and_then(|path| File::open(path).ok());
+            joined.ipc =
+                pinned.as_ref().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into());
         } else if isolation.shareable_ipc {
             joined.shm = Some(entry.paths.shm());
         }
-        Ok(joined)
+        Ok((joined, pinned))
     }
 
     fn netns(&self, network: &NetworkMode) -> Result<Netns, ContainerError> {

@@ -120,7 +120,7 @@ pub struct StartOptions {
     pub files: Vec<ContainerFile>,
     /// A restart as in a pod of Kubernetes: it increases the restart count, and empties the writable layer.
     pub again: bool,
-    /// A running container whose IPC namespace is shared; `None` for a new one.
+    /// A container whose IPC namespace is shared if it still runs. Otherwise there is a new one.
     pub ipc_of: Option<ContainerId>,
     /// Variables that describe linked containers. Those of the container and its image take precedence.
     pub linked_env: Vec<String>,

@@ -84,7 +84,7 @@ impl Containers {
             ContainerStatus::Created | ContainerStatus::Exited | ContainerStatus::Restarting => {}
         }
         self.warm_up();
-        let joined = self.joined(entry, &options)?;
+        let (joined, _pinned) = self.joined(entry, &options)?;
         let files = options.files;
         run_state.options = StartOptions { files: Vec::new(), ..options };
         if let Err(error) = finish_cleanup(run_state).await {

@@ -200,6 +200,26 @@ async fn containers_share_processes_and_memory() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_container_of_a_pod_starts_whether_or_not_its_neighbour_has_just_ended() {
+    let node = Node::new().await;
+    let neighbour = node.create(node.config(&["sleep", "1000"])).await;
+    node.start(neighbour).await;
+    let namespace = |id| std::fs::read_link(format!("/proc/{}/ns/ipc", node.containers.inspect(id).unwrap().state.pid));
+    let beside = async || {
+        let id = node.create(node.config(&["sleep", "1000"])).await;
+        let options = skep_engine::containers::StartOptions { ipc_of: Some(neighbour), ..Node::start_with() };
+        node.containers.start(id, options).await.unwrap();
+        let own = namespace(id).unwrap();
+        node.containers.remove(id, true).await.unwrap();
+        own
+    };
+    assert_eq!(beside().await, namespace(neighbour).unwrap());
+    node.containers.remove(neighbour, true).await.unwrap();
+    assert_ne!(beside().await, std::fs::read_link("/proc/self/ns/ipc").unwrap());
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn a_profile_of_ones_own_decides_which_calls_are_allowed() {
     let node = Node::new().await;
     let profile = r#"seccomp={"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir","mkdirat"],"action":"SCMP_ACT_ERRNO"}]}"#;
