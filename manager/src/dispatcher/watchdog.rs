@@ -251,7 +251,11 @@ impl Serving {
             };
             Vec::from_iter(suspects.iter().zip(reaches).filter_map(verdict))
         });
-        join_all(verdicts.into_iter().flatten().map(|(node, verdict)| async move {
+        let verdicts = verdicts.unwrap_or_default();
+        if verdicts.iter().any(|(node, verdict)| is_alive(node) && *verdict != Verdict::Doubtful) {
+            self.doubt_overdue(counted.into_iter().filter(|id| suspects.iter().all(|node| node.id != *id))).await;
+        }
+        join_all(verdicts.into_iter().map(|(node, verdict)| async move {
             match verdict {
                 Verdict::Doubtful => self.record_doubt(node.id).await,
                 Verdict::Lost { host_answers } => {
@@ -261,6 +265,15 @@ impl Serving {
             }
         }))
         .await;
+    }
+
+    /// Nodes that fail together reach their deadlines up to a heartbeat apart. The later ones must not get the
+    /// replacements of the first one's tasks.
+    async fn doubt_overdue(&self, nodes: impl Iterator<Item = NodeId>) {
+        let now = Instant::now();
+        let overdue =
+            self.with_silence(|silence| Vec::from_iter(nodes.filter(|id| silence.congestion.is_overdue(*id, now))));
+        join_all(overdue.into_iter().flatten().map(|node| self.record_doubt(node))).await;
     }
 
     async fn record_doubt(&self, node: NodeId) {

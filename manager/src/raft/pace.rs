@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 /// The unit of Docker's `HeartbeatTick` and `ElectionTick`.
 const TICK: Duration = Duration::from_millis(100);
+/// The setting cannot be changed without a leader, so it must not prevent one.
+const MAX_ELECTION_TICKS: u32 = 600;
 /// openraft's lease: the shortest patience. A leader accepts writes only if a majority has answered a call that it made
 /// within this time, so this also bounds the round trip between managers.
 pub(super) const LEASE: Duration = Duration::from_secs(1);
@@ -27,7 +29,7 @@ const BALLOT: (Duration, Duration) = (Duration::from_millis(300), Duration::from
 pub struct Ticks {
     /// Between two heartbeats of a leader. At most 5 take effect.
     pub heartbeat: u32,
-    /// The least silence of a leader before an election. At least 10 take effect.
+    /// The least silence of a leader before an election. From 10 to 600 take effect.
     pub election: u32,
 }
 
@@ -77,7 +79,10 @@ impl Pace {
 
     /// How long a leader, or its majority, may be silent.
     pub fn patience(&self, now: Instant) -> Duration {
-        (TICK * self.ticks.election).max(LEASE).max(3 * self.heartbeat()).max(self.heartbeat() + 2 * self.slowest(now))
+        (TICK * self.ticks.election.min(MAX_ELECTION_TICKS))
+            .max(LEASE)
+            .max(3 * self.heartbeat())
+            .max(self.heartbeat() + 2 * self.slowest(now))
     }
 
     /// How long the votes of an election may take. It doubles with each one that elects nobody, since the others' disks
@@ -196,5 +201,6 @@ mod tests {
         };
         assert_eq!([times(1, 10), times(2, 50), times(1, 3)], [(100, 1000), (200, 5000), (100, 1000)]);
         assert_eq!(times(u32::MAX, 10), (500, 1500));
+        assert_eq!(times(1, u32::MAX), (100, 60_000));
     }
 }

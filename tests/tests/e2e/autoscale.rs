@@ -65,6 +65,8 @@ fn a_bad_canary_rolls_back_and_a_good_one_is_promoted() {
     let load = Load::posts(&addresses, 1, "web.test");
     lab.docker("m1", &["service", "update", "-d", "--args", "--name new", "web"]).expect("it begins");
     lab.wait_for_running("m1", "web", 3);
+    let doctor = lab.skep_command("m1", "doctor").output().expect("it runs");
+    assert!(!String::from_utf8_lossy(&doctor.stdout).contains("routes no traffic"), "{doctor:?}");
     lab.skep("m1", "service promote web").expect("a canary is in progress");
     eventually("all tasks are new", || {
         let now = lab.running("m1", "web");

@@ -43,6 +43,12 @@ pub(super) struct StoredTask {
     has_ended: bool,
 }
 
+impl StoredTask {
+    pub(super) fn set_aside(self, is_aside: bool) -> Self {
+        Self { is_ready: self.is_ready && !is_aside, ..self }
+    }
+}
+
 impl From<&TaskView> for StoredTask {
     fn from(view: &TaskView) -> Self {
         let task = &view.task;

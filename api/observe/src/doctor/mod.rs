@@ -175,7 +175,15 @@ fn member(status: &NodeStatus) -> Member {
 }
 
 async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, ControlError> {
-    Ok(control.tasks(&TaskFilter::default()).await?.iter().map(StoredTask::from).collect())
+    let services = control.state().services();
+    let canaries = services.iter().filter_map(|service| Some((service.id, service.canary?.stable)));
+    let stable = std::collections::BTreeMap::from_iter(canaries);
+    let stored = |view: &skep_backend::control::TaskView| {
+        // Only the gateway sends requests to a canary.
+        let stable = view.task.service.and_then(|id| stable.get(&id));
+        StoredTask::from(view).set_aside(stable.is_some_and(|stable| *stable != view.task.spec_version))
+    };
+    Ok(control.tasks(&TaskFilter::default()).await?.iter().map(stored).collect())
 }
 
 #[cfg(test)]

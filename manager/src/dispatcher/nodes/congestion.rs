@@ -42,6 +42,11 @@ impl Congestion {
         self.heard.get(&node).is_none_or(|(at, timeout)| now > *at + *timeout / 2)
     }
 
+    /// Whether the node has missed two of its three heartbeats.
+    pub fn is_overdue(&self, node: NodeId, now: Instant) -> bool {
+        self.heard.get(&node).is_some_and(|(at, timeout)| now >= *at + *timeout * 2 / 3)
+    }
+
     pub fn last_until(&mut self, until: Instant) {
         self.ends = self.ends.max(Some(until));
     }

@@ -91,6 +91,20 @@ async fn after_an_outage_of_all_the_first_node_to_return_waits_for_the_others() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_fell_silent_just_after_a_lost_one_is_not_ready_for_its_tasks() {
+    let (w, _) = cluster(4).await;
+    let agents = [w.keyed_agent(1).await, w.keyed_agent(2).await, w.keyed_agent(3).await, w.keyed_agent(4).await];
+    let watch = async {
+        while w.state(1) != NodeState::Down {
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!([2, 3, 4].map(|id| w.state(id)), [NodeState::Unknown, NodeState::Ready, NodeState::Ready]);
+    };
+    tokio::join!(beat(&agents[0], 20), beat(&agents[1], 21), beat(&agents[2], 40), beat(&agents[3], 40), watch);
+    assert_eq!(w.state(2), NodeState::Down);
+}
+
+#[tokio::test(start_paused = true)]
 async fn short_terms_do_not_hide_a_dead_node() {
     let (w, _) = cluster(2).await;
     beat(&w.keyed_agent(1).await, 7).await;
