@@ -28,9 +28,12 @@ use skep_network::netd;
 use skep_proto::labels::IPV6_LABEL;
 use skep_proto::labels::{PINNED_LABEL, SCRATCH_LABEL};
 use skep_proto::model::engine::Volume;
+use skep_proto::model::protection;
 use skep_proto::model::task::Platform;
 use skep_proto::model::volume::MAX_REPORTED;
+use skep_proto::model::volume::VolumeLabels;
 use skep_proto::model::{Labels, NodeDescription, NodeId};
+use skep_proto::settings;
 use skep_runner::{Runner, RunnerParts};
 use skep_volumes::node::copies::NodeCopies;
 use skep_volumes::node::store::NodeVolumes;
@@ -165,6 +168,7 @@ impl NodeServices {
             health: None,
             transfers: Vec::new(),
             volume_epochs: Default::default(),
+            volume_labels: self.volume_labels(),
             gateway_error: String::new(),
         }
     }
@@ -192,6 +196,16 @@ impl NodeServices {
                 && ![ANONYMOUS, PINNED_LABEL, SCRATCH_LABEL].iter().any(|l| volume.labels.contains_key(*l))
         };
         self.volumes.list().into_iter().filter(is_local).map(|volume| volume.name).take(MAX_REPORTED).collect()
+    }
+
+    /// The labels with which volumes ask for backups and standbys.
+    pub fn volume_labels(&self) -> Vec<VolumeLabels> {
+        let own = |Volume { name, mut labels, .. }| {
+            labels.retain(|key, value| protection::is_own_label(key) && value.len() <= 256);
+            settings::normalise(&mut labels, settings::Object::Volume);
+            (!labels.is_empty()).then_some(VolumeLabels { name, labels })
+        };
+        self.volumes.list().into_iter().filter_map(own).take(MAX_REPORTED).collect()
     }
 
     /// Those of these volumes that contain nothing, sorted. Blocks.

@@ -4,9 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use skep_proto::model::backup::restored_path;
+use skep_proto::model::document::Stored;
+use skep_proto::model::document::records::ApiSetting;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{
-    Annotations, Availability, Cluster, Meta, Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, Timestamp,
+    Annotations, Availability, Cluster, Document, DocumentId, Meta, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
+    NodeState, Timestamp,
 };
 
 use crate::manager::{Config, ManagerError};
@@ -16,7 +20,8 @@ use crate::raft::keys::DataKeys;
 use crate::raft::machine::Machine;
 use crate::raft::seal::Sealer;
 use crate::raft::types::Peer;
-use crate::store::{Change, Entry, Group, Outcome, Replica, State};
+use crate::store::{Change, Entry, Group, Outcome, PROTECTION_VERSION, Replica, State};
+use crate::volumes::protection::restored;
 
 /// Bits of an index below its epoch. A cluster writes far fewer entries in a second, and indexes stay below 2^53, which
 /// JavaScript's numbers can hold, until the year 2242.
@@ -41,7 +46,7 @@ pub async fn force_new_cluster(config: &Config, to: &Path, now: Timestamp) -> Re
     let disk = Arc::new(open(to)?);
     keys.save(&*disk, config.unlock.as_ref())?;
     let (changes, dropped) = changes(&store.view(), config)?;
-    write(config, disk, sealer, &mut replica, index, changes, now).await?;
+    write(config, disk, sealer, &mut replica, index, vec![changes], now).await?;
     Ok(dropped)
 }
 
@@ -70,7 +75,7 @@ impl Backup {
     }
 
     /// Writes the backup into the empty folder of `config`, as the state of a cluster whose only manager is a new node.
-    /// The records of the former managers are removed.
+    /// The records of the former managers are removed, and the workers count as silent until they report.
     ///
     /// # Errors
     /// When the folder cannot be written.
@@ -93,8 +98,13 @@ impl Backup {
             manager: Some(membership(config)),
         };
         let (others, dropped) = others(&self.state, config);
-        let changes = [Change::create(&own)].into_iter().chain(others).collect();
-        write(config, disk, Arc::new(keys.sealer()), &mut self.replica, self.state.index(), changes, now).await?;
+        // What the backup says of the workers is no report.
+        let workers = self.state.nodes().values().filter(|node| !is_manager(node) && node.state == NodeState::Ready);
+        let silent = |node: &Arc<Node>| vec![Change::update(&Node { state: NodeState::Unknown, ..(**node).clone() })];
+        let mut entries = Vec::from_iter(workers.map(silent));
+        entries.extend(mark(&self.state, config));
+        entries.push([Change::create(&own)].into_iter().chain(others).collect());
+        write(config, disk, Arc::new(keys.sealer()), &mut self.replica, self.state.index(), entries, now).await?;
         Ok(dropped)
     }
 }
@@ -117,9 +127,21 @@ fn changes(state: &State, config: &Config) -> Result<(Vec<Change>, Vec<Dropped>)
     Ok(([Change::update(&own)].into_iter().chain(others).collect(), dropped))
 }
 
+/// Adds the mark of a restore, in place of that of an earlier one.
+fn mark(state: &State, config: &Config) -> Vec<Vec<Change>> {
+    let (id, path, content) = (DocumentId(config.node.0), restored_path(), ApiSetting {}.content());
+    let earlier = restored::mark(state).map(|earlier| Change::delete(&**earlier));
+    let new = Change::create(&Document { id, meta: Meta::default(), path, content });
+    let is_known = state.cluster_version() >= PROTECTION_VERSION;
+    earlier.into_iter().chain([new]).filter(|_| is_known).map(|change| vec![change]).collect()
+}
+
+fn is_manager(node: &Node) -> bool {
+    node.spec.role == NodeRole::Manager || node.manager.is_some()
+}
+
 /// The changes that remove the other managers.
 fn others(state: &State, config: &Config) -> (Vec<Change>, Vec<Dropped>) {
-    let is_manager = |node: &Node| node.spec.role == NodeRole::Manager || node.manager.is_some();
     let others = state.nodes().values().filter(|node| node.id != config.node && is_manager(node));
     others.map(|node| (Change::delete(&**node), (node.id, node.description.hostname.clone()))).unzip()
 }
@@ -137,15 +159,19 @@ async fn write(
     sealer: Arc<Sealer>,
     replica: &mut Replica,
     index: u64,
-    changes: Vec<Change>,
+    entries: Vec<Vec<Change>>,
     now: Timestamp,
 ) -> Result<(), ManagerError> {
-    let index = first_index(index, now);
-    let entry = Entry { at_ms: now.0, proposer: config.node, groups: vec![Group::from(changes)] };
-    let reply = replica.apply(index, &entry.encode()).map_err(|halt| ManagerError::NewCluster(halt.0))?;
-    let outcomes: Vec<Outcome> = postcard::from_bytes(&reply).map_err(|e| ManagerError::NewCluster(e.to_string()))?;
-    if let Some(Outcome::Refused(refusal)) = outcomes.into_iter().next() {
-        return Err(ManagerError::NewCluster(refusal.to_string()));
+    let mut index = first_index(index, now) - 1;
+    for changes in entries {
+        index += 1;
+        let entry = Entry { at_ms: now.0, proposer: config.node, groups: vec![Group::from(changes)] };
+        let reply = replica.apply(index, &entry.encode()).map_err(|halt| ManagerError::NewCluster(halt.0))?;
+        let outcomes: Vec<Outcome> =
+            postcard::from_bytes(&reply).map_err(|e| ManagerError::NewCluster(e.to_string()))?;
+        if let Some(Outcome::Refused(refusal)) = outcomes.into_iter().next() {
+            return Err(ManagerError::NewCluster(refusal.to_string()));
+        }
     }
     let me = (config.raft_id, Peer { address: config.advertise.to_string(), node_id: config.node.to_string() });
     let cluster = config.cluster.0.to_be_bytes();

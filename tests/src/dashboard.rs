@@ -18,6 +18,8 @@ pub struct Visitor {
     /// Path of the link that opens the session, once.
     pub link: String,
     cookie: String,
+    /// What a browser keeps beside the cookie.
+    pub proof: String,
 }
 
 impl Visitor {
@@ -29,7 +31,7 @@ impl Visitor {
         let mut command = lab.skep_command(manager, &format!("dashboard --port 0 --name {name}"));
         let mut program = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let output = program.stdout.take().context("the output is a pipe")?;
-        let mut visitor = Self { program, port: 0, link: String::new(), cookie: String::new() };
+        let mut visitor = Self { program, port: 0, link: String::new(), cookie: String::new(), proof: String::new() };
         let mut address = String::new();
         BufReader::new(output).read_line(&mut address)?;
         let (port, path) = address
@@ -46,7 +48,12 @@ impl Visitor {
     /// # Errors
     /// When it opens no session.
     pub fn sign_in(&mut self) -> anyhow::Result<String> {
-        let (head, _) = self.get(&self.link)?;
+        let (head, page) = self.get(&self.link)?;
+        page.split("data-proof=\"")
+            .nth(1)
+            .and_then(|rest| rest.get(..64))
+            .unwrap_or_default()
+            .clone_into(&mut self.proof);
         let cookie = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).context("no cookie")?;
         self.cookie = cookie.split(';').next().unwrap_or_default().to_owned();
         Ok(head)
@@ -61,6 +68,7 @@ impl Visitor {
         stream.set_read_timeout(Some(TIMEOUT))?;
         let (port, length, cookie) = (self.port, body.len(), &self.cookie);
         let cookie = if headers.contains("Authorization") { String::new() } else { format!("Cookie: {cookie}\r\n") };
+        let request = format!("{request}{}_={}", if request.contains('?') { '&' } else { '?' }, self.proof);
         write!(
             stream,
             "{request} HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\n{cookie}{headers}Content-Length: {length}\r\n\r\n{body}"

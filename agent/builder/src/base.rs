@@ -66,6 +66,10 @@ impl Build<'_> {
     /// that: images for other platforms get no name.
     async fn find_image(&self, name: &str, platform: &str, hold: &Hold) -> Result<Draft, BuildError> {
         let (images, wanted) = (self.builder.images(), self.platform(platform)?);
+        // A few digits would find the images of others by guessing.
+        let digits = name.trim_start_matches("sha256:");
+        let is_short_id = digits.len() < 12 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let name = &*if is_short_id { format!("{digits}:latest") } else { name.to_owned() };
         let local = images.resolve(name, PullPolicy::Never, None).await.ok();
         let local = local.map(|image| images.draft_of(hold, &image)).transpose().map_err(errors::image)?;
         let is_named = !platform.is_empty() || self.request.platform.is_some();

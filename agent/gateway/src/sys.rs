@@ -3,13 +3,14 @@
 
 use std::ffi::{c_int, c_void};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 
 const IPPROTO_TCP: c_int = 6;
 const TCP_INFO: c_int = 11;
 /// Offsets in `struct tcp_info` (include/uapi/linux/tcp.h), which has had the last one since Linux 4.2.
 const PROBES: usize = 3;
 const UNACKED: usize = 24;
+const BYTES_ACKED: usize = 120;
 const SEGMENTS_IN: usize = 140;
 
 unsafe extern "C" {
@@ -22,13 +23,18 @@ pub struct TcpCounters {
     pub probes: u8,
     /// Segments that were sent and not acknowledged.
     pub unacked: u32,
+    pub bytes_acked: u64,
     pub segments_in: u32,
 }
 
 pub fn tcp_counters(socket: impl AsFd) -> io::Result<TcpCounters> {
+    tcp_counters_of(socket.as_fd().as_raw_fd())
+}
+
+/// For a socket that hyper owns. It only reads, so a closed descriptor does no harm.
+pub fn tcp_counters_of(fd: RawFd) -> io::Result<TcpCounters> {
     let mut bytes = [0_u8; SEGMENTS_IN + 4];
     let mut length = bytes.len() as u32;
-    let fd = socket.as_fd().as_raw_fd();
     // SAFETY: the kernel writes at most `length` bytes, and both pointers are valid during the call.
     if unsafe { getsockopt(fd, IPPROTO_TCP, TCP_INFO, bytes.as_mut_ptr().cast(), &raw mut length) } != 0 {
         return Err(io::Error::last_os_error());
@@ -37,7 +43,8 @@ pub fn tcp_counters(socket: impl AsFd) -> io::Result<TcpCounters> {
         return Err(io::ErrorKind::Unsupported.into());
     }
     let number = |at: usize| u32::from_ne_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-    Ok(TcpCounters { probes: bytes[PROBES], unacked: number(UNACKED), segments_in: number(SEGMENTS_IN) })
+    let bytes_acked = u64::from_ne_bytes(std::array::from_fn(|at| bytes[BYTES_ACKED + at]));
+    Ok(TcpCounters { probes: bytes[PROBES], unacked: number(UNACKED), bytes_acked, segments_in: number(SEGMENTS_IN) })
 }
 
 /// Makes the kernel drop all segments for this IPv4 socket without an answer (`IP_MINTTL`), or accept them again.

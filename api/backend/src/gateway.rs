@@ -14,6 +14,9 @@ pub trait Routes: Send + Sync {
     /// By host and path. Their traffic is empty while the leader does not answer.
     async fn routes(&self) -> Result<Vec<RouteStatus>, ControlError>;
 
+    /// Ends the pause after a failed order of the host's certificate.
+    async fn retry_certificate(&self, host: &str) -> Result<(), ControlError>;
+
     async fn set_gateway(&self, settings: GatewaySettings) -> Result<(), ControlError>;
 
     /// Ends a canary early: the update continues as usual.

@@ -20,8 +20,12 @@ pub trait Protect: Send + Sync {
     async fn remove_target(&self, name: &str, force: bool) -> Result<(), ControlError>;
     /// Saves the managers' state now, and sets the schedule for that.
     async fn back_up_state(&self, request: StateBackupRequest) -> Result<SavedBackup, ControlError>;
+    /// Lets a cluster that was restored from a backup write to its targets.
+    async fn resume_backups(&self) -> Result<(), ControlError>;
     /// Those of a volume, which need not exist any longer; without one, those of the managers' state.
     async fn backups(&self, volume: Option<&str>, target: &str) -> Result<BackupList, ControlError>;
+    /// Removes one of those, by its whole id.
+    async fn remove_backup(&self, volume: Option<&str>, target: &str, id: &str) -> Result<(), ControlError>;
 
     /// Sets labels for the protection of a volume. An empty value removes one.
     async fn set_volume(&self, name: &str, settings: Labels) -> Result<(), ControlError>;
@@ -47,7 +51,17 @@ pub trait Repositories: Send + Sync + 'static {
     /// Writes, reads and deletes an object, and checks the key; a missing repository is created with it.
     async fn probe(&self, repository: &RepositoryAccess) -> Result<(), String>;
     async fn list(&self, repository: &RepositoryAccess) -> Result<Vec<Backup>, String>;
-    async fn save_state(&self, repository: &RepositoryAccess, state: Vec<u8>, sequence: u64) -> Result<Backup, String>;
-    /// Deletes the backups that are not to be kept.
-    async fn forget(&self, repository: &RepositoryAccess, keep: Retention) -> Result<(), String>;
+    /// `lineage` is as in [`Backup`].
+    async fn save_state(
+        &self,
+        repository: &RepositoryAccess,
+        state: Vec<u8>,
+        sequence: u64,
+        lineage: &str,
+    ) -> Result<Backup, String>;
+    /// Deletes the backups of a lineage that are not to be kept.
+    async fn forget(&self, repository: &RepositoryAccess, keep: Retention, lineage: &str) -> Result<(), String>;
+    async fn remove(&self, repository: &RepositoryAccess, id: &str) -> Result<(), String>;
+    /// Reads all backups.
+    async fn verify(&self, repository: &RepositoryAccess) -> Result<(), String>;
 }

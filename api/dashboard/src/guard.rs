@@ -9,7 +9,7 @@ use http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, COOKIE, HOST, HeaderName, ORIGIN, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use skep_operations::access::{self, Credential};
 
 use crate::routes::html;
@@ -25,10 +25,12 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Paths that need no session.
 fn is_public(path: &str) -> bool {
-    path.starts_with("/login/") || ["/app.css", "/app.js", "/term.js", "/mark.svg", "/mark-bad.svg"].contains(&path)
+    path.starts_with("/login/")
+        || ["/app.css", "/app.js", "/session.js", "/term.js", "/mark.svg", "/mark-bad.svg"].contains(&path)
 }
 
 pub async fn check(State(app): State<App>, mut request: Request, next: Next) -> Response {
+    let proof = take_proof(request.uri_mut());
     let headers = request.headers();
     let response = if app.transport == Transport::Loopback && !is_loopback(headers) {
         // A foreign name that leads to 127.0.0.1 must not read pages for the site that owns it.
@@ -40,13 +42,16 @@ pub async fn check(State(app): State<App>, mut request: Request, next: Next) -> 
     } else if is_public(request.uri().path()) {
         next.run(request).await
     } else {
-        match find_session(&app, headers).await {
+        match find_session(&app, headers, proof.as_deref()).await {
             Some((session, credential)) => {
                 request.extensions_mut().insert(session);
                 next.run(request).await.map(|body| match body.size_hint().exact() {
                     Some(_) => body,
                     None => Body::from_stream(credential.limit(body.into_data_stream())),
                 })
+            }
+            None if proof.is_none() && request.method() == Method::GET && cookie(&app, headers).is_some() => {
+                html(StatusCode::UNAUTHORIZED, &messages::resume(None)).into_response()
             }
             None => html(StatusCode::UNAUTHORIZED, &messages::sign_in(false)).into_response(),
         }
@@ -86,8 +91,25 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     }
 }
 
-/// The session of a cookie, or the role of a token.
-async fn find_session(app: &App, headers: &HeaderMap) -> Option<(Session, Credential)> {
+/// Removes the parameter `_`, so that no page or redirect repeats it.
+fn take_proof(uri: &mut Uri) -> Option<String> {
+    let (own, others): (Vec<&str>, Vec<&str>) = uri.query()?.split('&').partition(|pair| pair.starts_with("_="));
+    let proof = own.last()?["_=".len()..].to_owned();
+    let target = if others.is_empty() { uri.path().to_owned() } else { format!("{}?{}", uri.path(), others.join("&")) };
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(target.parse().ok()?);
+    *uri = Uri::from_parts(parts).ok()?;
+    Some(proof)
+}
+
+fn cookie<'a>(app: &App, headers: &'a HeaderMap) -> Option<&'a str> {
+    let name = app.transport.cookie(headers);
+    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|v| v.split(';'));
+    Some(cookies.filter_map(|one| one.trim().split_once('=')).find(|(key, _)| *key == name)?.1)
+}
+
+/// The session of a cookie with its proof, or the role of a token.
+async fn find_session(app: &App, headers: &HeaderMap, proof: Option<&str>) -> Option<(Session, Credential)> {
     let backend = app.observer.backend();
     let control = backend.control().ok()?;
     let now = (backend.clock)();
@@ -98,13 +120,12 @@ async fn find_session(app: &App, headers: &HeaderMap) -> Option<(Session, Creden
         let expires = token.expires.unwrap_or(skep_proto::model::Timestamp(u64::MAX));
         return Some((Session { name: token.name, role: token.role, expires }, credential));
     }
-    let name = app.transport.cookie(headers);
-    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|v| v.split(';'));
-    let cookie = cookies.filter_map(|one| one.trim().split_once('=')).find(|(key, _)| *key == name)?.1;
+    let (cookie, proof) = cookie(app, headers).zip(proof)?;
     // Another manager may have just made the key.
     session::key(&*control).await.ok()?;
     let state = control.state();
-    let session = Session::verify(cookie, &session::read_key(&*state)?, now)?;
+    let key = session::read_key(&*state).filter(|key| session::is_proof(proof, cookie, key))?;
+    let session = Session::verify(cookie, &key, now)?;
     let credential = Credential::new(backend, &*state, &[&session::key_path()], Some(session.expires));
     Some((session, credential))
 }

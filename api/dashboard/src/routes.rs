@@ -33,6 +33,7 @@ pub(crate) fn pages() -> Router<App> {
         .route("/terminal/{container}", get(terminal::show))
         .route("/terminal/{container}/open", post(terminal::open))
         .route("/terminal/{container}/in", post(terminal::send))
+        .route("/session.js", get(assets::session))
         .route("/term.js", get(assets::terminal))
         .route("/storage", get(storage::show))
         .route("/doctor", get(page::doctor))

@@ -84,6 +84,16 @@ fn signature(key: &[u8], text: &str) -> Hmac<Sha256> {
     mac
 }
 
+/// What must come with a cookie. The browser keeps it for the dashboard's origin alone (`ui/session.js`), whereas it
+/// sends the cookie to all ports of the host (RFC 6265 section 8.5).
+pub fn proof(cookie: &str, key: &[u8]) -> String {
+    hex::encode(signature(key, &format!("proof.{cookie}")).finalize().into_bytes())
+}
+
+pub fn is_proof(given: &str, cookie: &str, key: &[u8]) -> bool {
+    hex::decode(given).is_ok_and(|given| signature(key, &format!("proof.{cookie}")).verify_slice(&given).is_ok())
+}
+
 impl Session {
     /// The value of the cookie.
     pub fn sign(&self, key: &[u8]) -> String {

@@ -1,4 +1,4 @@
-// Pages work without this script. It keeps them live, and adds filters, logs, copied commands and keyboard shortcuts.
+// Keeps pages live, and adds filters, logs, copied commands and keyboard shortcuts.
 // Types are checked by `tsc --checkJs` (deploy/test).
 'use strict'
 
@@ -63,7 +63,7 @@ let feed
 /** @param {string | number} revision */
 function follow(revision) {
   const at = encodeURIComponent(location.pathname + location.search)
-  feed = new EventSource(`/live?at=${at}&revision=${revision}`)
+  feed = new EventSource(withProof(`/live?at=${at}&revision=${revision}`))
   feed.onopen = () => { byId('offline').hidden = true }
   feed.onerror = () => { byId('offline').hidden = false }
   feed.addEventListener('gone', () => { feed.close(); location.reload() })
@@ -194,7 +194,7 @@ if (logs) {
   let isFollowing = true
   const show = () => {
     source?.close()
-    source = new EventSource(`${logs.dataset.logs}?q=${encodeURIComponent(field.value)}`)
+    source = new EventSource(withProof(`${logs.dataset.logs}?q=${encodeURIComponent(field.value)}`))
     source.onopen = () => out.replaceChildren()
     source.onmessage = event => {
       for (const line of JSON.parse(event.data)) add(line)

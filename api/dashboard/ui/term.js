@@ -154,7 +154,7 @@
     waiting += bytes
     if (isSending || !session) return
     isSending = true
-    while (waiting) { const body = waiting; waiting = ''; await fetch(`/terminal/${session}/in`, { method: 'POST', body }) }
+    while (waiting) { const body = waiting; waiting = ''; await fetch(withProof(`/terminal/${session}/in`), { method: 'POST', body }) }
     isSending = false
   }
   /** @type {Record<string, string>} */
@@ -179,13 +179,13 @@
     lines = screen()
     old.forEach((line, i) => line.slice(0, w).forEach((c, j) => { lines[i][j] = c }))
     ;[x, y] = [Math.min(x, w - 1), Math.min(y, h - 1)]
-    if (session) fetch(`/terminal/${session}/in?w=${w}&h=${h}`, { method: 'POST' })
+    if (session) fetch(withProof(`/terminal/${session}/in?w=${w}&h=${h}`), { method: 'POST' })
     draw()
   })
 
   const run = async () => {
     host.focus()
-    const answer = await fetch(`${url}/open?w=${cols}&h=${rows}`, { method: 'POST' })
+    const answer = await fetch(withProof(`${url}/open?w=${cols}&h=${rows}`), { method: 'POST' })
     if (!answer.ok) return read(`${await answer.text()}\r\n`)
     session = answer.headers.get('x-session')
     send('')

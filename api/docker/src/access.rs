@@ -74,7 +74,9 @@ pub fn read_only(inner: Router) -> Router {
             let answer = match admit(request.method(), request.uri()) {
                 Ok(answer) => answer,
                 Err(why) => {
-                    let text = format!("this socket is read-only (role=viewer){why}: use the daemon's own socket");
+                    let text = format!(
+                        "this socket or token is read-only{why}: use the daemon's own socket, or an admin's token"
+                    );
                     return ApiError::forbidden(text).into_response();
                 }
             };

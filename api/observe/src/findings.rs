@@ -10,6 +10,7 @@ mod health;
 mod nodes;
 mod outage;
 mod placement;
+mod protection;
 mod routes;
 mod services;
 mod settings;
@@ -50,6 +51,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(settings::find(overview));
     found.extend(split::find(overview));
     found.extend(backups::of_state(overview));
+    found.extend(protection::find(overview));
     for record in &overview.volumes {
         found.extend(standbys::find(overview, record));
         found.extend(backups::of_volume(overview, record));
@@ -89,6 +91,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let needs = if failing == 1 { "needs" } else { "need" };
     let is_about_data = |f: &Finding| is_about_volume(f) || f.topic.starts_with("state-");
     let is_data_at_risk = found.iter().any(|f| f.outcome == Outcome::Failed && is_about_data(f));
+    let has_bad_route = found.iter().any(|finding| finding.topic.starts_with(gateway::CLOSED_TOPIC));
     let unreadable = overview.documents.unreadable.len();
     let of_all = |n: usize| format!("{} of {}", number(n), count(services, "service"));
     let of_nodes = [(down, "down"), (silent, "silent")].into_iter().filter(|(n, _)| *n > 0);
@@ -102,6 +105,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
         }
         (0, 0) if unreadable > 0 => format!("{} cannot be read", count(unreadable, "stored document")),
         (0, 0) if is_data_at_risk => "Backups or standbys need attention".into(),
+        (0, 0) if has_bad_route => "A route needs attention".into(),
         (0, 0) if services == 0 => format!("{} ready, no services yet", count(nodes, "node")),
         (0, 0) if updating > 0 => format!("{} {} being updated", count(updating, "service"), are(updating)),
         _ if unknown > 0 => with_nodes(format!("{} may not be running", of_all(absent))),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use skep_proto::labels::SCHEDULE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
-use skep_proto::model::backup::StateBackups;
+use skep_proto::model::backup::{BackupTarget, Place, StateBackups, restored_path};
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
 use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::RouteStatus;
@@ -93,11 +93,17 @@ pub struct Overview {
     /// The records of the current copies, by name.
     pub volumes: Vec<Arc<ClusterVolume>>,
     pub state_backups: Option<StateBackups>,
+    /// By name, with the node of a folder.
+    pub backup_targets: BTreeMap<String, Option<NodeId>>,
+    /// When the managers were restored from a backup, while the cluster writes to no target.
+    pub restored_at: Option<Timestamp>,
     /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
     pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
     pub documents: DocumentChecks,
     /// The objects of Kubernetes whose settings do not all become labels of a service.
     pub annotated: Vec<Arc<skep_proto::model::Document>>,
+    /// The documents with the routes of Ingresses.
+    pub ingress_routes: Vec<Arc<skep_proto::model::Document>>,
     /// With their requests, which are not in the state: empty until the caller has asked the leader.
     pub routes: Vec<RouteStatus>,
     /// Positions of the nodes.
@@ -215,6 +221,10 @@ impl ServiceOverview {
     }
 }
 
+fn node_of(target: &BackupTarget) -> (String, Option<NodeId>) {
+    (target.name.clone(), if let Place::Folder(folder) = &target.place { Some(folder.node) } else { None })
+}
+
 /// A name's text and final number, so that `w2` comes before `w10`.
 fn natural(name: &str) -> (String, u64) {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
@@ -282,6 +292,9 @@ impl Overview {
             failing_certificates,
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
+            ingress_routes: state.documents(&Kind::Routes.prefix()),
+            backup_targets: state.cluster().iter().flat_map(|cluster| &cluster.backup_targets).map(node_of).collect(),
+            restored_at: state.document(&restored_path()).map(|mark| mark.meta.created_at),
             routes: Vec::new(),
             positions,
         }

@@ -102,8 +102,8 @@ impl Backend {
         let containers = spec.task.containers.iter().enumerate().filter(|(at, container)| is_wanted(*at, container));
         let searches = containers.map(|(at, container)| {
             // A client that sends no credentials with an update keeps the present ones.
-            let kept = || earlier(at).and_then(|earlier| earlier.registry_auth.clone());
-            let auth = container.registry_auth.clone().or_else(kept);
+            let kept = || earlier(at).and_then(|earlier| earlier.auth_for(&container.image));
+            let auth = container.auth_for(&container.image).or_else(kept);
             async move { (at, tokio::time::timeout(REGISTRY, self.distribution(&container.image, auth)).await) }
         });
         let (all_found, mut warnings) = (join_all(searches).await, Vec::new());
@@ -137,7 +137,7 @@ impl Backend {
         if is_builtin(image) || container.pod.as_ref().and_then(|pod| pod.pull) == Some(Pull::Never) {
             return Vec::new();
         }
-        let found = tokio::time::timeout(REGISTRY, self.engine.distribution(image, container.registry_auth.clone()));
+        let found = tokio::time::timeout(REGISTRY, self.engine.distribution(image, container.auth_for(image)));
         found.await.ok().and_then(Result::ok).map(platforms).unwrap_or_default()
     }
 

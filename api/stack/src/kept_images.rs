@@ -82,7 +82,7 @@ pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterSt
         for image in
             needed.images().filter(|image| !is_in_use(image) && !sent_files::is_image(image)).map(str::to_owned)
         {
-            let kept = || task.and_then(|task| task.containers.first()?.registry_auth.clone());
+            let kept = || task.and_then(|task| task.containers.first()?.auth_for(&image));
             let auth = credentials.as_ref().and_then(|all| all.for_image(&image)).or_else(kept);
             let name = name.clone();
             searches.push(async move {

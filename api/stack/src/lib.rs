@@ -14,6 +14,7 @@ mod kept_images;
 mod limit;
 mod messages;
 mod observe;
+mod orphaned_backups;
 mod pins;
 mod planner;
 mod pulls;

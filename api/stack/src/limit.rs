@@ -9,13 +9,17 @@ use std::sync::Arc;
 use serde_json::Value;
 use skep_backend::state::ClusterState;
 use skep_docker_json::requests::{read_network, read_service_spec};
+use skep_manifest::plan::full_image;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::sent_files::{SentFiles, is_image_of};
 use skep_proto::model::service_storage::ServiceStorage;
-use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
+use skep_proto::model::{
+    Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, Node, ServiceSpec, TaskSpec, route,
+};
+use skep_proto::reference::{Parts, without_digest};
 use skep_proto::settings::{self, Setting, mistakes};
 
 use crate::record::{Object, Target};
@@ -24,6 +28,10 @@ use crate::{Request, StackError, observe, revisions};
 /// Any other port may be that of a server on the nodes, whose connections it would take.
 const PORTS: RangeInclusive<u16> = 30000..=32767;
 const TMPFS_OPTIONS: [&str; 10] = ["exec", "noexec", "nosuid", "nodev", "ro", "rw", "uid", "gid", "mode", "size"];
+/// Those that every container has. Adding them back after `cap_drop: [ALL]` gives less than the default.
+const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FSETID FOWNER MKNOD NET_RAW SETGID SETUID SETFCAP SETPCAP \
+                            NET_BIND_SERVICE SYS_CHROOT KILL AUDIT_WRITE";
+const LOG_SIZES: [&str; 3] = ["max-size", "max-file", "compress"];
 /// Labels of other programs that have an effect outside their object. The table of settings decides about skep's own.
 const RESERVED: [&str; 2] = ["com.docker.", "traefik."];
 
@@ -48,10 +56,20 @@ impl StackLimit {
         labels.get(STACK_LABEL).is_some_and(|stack| self.has(stack))
     }
 
-    /// Whether the token may give an image this name: `STACK-…`, or `STACK_…`.
+    /// Whether the token may give an image this name: `STACK-…` or `STACK_…`, unless a service of another stack runs it.
     pub fn owns_image(&self, name: &str, state: &dyn ClusterState) -> bool {
-        let owns = |stack: &String| Scope::new(stack, state).is_prefixed(name, &['-', '_']);
-        !name.contains('/') && self.0.iter().any(owns)
+        // `shop-admin:1` is as much an image of the stack `shop-admin` as `shop-admin-web:1`.
+        let repository = Parts::of(name).name;
+        let owns = |stack: &String| {
+            repository != stack && Scope::new(stack, state).is_prefixed(&format!("{repository}-"), &['-', '_'])
+        };
+        let (services, wanted) = (state.services(), full_image(without_digest(name)));
+        let others = services.iter().filter(|service| !self.covers(&service.spec.annotations.labels));
+        let specs = others.flat_map(|one| one.previous.iter().map(|previous| &previous.spec).chain([&one.spec]));
+        let mut images = specs.flat_map(|spec| spec.task.images());
+        !name.contains('/')
+            && self.0.iter().any(owns)
+            && !images.any(|image| full_image(without_digest(image)) == wanted)
     }
 
     pub(crate) fn check_stack(&self, stack: &str) -> Result<(), StackError> {
@@ -215,6 +233,13 @@ impl<'a> Scope<'a> {
         let is_taken =
             self.foreign_hosts.contains(host) || (host.contains('.') && self.foreign_hosts.contains(&wildcard));
         unless(!is_taken, || format!("the host {host}, which has a route of another stack"))?;
+        // The cluster would sign a certificate for it, which the dashboard's visitors trust.
+        let is_named = |node: &Node| {
+            let addresses = node.address.into_iter().chain(node.manager.map(|manager| manager.address.ip()));
+            node.description.hostname.eq_ignore_ascii_case(host) || { addresses }.any(|own| host.parse() == Ok(own))
+        };
+        let is_node = host == "localhost" || self.state.nodes().iter().any(|node| is_named(node));
+        unless(!is_node || host.is_empty(), || format!("the host {host}, which is a node"))?;
         unless(!host.is_empty() && !host.starts_with('*'), || "a route for several hosts".into())
     }
 
@@ -240,9 +265,11 @@ impl<'a> Scope<'a> {
         let driver = log_driver.as_ref().map_or("", |driver| &driver.name);
         unless(["", "json-file", "local", "none"].contains(&driver), || format!("the log driver {driver}"))?;
         // Without a name they would be those of the node's driver.
-        unless(!driver.is_empty() || log_driver.iter().all(|driver| driver.options.is_empty()), || {
-            "log options without a driver".into()
-        })?;
+        unless(
+            !driver.is_empty()
+                || log_driver.iter().flat_map(|driver| driver.options.keys()).all(|key| LOG_SIZES.contains(&&**key)),
+            || format!("log options without a driver, except {}", LOG_SIZES.join(", ")),
+        )?;
         unless(resources.reservations.iter().all(|reserved| reserved.generic.is_empty()), || {
             "generic resources".into()
         })?;
@@ -253,7 +280,7 @@ impl<'a> Scope<'a> {
         #[rustfmt::skip]
         let ContainerSpec {
             labels, mounts, secrets, configs, sysctls, cap_add, ulimits, privileges, pod, oom_score_adj, host_options,
-            name: _, image: _, command: _, args: _, hostname: _, env: _, dir: _, user: _, groups: _, init: _,
+            image, name: _, command: _, args: _, hostname: _, env: _, dir: _, user: _, groups: _, init: _,
             stop_signal: _, stop_grace: _, tty: _, open_stdin: _, read_only: _, healthcheck: _, hosts: _, dns: _,
             cap_drop: _, registry_auth: _, swap: _, swappiness: _,
         } = container;
@@ -262,7 +289,15 @@ impl<'a> Scope<'a> {
         // The leader finds both by their names.
         secrets.iter().try_for_each(|used| self.file_name(FileKind::Secret, &used.name))?;
         configs.iter().try_for_each(|used| self.file_name(FileKind::Config, &used.name))?;
-        unless(cap_add.is_empty(), || "added capabilities".into())?;
+        cap_add.iter().try_for_each(|name| {
+            let bare = name.to_ascii_uppercase();
+            let is_default = CAPABILITIES.split(' ').any(|known| known == bare.trim_start_matches("CAP_"));
+            unless(is_default, || format!("added capabilities, such as {name}"))
+        })?;
+        let digits = image.trim_start_matches("sha256:");
+        unless(digits.len() >= 12 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()), || {
+            format!("the image {image}, which may be the beginning of any image's id: add its tag")
+        })?;
         let plain = privileges.clone().map(|asked| Privileges { no_new_privileges: false, ..asked });
         unless(plain.is_none_or(|asked| asked == Privileges::default()), || {
             "privileges, devices or security options".into()
@@ -334,5 +369,44 @@ impl<'a> Scope<'a> {
         let mut records = self.state.volumes().into_iter().filter(|record| record.name() == name);
         let is_foreign = records.any(|record| record.users.iter().any(|user| !is_own_user(&user.service)));
         self.name("volume", name, is_foreign || !is_name(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::{Fake, STACK};
+
+    fn refusal(service: &str) -> String {
+        let fake = Fake::default();
+        let request = fake.request(&format!("services: {{a: {{{service}}}}}"));
+        StackLimit([STACK.to_owned()].into())
+            .check_request(&request, &fake)
+            .err()
+            .map(|e| e.to_string())
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn what_is_harmless_is_allowed() {
+        assert_eq!(refusal("image: x, cap_drop: [ALL], cap_add: [NET_BIND_SERVICE]"), "");
+        assert_eq!(refusal("image: x, logging: {options: {max-size: 10m}}"), "");
+        assert!(refusal("image: x, cap_add: [NET_ADMIN]").contains("added capabilities"));
+        assert!(refusal("image: a7").contains("beginning of any image's id"));
+        assert!(refusal("image: x, x-route: localhost").contains("which is a node"));
+    }
+
+    #[test]
+    fn an_image_that_another_stack_runs_is_not_the_tokens() {
+        let mut fake = Fake::default();
+        fake.apply("services: {a: {image: 'shop-tools:1'}}");
+        let limit = StackLimit(["shop".to_owned()].into());
+        assert_eq!(
+            ["shop-tools:1", "shop-tools:2", "shop:1"].map(|image| limit.owns_image(image, &fake)),
+            [false, true, false]
+        );
+        let labels = &mut Arc::make_mut(fake.services.get_mut("demo_a").unwrap()).spec.annotations.labels;
+        labels.insert(STACK_LABEL.into(), "shop-admin".into());
+        assert!(!limit.owns_image("shop-admin:2", &fake));
     }
 }

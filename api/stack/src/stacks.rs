@@ -19,6 +19,7 @@ use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision};
 use crate::files;
+use crate::orphaned_backups;
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::revisions::{self, History};
@@ -104,7 +105,7 @@ impl Stacks {
         }
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_limited = self.limit.is_some();
-        let (Decision { mut answer, mut targets }, index) = self
+        let (Decision { mut answer, mut targets }, index, new_volumes) = self
             .compute(move |state| {
                 if !request.dry_run {
                     next_number(state, &request.wanted.name, state.index())?;
@@ -113,11 +114,14 @@ impl Stacks {
                 if is_limited {
                     StackLimit::check_targets(&request.wanted.name, &decision.targets, state)?;
                 }
-                Ok((decision, state.index()))
+                let mut new_volumes = orphaned_backups::new_volumes(&request.wanted, state);
+                new_volumes.retain(|name| !is_limited || name.starts_with(&format!("{}_", request.wanted.name)));
+                Ok((decision, state.index(), new_volumes))
             })
             .await?;
         answer.refusals.extend(missing);
         answer.warnings.extend(unpulled);
+        answer.warnings.extend(orphaned_backups::warnings(new_volumes, &*self.control).await);
         attached.add_to(&mut answer);
         if targets.is_empty() {
             return Ok(answer);

@@ -106,8 +106,11 @@ fn an_automatic_rollback_is_not_the_change_of_another_client() {
 
 #[test]
 fn autoscaling_is_not_the_change_of_another_client() {
-    let file =
-        |tag| format!("services: {{a: {{image: 'x:{tag}', x-route: a.test, x-autoscale: {{max: 9, requests: 5}}}}}}");
+    let file = |tag| {
+        format!(
+            "services: {{a: {{image: 'x:{tag}', x-route: a.test, deploy: {{x-autoscale: {{max: 9, requests: 5}}}}}}}}"
+        )
+    };
     let mut fake = Fake::default();
     fake.apply(&file(1));
     fake.store(&file(2), Stage::Running);

@@ -42,6 +42,10 @@ pub struct RestoreArgs {
 
 pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let RestoreArgs { file, from, at, bucket, root, passphrase_file, advertise_addr, port } = args;
+    anyhow::ensure!(
+        !advertise_addr.is_unspecified() && port != 0,
+        "other nodes cannot reach {advertise_addr} at port {port}: give an address of this machine, and a port"
+    );
     let passphrase = first_line(&passphrase_file)?;
     let state = match file {
         Some(file) => backup_file::open(&read(&file)?, &passphrase)?,
@@ -52,11 +56,19 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
             let found =
                 found.context("the target has no such backup of a cluster's state: check its prefix, and --at")?;
             eprintln!("Restoring the state of {}.", status::time(found.at));
+            let mut others = backups.iter().rev().filter(|other| ![&*found.lineage, ""].contains(&&*other.lineage));
+            if let Some(other) = others.next().filter(|_| at.is_none() && !found.lineage.is_empty()) {
+                let at = status::time(other.at);
+                eprintln!("The target also has the state of another cluster. For that one, add --at {at}.");
+            }
             repository.read(&found.id).await?
         }
     };
     let message = restore::run(&state, Target { root: root.clone(), advertise: (advertise_addr, port).into() }).await?;
     println!("{message}\nStart the daemon with --root {}.", root.display());
+    println!(
+        "Backups resume when a former worker is back, or with `skep backup-target resume`; never run that in a drill."
+    );
     Ok(())
 }
 

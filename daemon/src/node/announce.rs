@@ -56,12 +56,15 @@ pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDe
             let services = Arc::clone(&services);
             tokio::task::spawn_blocking(move || services.empty_volumes(unfilled)).await.unwrap_or_default()
         };
+        let labels = services.volume_labels();
         describe.send_if_modified(|description| {
+            let has_other_labels =
+                std::mem::replace(&mut description.volume_labels, labels) != description.volume_labels;
             let NodeDescription { volumes, local_volumes, empty_volumes, plugins: known_plugins, .. } = description;
             let differs =
                 (&*volumes, &*local_volumes, &*empty_volumes, &*known_plugins) != (&pinned, &local, &empty, &plugins);
             (*volumes, *local_volumes, *empty_volumes, *known_plugins) = (pinned, local, empty, plugins);
-            differs
+            differs || has_other_labels
         });
     }
 }

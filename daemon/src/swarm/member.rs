@@ -24,7 +24,7 @@ use skep_manager::{Manager, NewCluster, Ways};
 use skep_proto::model::{NodeDescription, NodeId, NodeRole};
 use skep_volumes::moves::Mover;
 use skep_volumes::node::lease::LeaseClient;
-use skep_volumes::protection::Protector;
+use skep_volumes::protection::{Protector, Remembered};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -107,7 +107,7 @@ impl Member {
         let stop = CancellationToken::new();
         let initial = NodeDescription { trust: Some(connector.live().current().trust()), ..described };
         let describe = watch::Sender::new(initial);
-        let (agent, mover, protector) =
+        let (agent, mover, (protector, leases)) =
             start_agent(root, &**host, &connector, &saved, describe.clone(), stop.child_token())?;
         let session = agent.status();
         detours.follow(other_managers(identity.node, &agent));
@@ -119,7 +119,7 @@ impl Member {
         let user_tls = connector.live().user_server_config();
         let mut parts = JoinSet::new();
         parts.spawn(mover.run(stop.clone()));
-        parts.spawn(protector.run(stop.clone()));
+        parts.spawn(protector.run(leases, stop.clone()));
         parts.spawn(announce_trust(connector.live().clone(), describe.clone(), stop.clone()));
         let (live, data_path) = (connector.live().clone(), saved.data_path);
         let inlet = role.inlet();
@@ -314,7 +314,7 @@ fn start_agent(
     saved: &SavedMembership,
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
-) -> anyhow::Result<(Agent, Mover, Protector)> {
+) -> anyhow::Result<(Agent, Mover, (Protector, Remembered))> {
     let node = connector.live().identity().node;
     let facts = describe.borrow().clone();
     let files = Files::default();
@@ -337,7 +337,8 @@ fn start_agent(
     let (orders, leader) = (agent.desired().volumes(), Arc::new(LeaseClient::new(connector.clone(), agent.status())));
     let mover =
         Mover { store: volumes, executor: Arc::clone(&executor), orders: orders.clone(), describe: describe.clone() };
-    Ok((agent, mover, Protector { store: copies, leader, executor, orders, describe }))
+    let leases = Remembered::load(root.join("state").join("leases"), commits);
+    Ok((agent, mover, (Protector { store: copies, leader, executor, orders, describe }, leases)))
 }
 
 /// Reports which root the node's certificate was issued by, each time it is renewed.

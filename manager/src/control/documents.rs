@@ -7,10 +7,12 @@ use skep_proto::model::document::DOCUMENT_BYTES;
 use skep_proto::model::{Document, DocumentId, Version};
 
 use super::{Control, from_proposal, refusal};
-use crate::store::{Change, DOCUMENTS_VERSION, Group, Kind, Outcome};
+use crate::store::{Change, DOCUMENTS_VERSION, Group, Kind, LINEAGE_VERSION, Outcome};
 
 /// Longest path of a document in bytes: three names of Kubernetes, 253 characters each.
 const PATH_BYTES: usize = 768;
+/// What managers of earlier releases can decode.
+const EARLIER_DOCUMENT_BYTES: usize = 1000 * 1024;
 
 impl Control {
     pub(super) async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError> {
@@ -23,6 +25,13 @@ impl Control {
             return invalid(format!("{} has {size} bytes, the limit is {DOCUMENT_BYTES}", document.path));
         }
         self.check_documents()?;
+        if document.content.0.len() > EARLIER_DOCUMENT_BYTES
+            && self.parts.store.view().cluster_version() < LINEAGE_VERSION
+        {
+            let text =
+                format!("objects of more than {EARLIER_DOCUMENT_BYTES} bytes need release 0.4.0 on all managers");
+            return Err(ControlError::FailedPrecondition(text));
+        }
         let change = if document.meta.version.0 == 0 { Change::create(&document) } else { Change::update(&document) };
         match self.parts.proposer.propose(Group::of(change)).await.map_err(from_proposal)? {
             Outcome::Refused(refused) => Err(refusal::to_control_error(refused)),

@@ -102,7 +102,15 @@ fn of_object(old: &State, new: &State, kind: Kind, id: u128) -> Option<Event> {
             let name = |c: &skep_proto::model::Config| c.spec.annotations.name.clone();
             (EventKind::Config, change.action(), change.attributes(name, |_, _| Vec::new()), shown(&change), true)
         }
-        Kind::Cluster | Kind::Document | Kind::ClusterVolume => return None,
+        Kind::ClusterVolume => {
+            let (old, new) = (old.volumes().by_raw_id(id)?, new.volumes().by_raw_id(id)?);
+            let recovery = old.recovery.as_ref().filter(|_| new.recovery.is_none() && old.owner != new.owner)?;
+            let attributes = [("node.old", &old.owner_name), ("node.new", &new.owner_name)];
+            let attributes = attributes.map(|(key, node)| (key.to_owned(), node.clone())).into();
+            let action = if recovery.origin.is_some() { "restore" } else { "failover" };
+            (EventKind::Volume, action, attributes, new.name().to_owned(), false)
+        }
+        Kind::Cluster | Kind::Document => return None,
     };
     let (kind, action, attributes, id, is_requested) = found;
     Some(Event {

@@ -6,21 +6,21 @@ use async_trait::async_trait;
 use skep_backend::control::ControlError;
 use skep_backend::protection::{LocatedVolumes, Protect};
 use skep_identity::recovery::RecoveryPassword;
-use skep_proto::model::Labels;
 use skep_proto::model::backup::{
-    BackupList, BackupRequest, BackupTarget, NewTarget, Place, STATE_REPOSITORY, SavedBackup, StateBackupRequest,
-    repository_of,
+    BackupHistory, BackupList, BackupRequest, BackupTarget, NewTarget, Place, RepositoryAccess, STATE_REPOSITORY,
+    SavedBackup, StateBackupRequest, repository_of,
 };
 use skep_proto::model::protection::is_name;
 use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::repository::Confidential;
+use skep_proto::model::{ClusterVolume, Labels};
 
 use super::volumes::refused;
 use super::{Control, lookup, nodes};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::moves::request::MoveError;
-use crate::volumes::protection::{self, ProtectionError, backups, labels, recovery, targets};
+use crate::volumes::protection::{self, ProtectionError, backups, labels, recovery, restored, targets};
 
 /// The node of a new target may get its order a moment after the target is stored.
 const PROBES: u32 = 4;
@@ -70,25 +70,38 @@ impl Protect for Control {
 
     async fn back_up_state(&self, request: StateBackupRequest) -> Result<SavedBackup, ControlError> {
         self.set_state_backups(&request).await?;
-        self.save_state(true).await
+        self.save_state(Some(&request.target)).await
+    }
+
+    async fn resume_backups(&self) -> Result<(), ControlError> {
+        self.change_latest(|state| Ok(restored::mark(state).map(|mark| Change::delete(&**mark)))).await
     }
 
     async fn backups(&self, volume: Option<&str>, target: &str) -> Result<BackupList, ControlError> {
-        let state = self.read().await?;
-        let (path, usual) = match volume {
-            Some(name) if !is_name(name) => {
-                return Err(ControlError::InvalidArgument(format!("no volume can be named {name:?}")));
-            }
-            Some(name) => {
-                (repository_of(name), state.volumes_named(name).first().map(|v| backups::target_of(&state, v)))
-            }
-            None => {
-                (STATE_REPOSITORY.into(), state.cluster().and_then(|c| Some(c.state_backups.as_ref()?.target.clone())))
-            }
-        };
-        let target = usual.filter(|_| target.is_empty()).unwrap_or_else(|| target.to_owned());
-        let access = targets::access(&state, &target, &path).map_err(to_control_error)?;
+        let access = repository(&*self.read().await?, volume, target)?;
         Ok(access.list(self.parts.repositories.list(&access).await.map_err(ControlError::FailedPrecondition)?))
+    }
+
+    async fn remove_backup(&self, volume: Option<&str>, target: &str, id: &str) -> Result<(), ControlError> {
+        let state = self.read().await?;
+        restored::check_may_write(&state).map_err(to_control_error)?;
+        let records = state.volumes_named(volume.unwrap_or_default());
+        if let Some(record) = records.iter().find(|record| record.backup_run.is_some() || record.recovery.is_some()) {
+            return Err(to_control_error(ProtectionError::Busy(record.name().to_owned())));
+        }
+        let access = repository(&state, volume, target)?;
+        self.parts.repositories.remove(&access, id).await.map_err(ControlError::FailedPrecondition)?;
+        // The record must not show a backup that is gone.
+        self.change_latest(|state| {
+            let is_last = |history: &BackupHistory| history.last.as_ref().is_some_and(|last| last.id == id);
+            let records = state.volumes_named(volume.unwrap_or_default());
+            let record = records.iter().find(|record| record.backups.as_ref().is_some_and(is_last));
+            Ok(record.map(|record| {
+                let backups = record.backups.clone().map(|history| BackupHistory { last: None, ..history });
+                Change::update(&ClusterVolume { backups, ..(**record).clone() })
+            }))
+        })
+        .await
     }
 
     async fn set_volume(&self, name: &str, settings: Labels) -> Result<(), ControlError> {
@@ -136,6 +149,19 @@ impl Control {
         self.wait_while(|state| is_unknown(&change(state))).await;
         self.change_latest_together(|state| change(state).map(Some).map_err(to_control_error)).await
     }
+}
+
+/// That of a volume, or of the managers' state. Without a `target` it is in the usual one.
+fn repository(state: &State, volume: Option<&str>, target: &str) -> Result<RepositoryAccess, ControlError> {
+    let (path, usual) = match volume {
+        Some(name) if !is_name(name) => {
+            return Err(ControlError::InvalidArgument(format!("no volume can be named {name:?}")));
+        }
+        Some(name) => (repository_of(name), state.volumes_named(name).first().map(|v| backups::target_of(state, v))),
+        None => (STATE_REPOSITORY.into(), state.cluster().and_then(|c| Some(c.state_backups.as_ref()?.target.clone()))),
+    };
+    let target = usual.filter(|_| target.is_empty()).unwrap_or_else(|| target.to_owned());
+    targets::access(state, &target, &path).map_err(to_control_error)
 }
 
 fn is_unknown<T>(result: &Result<T, ProtectionError>) -> bool {

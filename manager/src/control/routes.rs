@@ -1,13 +1,11 @@
 //! Requests about routes, the gateway and canaries.
 
-use std::collections::BTreeMap;
-
 use async_trait::async_trait;
 use skep_backend::ControlError;
 use skep_backend::gateway::Routes;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 use skep_proto::model::service::Decision;
-use skep_proto::model::{Service, canary, route};
+use skep_proto::model::{Service, canary};
 
 use super::{Control, services};
 use crate::gateway;
@@ -20,26 +18,19 @@ const TRAFFIC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 impl Routes for Control {
     async fn routes(&self) -> Result<Vec<RouteStatus>, ControlError> {
         let state = self.parts.store.view();
-        if !state.has_routes() {
+        if !state.needs_gateway() {
             return Ok(Vec::new());
         }
-        let mut traffic = tokio::time::timeout(TRAFFIC_TIMEOUT, self.parts.vitals.traffic()).await.unwrap_or_default();
-        let (mut certificates, mut all) = (BTreeMap::new(), Vec::new());
-        for (reference, service) in state.services().iter().filter(|(_, service)| !service.pending_delete) {
-            for route in route::of(&service.spec.annotations.labels) {
-                let status = || gateway::certificate_status(&state, &route.host);
-                all.push(RouteStatus {
-                    route: route.address(),
-                    service: service.spec.annotations.name.clone(),
-                    port: route.port,
-                    tasks: state.count(reference).running.into(),
-                    certificate: certificates.entry(route.host.clone()).or_insert_with(status).clone(),
-                    traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
-                });
-            }
-        }
-        all.sort_by(|a, b| (&a.route, &a.service).cmp(&(&b.route, &b.service)));
-        Ok(all)
+        let traffic = tokio::time::timeout(TRAFFIC_TIMEOUT, self.parts.vitals.traffic()).await.unwrap_or_default();
+        Ok(gateway::status::routes(&state, traffic))
+    }
+
+    async fn retry_certificate(&self, host: &str) -> Result<(), ControlError> {
+        self.change_latest(|state| {
+            let retried = gateway::renewal::retry(state, &host.to_ascii_lowercase());
+            Ok(Some(Change::update(&retried.map_err(ControlError::FailedPrecondition)?)))
+        })
+        .await
     }
 
     async fn set_gateway(&self, settings: GatewaySettings) -> Result<(), ControlError> {

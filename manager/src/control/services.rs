@@ -224,12 +224,18 @@ pub(crate) fn changed_for(
             spec.task.pre_deploy.clone_from(&old.spec.task.pre_deploy);
         }
         single_host::preserve(&mut spec, &old.spec);
+        if applied.is_none() {
+            keep_image_names(&mut spec, &old.spec);
+        }
         // Docker's clients do not know it. It ends when the service stops being a workload of Kubernetes.
         let is_workload = spec.annotations.labels.contains_key(OBJECT_LABEL);
         spec.order = spec.order.or(old.spec.order.filter(|_| is_workload));
         read_settings(&mut spec, Some(&old.spec))?;
     }
     spec.keep_storage(&old.spec);
+    if matches!(applied, Some(Cause::Rollback { .. })) {
+        spec.keep_protection(&old.spec);
+    }
     store_order_for_all(&mut spec, state);
     check(&spec)?;
     if spec.annotations.name != old.spec.annotations.name {
@@ -264,7 +270,17 @@ pub(crate) fn changed_for(
     Ok(service)
 }
 
-/// Clients send no credentials with an update, except with `--with-registry-auth`; the present ones stay in force.
+/// Docker's clients add `:latest` with any update, which must not replace the tasks.
+fn keep_image_names(spec: &mut ServiceSpec, old: &ServiceSpec) {
+    for (container, before) in spec.task.containers.iter_mut().zip(&old.task.containers) {
+        if container.image == skep_proto::reference::with_default_tag(&before.image) {
+            container.image.clone_from(&before.image);
+        }
+    }
+}
+
+/// Clients send no credentials with an update, except with `--with-registry-auth`; the present ones stay in force
+/// for their registry.
 fn keep_registry_auth(spec: &mut ServiceSpec, old: &Service, from_previous: bool) {
     let source = match &old.previous {
         Some(previous) if from_previous => &previous.spec,
@@ -272,7 +288,7 @@ fn keep_registry_auth(spec: &mut ServiceSpec, old: &Service, from_previous: bool
     };
     for (container, before) in spec.task.containers.iter_mut().zip(&source.task.containers) {
         if container.registry_auth.is_none() {
-            container.registry_auth.clone_from(&before.registry_auth);
+            container.registry_auth = before.auth_for(&container.image);
         }
     }
 }
@@ -545,6 +561,13 @@ mod tests {
             service = changed(&service, update, &world.view())?;
         }
         Ok(service.spec)
+    }
+
+    #[test]
+    fn the_default_tag_is_no_change() {
+        let image = |name: &'static str| move |spec: &mut ServiceSpec| spec.task.containers[0].image = name.into();
+        let after = |next| updated(12, &[&image("app"), &image(next)]).unwrap().task.containers[0].image.clone();
+        assert_eq!(["app:latest", "app:2"].map(after), ["app", "app:2"]);
     }
 
     #[test]

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use skep_backend::control::ControlError;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{STATE_REPOSITORY, SavedBackup, StateBackupRequest, StateBackups};
+use skep_proto::text::clip;
 use tokio_util::sync::CancellationToken;
 
 use super::Control;
 use super::protection::to_control_error;
 use crate::reconcile::SWEEP;
 use crate::store::{Change, State};
-use crate::volumes::protection::{backups, targets};
+use crate::volumes::protection::{backups, restored, targets};
 
 impl Control {
     /// Makes the scheduled backups, until `stop`. For the leader.
@@ -21,7 +22,7 @@ impl Control {
             loop {
                 let Some(due) = self.next_state_backup().await else { return };
                 if due <= clock()
-                    && let Err(error) = self.save_state(false).await
+                    && let Err(error) = self.save_state(None).await.map(drop).and(self.verify_state().await)
                 {
                     tracing::warn!(%error, "the backup of the managers' state has failed");
                 }
@@ -35,7 +36,7 @@ impl Control {
     async fn next_state_backup(&self) -> Option<Timestamp> {
         let (mut state, mut watch) = self.parts.store.view_and_watch();
         loop {
-            let next = settings(&state).and_then(|settings| {
+            let next = settings(&state).filter(|_| restored::mark(&state).is_none()).and_then(|settings| {
                 backups::next_run(&settings.history, &backups::calendar(&settings.schedule, "").ok()??)
             });
             if next.is_some() {
@@ -47,8 +48,13 @@ impl Control {
 
     pub(super) async fn set_state_backups(&self, request: &StateBackupRequest) -> Result<(), ControlError> {
         self.change_state_backups(|state, settings| {
+            restored::check_may_write(state).map_err(to_control_error)?;
             let target = targets::usual(state, &request.target, Some(&settings.target));
-            settings.target = targets::find(state, target).map_err(to_control_error)?.name.clone();
+            let target = &targets::find(state, target).map_err(to_control_error)?.name;
+            // One backup to another target does not move the schedule.
+            if settings.schedule.is_empty() || !request.schedule.is_empty() {
+                settings.target.clone_from(target);
+            }
             if !request.keep.is_empty() {
                 settings.keep =
                     request.keep.parse().map_err(|why| ControlError::InvalidArgument(format!("--keep: {why}")))?;
@@ -65,27 +71,47 @@ impl Control {
         .await
     }
 
-    /// Makes a backup, and records the result.
-    pub(super) async fn save_state(&self, requested: bool) -> Result<SavedBackup, ControlError> {
-        let state = self.read().await?;
-        let StateBackups { target, keep, history, .. } = settings(&state).cloned().unwrap_or_default();
+    /// Makes a backup, and records the result. `asked` is the target of a request, which is empty for the usual one.
+    pub(super) async fn save_state(&self, asked: Option<&str>) -> Result<SavedBackup, ControlError> {
+        let (state, requested) = (self.read().await?, asked.is_some());
+        let StateBackups { target: usual, keep, history, .. } = settings(&state).cloned().unwrap_or_default();
+        let target = asked.filter(|name| !name.is_empty()).unwrap_or(&usual);
+        let lineage = state.cluster().filter(|_| !requested).map(|cluster| cluster.id.to_string()).unwrap_or_default();
         let sequence = (self.parts.clock)().0.max(history.last.map_or(0, |last| last.sequence) + 1);
         let (bytes, repositories, mut saved) = (self.backup().await?, &self.parts.repositories, None);
         let run = async {
-            let access = targets::access(&state, &target, STATE_REPOSITORY).map_err(|error| error.to_string())?;
-            let backup = SavedBackup::of(repositories.save_state(&access, bytes, sequence).await?, &target);
+            let access = targets::access(&state, target, STATE_REPOSITORY).map_err(|error| error.to_string())?;
+            let backup = SavedBackup::of(repositories.save_state(&access, bytes, sequence, &lineage).await?, target);
             saved = Some(backup.clone());
-            repositories.forget(&access, keep).await.map(|()| backup)
+            repositories.forget(&access, keep, &lineage).await.map(|()| backup)
         };
         let result = run.await;
+        if target == usual {
+            self.change_state_backups(|_, settings| {
+                let (history, error) = (&mut settings.history, result.as_ref().err().map(String::as_str));
+                backups::conclude(history, saved.clone(), error, requested, (self.parts.clock)());
+                history.decided_at =
+                    history.decided_at.max(if requested { Timestamp(0) } else { (self.parts.clock)() });
+                Ok(())
+            })
+            .await?;
+        }
+        result.map_err(ControlError::FailedPrecondition)
+    }
+
+    /// Reads the whole repository if that is due, and records the result.
+    async fn verify_state(&self) -> Result<(), ControlError> {
+        let (state, clock) = (self.read().await?, &self.parts.clock);
+        let is_due =
+            |settings: &&StateBackups| backups::next_verification(&settings.history).is_some_and(|at| at <= clock());
+        let Some(StateBackups { target, .. }) = settings(&state).filter(is_due) else { return Ok(()) };
+        let access = targets::access(&state, target, STATE_REPOSITORY).map_err(to_control_error)?;
+        let damage = self.parts.repositories.verify(&access).await.err().unwrap_or_default();
         self.change_state_backups(|_, settings| {
-            let (history, error) = (&mut settings.history, result.as_ref().err().map(String::as_str));
-            backups::conclude(history, saved.clone(), error, requested, (self.parts.clock)());
-            history.decided_at = history.decided_at.max(if requested { Timestamp(0) } else { (self.parts.clock)() });
+            (settings.history.verified_at, settings.history.damage) = (clock(), clip(&damage).to_owned());
             Ok(())
         })
-        .await?;
-        result.map_err(ControlError::FailedPrecondition)
+        .await
     }
 
     async fn change_state_backups(

@@ -225,12 +225,12 @@ impl ChangeRouter {
                 dirty.networks.extend(&common_networks);
             });
         }
-        if touched.cluster || touched.volumes || touched.pod_documents || !touched.certificates.is_empty() {
+        if touched.cluster || touched.volumes || touched.pod_documents || !touched.gateway_documents.is_empty() {
             self.mark_all(Delay::Urgent, |dirty| {
                 dirty.cluster |= touched.cluster;
                 dirty.volumes |= touched.volumes;
                 dirty.pod_documents |= touched.pod_documents;
-                dirty.certificates.extend(&touched.certificates);
+                dirty.gateway_documents.extend(&touched.gateway_documents);
             });
         }
     }

@@ -99,8 +99,9 @@ impl ClusterView for State {
         crate::gateway::orders::service(self, service)
     }
 
-    fn certificates(&self) -> Vec<DocumentId> {
-        self.documents().named_with_prefix(&DocumentKind::Certificate.prefix()).map(|document| document.id).collect()
+    fn gateway_documents(&self) -> Vec<DocumentId> {
+        let prefix = DocumentKind::Certificate.prefix();
+        self.documents().named_with_prefix(&prefix).chain(self.ingress_routes()).map(|document| document.id).collect()
     }
 
     fn document(&self, id: DocumentId) -> Option<Arc<Document>> {
@@ -237,6 +238,9 @@ impl ClusterStore for StoreAdapter {
             if state.cluster_version() < GATEWAY_VERSION {
                 changed.description.gateway_error.clear();
             }
+            if state.cluster_version() < store::LINEAGE_VERSION {
+                changed.description.volume_labels.clear();
+            }
             if let Some(health) =
                 changed.description.health.as_mut().filter(|_| state.cluster_version() < SILENCE_VERSION)
             {
@@ -332,12 +336,10 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
             };
             state.documents().get(DocumentId(id)).is_none_or(is_for_pods)
         }),
-        certificates: Vec::from_iter(ids(Kind::Document).map(DocumentId).filter(|id| {
-            state.has_routes()
-                && state
-                    .documents()
-                    .get(*id)
-                    .is_none_or(|found| DocumentKind::of(found) == Some(DocumentKind::Certificate))
+        gateway_documents: Vec::from_iter(ids(Kind::Document).map(DocumentId).filter(|id| {
+            let kind = state.documents().get(*id).map(|found| DocumentKind::of(found));
+            // The last routes of an Ingress may just have been removed.
+            kind.is_none_or(|kind| matches!(kind, Some(DocumentKind::Certificate | DocumentKind::Routes)))
         })),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {

@@ -79,8 +79,8 @@ pub trait ClusterView: Send + Sync {
     fn routed(&self, _service: &Service) -> Option<RoutedService> {
         None
     }
-    /// The records of all certificates.
-    fn certificates(&self) -> Vec<DocumentId> {
+    /// The records of all certificates, and the routes of all Ingresses.
+    fn gateway_documents(&self) -> Vec<DocumentId> {
         Vec::new()
     }
     fn document(&self, _id: DocumentId) -> Option<Arc<Document>> {
@@ -131,8 +131,8 @@ pub struct Touched {
     pub volumes: bool,
     /// A document that nodes may be sent for their pods.
     pub pod_documents: bool,
-    /// Records of certificates, and documents that were removed.
-    pub certificates: Vec<DocumentId>,
+    /// Records of certificates, routes of Ingresses, and documents that were removed.
+    pub gateway_documents: Vec<DocumentId>,
 }
 
 /// Changes since the last ones that were read.

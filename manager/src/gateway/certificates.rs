@@ -58,6 +58,9 @@ impl Reconciler for Certificates {
             if object.kind == Kind::Cluster {
                 return self.keys(state);
             }
+            let document = state.documents().at(object.handle).filter(|_| object.kind == Kind::Document);
+            let record = document.filter(|found| found.resource() == CertificateRecord::KIND.resource());
+            hosts.extend(record.filter(|found| is_retried(found)).map(|found| found.name().to_owned()));
             let service = state.services().at(object.handle).filter(|_| object.kind == Kind::Service);
             hosts.extend(
                 service.into_iter().flat_map(|s| route::of(&s.spec.annotations.labels)).map(|route| route.host),
@@ -103,7 +106,7 @@ impl Parts {
             }
             Step::LookUp | Step::Rest(_) | Step::Remove => {
                 let (addresses, failure) = (self.authority.look_up(host).await, record.failure.as_mut()?);
-                if addresses.is_empty() || addresses.iter().any(|address| failure.addresses.contains(address)) {
+                if !renewal::has_moved(&failure.addresses, &addresses) {
                     return Some(failure.retry_at.min(now.after(LOOKUP)));
                 }
                 failure.retry_at = now;
@@ -164,9 +167,11 @@ impl Parts {
     async fn ask_window(&self, settings: &GatewaySettings, record: &mut CertificateRecord) {
         let asked = async { self.authority.window(&self.account(settings).await?, &record.pem.0).await }.await;
         let now = (self.clock)();
+        // A window before the certificate's own beginning would have it renewed again and again.
+        let begins = super::pem::validity(&record.pem.0).map_or(now, |(from, _)| from);
         record.ask_at = match asked {
             Ok(None) => None,
-            Ok(Some(window)) if window.start < window.end => {
+            Ok(Some(window)) if window.start < window.end && begins < window.end => {
                 if !(window.start..window.end).contains(&record.renew_at) {
                     let drawn = Timestamp(rand::rng().random_range(window.start.0..window.end.0));
                     record.renew_at = drawn.min(record.expires).max(now.after(ASKING.0));
@@ -204,6 +209,11 @@ impl Parts {
     async fn propose(&self, change: Change) -> bool {
         matches!(self.proposer.propose(Group::of(change)).await, Ok(Outcome::Applied { .. }))
     }
+}
+
+/// See [`renewal::retry`]. Other changes of a record are this reconciler's own.
+fn is_retried(document: &Document) -> bool {
+    document.read().is_ok_and(|record: CertificateRecord| record.failure.is_some_and(|last| last.retry_at.0 == 0))
 }
 
 fn account_path(settings: &GatewaySettings) -> String {

@@ -4,18 +4,19 @@ pub mod certificates;
 pub mod orders;
 mod pem;
 pub mod renewal;
+mod secrets;
+pub mod status;
 #[cfg(test)]
 mod tests;
 
-use skep_proto::model::gateway::{CertificateStatus, GatewaySettings};
+use skep_proto::labels::DOCUMENT_LABEL;
+use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::{self, Tls};
-use skep_proto::model::{ServiceSpec, autoscale, canary::CanaryRules, users::Users};
+use skep_proto::model::{ServiceSpec, autoscale, canary::CanaryRules};
 
+use self::secrets::{MAX_SECRET, Secrets};
 use crate::placement::constraint;
 use crate::store::{GATEWAY_VERSION, State};
-
-/// Bytes of a secret that a route uses.
-const MAX_SECRET: usize = 200 << 10;
 
 /// Checks what the routes, the autoscaling and the canary of a service need from the cluster.
 ///
@@ -30,22 +31,11 @@ pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
     if route::has_any(labels) && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
         return Err("routes need the routing mesh, whose ingress network was removed: create one".into());
     }
-    for name in std::collections::BTreeSet::from_iter(route::secrets(labels)) {
-        let text = secret(state, name).ok_or_else(|| format!("secret not found: {name}"))?;
-        if text.len() > MAX_SECRET {
-            return Err(format!("the secret {name} has more than {MAX_SECRET} bytes, the limit for a route"));
-        }
-    }
-    for route in route::of(labels) {
-        if let Tls::Secret { chain, key } = &route.tls {
-            let [certificates, private] = [chain, key].map(|name| secret(state, name).unwrap_or_default());
-            pem::check_pair(&certificates, &private).map_err(|why| format!("the secret {chain} is unusable: {why}"))?;
-        }
-        if let Some(users) = secret(state, &route.basic_auth) {
-            Users::read(&users).map_err(|why| format!("the secret {} is unusable: {why}", route.basic_auth))?;
-        }
-    }
-    Ok(())
+    // The planner of Kubernetes objects does not choose its Secrets, and a route must not stop a workload. The gateway
+    // keeps such a route closed.
+    let checked = if labels.contains_key(DOCUMENT_LABEL) { Vec::new() } else { route::of(labels) };
+    let mut secrets = Secrets::new(state);
+    checked.iter().try_for_each(|route| secrets.check_certificate(&route.tls).and(secrets.check_users(route)))
 }
 
 /// # Errors
@@ -83,30 +73,7 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), S
 /// The certificate that a host's routes ask for.
 pub fn source(state: &State, host: &str) -> Tls {
     let routes = if state.has_routes() { state.routes_of(host) } else { Vec::new() };
-    routes.into_iter().map(|(route, _)| route.tls).max().unwrap_or(Tls::None)
-}
-
-/// `None` for a host without TLS.
-pub fn certificate_status(state: &State, host: &str) -> Option<CertificateStatus> {
-    let (record, unreadable) = match renewal::record(state, host) {
-        Ok(record) => (record.unwrap_or_default(), None),
-        Err(error) => (Default::default(), Some(error.to_string())),
-    };
-    let managed = (!record.pem.0.is_empty()).then_some(record.expires);
-    let (source, expires, failure) = match source(state, host) {
-        Tls::None => return None,
-        Tls::Internal => ("internal", managed, record.failure),
-        Tls::Acme => ("acme", managed, record.failure),
-        Tls::Secret { chain, .. } => {
-            ("secret", secret(state, &chain).and_then(|text| pem::validity(&text)).map(|(_, end)| end), None)
-        }
-    };
-    let error = unreadable.or_else(|| failure.map(|failure| failure.explain(host))).unwrap_or_default();
-    Some(CertificateStatus { host: host.to_owned(), source: source.into(), expires, error })
-}
-
-fn secret(state: &State, name: &str) -> Option<String> {
-    Some(String::from_utf8_lossy(&state.secrets().named(name)?.spec.data.0).into())
+    routes.into_iter().map(|(route, _)| &route.tls).max().cloned().unwrap_or(Tls::None)
 }
 
 fn check_managers(state: &State) -> Result<(), String> {

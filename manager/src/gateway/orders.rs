@@ -1,6 +1,6 @@
 //! What a node is sent for its gateway. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::autoscale::Autoscale;
@@ -8,15 +8,16 @@ use skep_proto::model::certificate::CertificateRecord;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
 use skep_proto::model::repository::Confidential;
+use skep_proto::model::route::ingress::IngressRoutes;
 use skep_proto::model::service::{UpdateState, UpdateStatus};
-use skep_proto::model::{Availability, Document, Node, Service, ServiceSpec, canary, route};
+use skep_proto::model::{Availability, Document, Node, Service, ServiceId, ServiceSpec, canary, route};
 
 use crate::placement::constraint;
 use crate::store::{GATEWAY_VERSION, State};
 
 /// `None` if the node runs no gateway.
 pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
-    if !state.has_routes() || node.description.cluster_version < GATEWAY_VERSION {
+    if !state.needs_gateway() || node.description.cluster_version < GATEWAY_VERSION {
         return None;
     }
     let all = state.gateway();
@@ -36,21 +37,25 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
         return None;
     }
     let labels = all.iter().filter(|(key, _)| key.starts_with(ROUTE_LABEL)).map(|(k, v)| (k.clone(), v.clone()));
-    let content = |name: &str| Some((name.to_owned(), Confidential(super::secret(state, name)?)));
+    let content = |name: &str| Some((name.to_owned(), Confidential(super::secrets::read(state, name).ok()?)));
     let requests = Autoscale::of(&service.spec).and_then(|autoscale| autoscale.requests);
     let release = service.canary.zip(canary::share(service));
     Some(RoutedService {
         id: service.id,
         name: service.spec.annotations.name.clone(),
         labels: labels.collect(),
-        secrets: route::secrets(all)
-            .filter_map(content)
-            .filter(|(_, text)| text.0.len() <= super::MAX_SECRET)
-            .collect(),
+        secrets: BTreeSet::from_iter(route::secrets(all)).into_iter().filter_map(content).collect(),
         canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
         earlier_ports: earlier_ports(service),
+        reserved: Vec::new(),
     })
+}
+
+pub fn ingress(document: &Document) -> Result<RoutedService, Unreadable> {
+    let IngressRoutes { rules, .. } = document.read()?;
+    let reserved = rules.into_iter().map(|rule| rule.address).collect();
+    Ok(RoutedService { reserved, ..RoutedService::new(ServiceId(document.id.0), String::new()) })
 }
 
 /// Old tasks serve until they are replaced, on the ports that the routes had before the update.

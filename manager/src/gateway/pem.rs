@@ -1,7 +1,8 @@
 //! Reads certificates and keys that users and authorities supply.
 
-use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use skep_identity::pem;
 use skep_proto::model::Timestamp;
@@ -13,6 +14,14 @@ pub fn validity(text: &str) -> Option<(Timestamp, Timestamp)> {
     let [from, to] = [leaf.validity().not_before, leaf.validity().not_after];
     let time = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
     Some((time(from.timestamp()), time(to.timestamp())))
+}
+
+/// Whether clients accept the first certificate for a route's host. Any does for the route of all hosts.
+pub fn covers(text: &str, host: &str) -> bool {
+    let Ok(name) = ServerName::try_from(host.replace('*', "any")) else { return true };
+    let chain = pem::certificates(text).unwrap_or_default();
+    let leaf = chain.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+    leaf.is_some_and(|leaf| rustls::client::verify_server_name(&leaf, &name).is_ok())
 }
 
 pub fn check_pair(chain: &str, key: &str) -> Result<(), &'static str> {

@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use skep_backend::authority::AuthorityError;
-use skep_proto::model::Timestamp;
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
-use skep_proto::model::document::{Kind, Unreadable};
+use skep_proto::model::document::{Kind, Stored, Unreadable};
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::Tls;
+use skep_proto::model::{Document, Timestamp};
 
 use crate::store::State;
 
 /// Minutes after each failure in a row. The other challenge is tried at once. No hour has more than the five failed
 /// validations that Let's Encrypt allows.
 const PAUSES: [u64; 9] = [0, 1, 5, 15, 45, 60, 120, 240, 360];
+const SHORT_LIFE: Duration = Duration::from_secs(10 * 24 * 3600);
 /// Between two lookups of a host whose order has failed.
 pub const LOOKUP: Duration = Duration::from_secs(30);
 
@@ -73,12 +74,35 @@ pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
     }
 }
 
-/// Without advice from the authority, a certificate is renewed with a third of its life left.
+/// The host's record, without the pause after its failed order. A pause that the authority has asked for stays.
+pub fn retry(state: &State, host: &str) -> Result<Document, String> {
+    let none = || format!("no order of a certificate for {host} has failed: `skep route ls` shows the certificates");
+    let stored = state.documents().named(&Kind::Certificate.path("", host)).ok_or_else(none)?;
+    let mut record: CertificateRecord = stored.read().map_err(|error| error.to_string())?;
+    let failure = record.failure.as_mut().ok_or_else(none)?;
+    if failure.is_limited && state.now() < failure.retry_at {
+        let minutes = failure.retry_at.since(state.now()).as_secs().div_ceil(60);
+        return Err(format!("the authority limits orders for {host}: skep tries again in {minutes} minutes"));
+    }
+    failure.retry_at = Timestamp(0);
+    Ok(Document { content: record.content(), ..(**stored).clone() })
+}
+
+/// Whether an address that may have failed a validation is gone. A name that rotates its addresses loses some all the
+/// time, and gains others: that is no reason to use up the authority's limit.
+pub fn has_moved(before: &[IpAddr], now: &[IpAddr]) -> bool {
+    let kept = now.iter().filter(|address| before.contains(address)).count();
+    !now.is_empty() && (kept == 0 || (kept == now.len() && kept < before.len()))
+}
+
+/// Without advice from the authority, a certificate is renewed with a third of its life left, and a short-lived one with
+/// half (Let's Encrypt's integration guide).
 pub fn issued(record: &mut CertificateRecord, pem: String, issuer: String, now: Timestamp) {
     let (from, expires) = super::pem::validity(&pem).unwrap_or((now, now));
     let from = from.max(now);
     // Where a clock is wrong, a new certificate may seem to be due at once.
-    let renew_at = from.after((expires.since(from) * 2 / 3).max(LOOKUP));
+    let life = expires.since(from);
+    let renew_at = from.after(if life < SHORT_LIFE { life / 2 } else { life * 2 / 3 }.max(LOOKUP));
     (record.pem.0, record.issuer, record.expires, record.renew_at) = (pem, issuer, expires, renew_at);
     (record.order, record.failure, record.ask_at) = (None, None, None);
 }

@@ -129,7 +129,7 @@ fn failures_stay_within_the_authoritys_limit_and_say_where_the_name_resolves() {
         world.now = world.now.after(Duration::from_secs(20));
     }
     assert!(attempts.len() > 6 && attempts.windows(6).all(|six| six[5].since(six[0]).as_secs() >= 3600));
-    let status = certificate_status(&world.view(), HOST).unwrap();
+    let status = certificate_status(&world.view());
     assert!(status.error.ends_with("connection refused (shop.example.com resolves to 192.0.2.1)"), "{status:?}");
 
     let until = world.now.after(7 * DAY);
@@ -171,5 +171,16 @@ fn a_record_that_cannot_be_read_is_neither_replaced_nor_removed() {
     assert_eq!(world.step(), Step::Rest(None));
     world.add_site("web", HOST);
     assert_eq!(world.step(), Step::Rest(None));
-    assert!(certificate_status(&world.view(), HOST).unwrap().error.contains("has version 2"));
+    assert!(certificate_status(&world.view()).error.contains("has version 2"));
+}
+
+fn certificate_status(state: &State) -> skep_proto::model::gateway::CertificateStatus {
+    status::routes(state, [].into()).remove(0).certificate.unwrap()
+}
+
+#[test]
+fn only_the_loss_of_an_address_ends_the_pause_after_a_failed_order() {
+    let [a, b, c] = [1, 2, 3].map(|last| std::net::IpAddr::from([192, 0, 2, last]));
+    let found = [&[a][..], &[c], &[a, b], &[a, c], &[]].map(|now| renewal::has_moved(&[a, b], now));
+    assert_eq!(found, [true, true, false, false, false]);
 }

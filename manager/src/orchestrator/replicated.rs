@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::model::TaskState;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::service::UpdateOrder;
+use skep_proto::model::volume::VolumeUser;
 
 use super::irreplaceable::{Hold, Holds};
 use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
 use super::{Creation, Input, MustMove, Start, desire, members, must_move, rebalance, remove};
-use crate::placement::budget;
+use crate::placement::{budget, mounts};
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, TaskRow};
 
@@ -47,7 +48,13 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     let start = |number, otherwise| if still_running.contains(&number) { Start::AfterOthers } else { otherwise };
     let (surplus, waiting) = match members {
         Some(members) => members::surplus(input, members, &judged, highest),
-        None => (removal_order(&judged, judged.len().saturating_sub(wanted)), Vec::new()),
+        None => {
+            let count = judged.len().saturating_sub(wanted);
+            (
+                removal_order_with_data(input, &judged, count).unwrap_or_else(|| removal_order(&judged, count)),
+                Vec::new(),
+            )
+        }
     };
     judged.retain(|number, _| !waiting.contains(number));
     for number in surplus {
@@ -125,6 +132,29 @@ fn start_elsewhere(input: &Input<'_>, number: u32, slot: &Slot<'_>, env: &mut En
     let dead = slot.tasks().filter(|(_, row)| row.is_dead());
     let stops = dead.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
     plan.groups.push(stops.chain([creation]).collect::<Vec<_>>().into());
+}
+
+/// Where slots have different copies of their volumes: those without data first, then the highest numbers, which are the
+/// newest. Whether a task runs at this moment says nothing about its data.
+fn removal_order_with_data(
+    input: &Input<'_>,
+    judged: &BTreeMap<u32, (Verdict, Slot<'_>)>,
+    count: usize,
+) -> Option<Vec<u32>> {
+    let (state, service) = (input.state, input.service);
+    if count == 0 || !mounts::needs_any(service) {
+        return None;
+    }
+    let copies = |slot: u32| {
+        let user = VolumeUser { service: service.spec.annotations.name.clone(), slot };
+        let volumes = mounts::of_slot(&service.spec.task, service, slot);
+        let records = volumes.iter().flat_map(|volume| state.volumes_named(&volume.name));
+        Vec::from_iter(records.filter(|record| record.users.contains(&user)).map(|record| record.id))
+    };
+    let mut slots = Vec::from_iter(judged.keys().map(|number| (copies(*number), *number)));
+    let differ = slots.iter().any(|(copies, _)| *copies != slots[0].0);
+    slots.sort_by_key(|(copies, number)| (!copies.is_empty(), Reverse(*number)));
+    differ.then(|| slots.into_iter().take(count).map(|(_, number)| number).collect())
 }
 
 /// The first `count` slots to remove: those that do not run first, then those on the fullest nodes, the highest number

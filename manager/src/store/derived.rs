@@ -69,8 +69,7 @@ pub(super) struct Derived {
     pub addresses: Addresses,
     /// Ports of the routing mesh, with the service.
     pub ingress_ports: OrdMap<(Protocol, u16, Option<IpAddr>), u32>,
-    /// Host and address of each route, with its service.
-    pub routes: imbl::OrdSet<(String, String, u32)>,
+    pub routes: imbl::OrdMap<super::routes::RouteKey, std::sync::Arc<skep_proto::model::route::Route>>,
     /// Networks by VXLAN identifier.
     pub vnis: OrdMap<u32, NetworkId>,
     /// Nodes in the Raft group.

@@ -37,7 +37,12 @@ pub const FORMAT: u8 = 1;
 /// | 10 | statuses and explanations have codes; the order of a workload is a field of its service's spec |
 /// | 11 | the fields for Compose files that were written for one host ([`skep_proto::model::service_storage::COMPOSE_VERSION`]) |
 /// | 12 | a node's record has its unready tasks, and whether its host answers; Raft's ticks take effect |
-pub const CLUSTER_VERSION: u32 = 12;
+/// | 13 | lineages of backups; a volume's own labels, and its last failover; documents of more than 1,000 KiB |
+pub const CLUSTER_VERSION: u32 = 13;
+
+/// Since this version managers keep the lineage of a volume's backups, its own labels and its last failover, and nodes
+/// expire backups within a lineage. Documents may be larger than configs.
+pub const LINEAGE_VERSION: u32 = 13;
 
 /// Since this version managers keep what they have observed of a node in its health.
 pub const SILENCE_VERSION: u32 = 12;

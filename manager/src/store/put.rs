@@ -246,7 +246,7 @@ impl State {
             self.derived.ingress_ports.insert(port, reference.handle());
         }
         let object = self.services.lookup(reference).expect("just put").clone();
-        self.derived.routes.extend(super::routes::keys(&object, reference.handle()));
+        self.derived.routes.extend(super::routes::entries(&object, reference.handle()));
         self.specs.entry((reference.handle(), version)).or_insert_with(|| SharedSpec::of(&object));
         for (step, position) in object.spec.task.pre_deploy.iter().take(release::MAX_STEPS).zip(0..) {
             let spec_version = release::step_version(version, position);
@@ -332,7 +332,9 @@ impl State {
 
     /// Removes a service's ports and addresses from the indexes.
     fn release_service(&mut self, old: &Service) {
-        for key in self.services.reference(old.id).into_iter().flat_map(|at| super::routes::keys(old, at.handle())) {
+        for (key, _) in
+            self.services.reference(old.id).into_iter().flat_map(|at| super::routes::entries(old, at.handle()))
+        {
             self.derived.routes.remove(&key);
         }
         for port in mesh_ports(old) {

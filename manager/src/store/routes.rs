@@ -4,17 +4,22 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use skep_proto::labels::{ROUTE_LABEL, family};
-use skep_proto::model::Service;
+use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::{self, Route};
 use skep_proto::model::service::Protocol;
+use skep_proto::model::{Document, Service};
 
 use super::put::mesh_ports;
 use super::{GATEWAY_VERSION, Refusal, State, host_ports};
 
-pub(super) fn keys(service: &Service, handle: u32) -> Vec<(String, String, u32)> {
+/// Host and address of a route, and the handle of its service.
+pub(super) type RouteKey = (String, String, u32);
+
+/// The only place where managers parse the routes of a stored service for its hosts.
+pub(super) fn entries(service: &Service, handle: u32) -> Vec<(RouteKey, Arc<Route>)> {
     let routes = if service.pending_delete { Vec::new() } else { route::of(&service.spec.annotations.labels) };
-    routes.into_iter().map(|route| (route.host.clone(), route.address(), handle)).collect()
+    routes.into_iter().map(|route| ((route.host.clone(), route.address(), handle), Arc::new(route))).collect()
 }
 
 impl State {
@@ -26,20 +31,31 @@ impl State {
         !self.derived.routes.is_empty() && self.cluster_version() >= GATEWAY_VERSION
     }
 
+    /// Whether a service or an Ingress has a route.
+    pub fn needs_gateway(&self) -> bool {
+        self.has_routes() || self.ingress_routes().next().is_some()
+    }
+
+    /// The documents with the routes of Ingresses.
+    pub fn ingress_routes(&self) -> impl Iterator<Item = &Arc<Document>> {
+        self.documents().named_with_prefix(Kind::Routes.resource())
+    }
+
     /// Once for each route.
     pub fn routed_hosts(&self) -> impl Iterator<Item = &str> {
-        self.derived.routes.iter().map(|(host, ..)| host.as_str())
+        self.derived.routes.keys().map(|(host, ..)| host.as_str())
+    }
+
+    /// The routes of all services.
+    pub fn routes(&self) -> impl Iterator<Item = (&Route, &Arc<Service>)> {
+        self.derived.routes.iter().filter_map(|((.., handle), route)| Some((&**route, self.services.at(*handle)?)))
     }
 
     /// The routes of a host, and their services.
-    pub fn routes_of(&self, host: &str) -> Vec<(Route, &Arc<Service>)> {
-        let keys = self.derived.routes.range((host.to_owned(), String::new(), 0)..);
-        let mut handles = Vec::from_iter(keys.take_while(|(of, ..)| of == host).map(|(.., handle)| *handle));
-        handles.sort_unstable();
-        handles.dedup();
-        let services = handles.into_iter().filter_map(|handle| self.services.at(handle));
-        let all = services.flat_map(|s| route::of(&s.spec.annotations.labels).into_iter().map(move |route| (route, s)));
-        all.filter(|(route, _)| route.host == host).collect()
+    pub fn routes_of(&self, host: &str) -> Vec<(&Route, &Arc<Service>)> {
+        let own =
+            self.derived.routes.range((host.to_owned(), String::new(), 0)..).take_while(|((of, ..), _)| of == host);
+        own.filter_map(|((.., handle), route)| Some((&**route, self.services.at(*handle)?))).collect()
     }
 
     pub(super) fn check_routes(&self, old: Option<&Service>, service: &Service) -> Result<(), Refusal> {
@@ -56,7 +72,7 @@ impl State {
         // What was stored before this version stays as it is.
         let has_news = !routes.is_empty() || old.is_none_or(|old| old.spec.endpoint != service.spec.endpoint);
         let is_own = |handle: u32| self.services.at(handle).is_some_and(|own| own.id == service.id);
-        let will_run = route::has_any(labels) || self.derived.routes.iter().any(|(.., handle)| !is_own(*handle));
+        let will_run = route::has_any(labels) || self.derived.routes.keys().any(|(.., handle)| !is_own(*handle));
         if has_news && will_run { check_ports(&self.gateway(), others.chain([service])) } else { Ok(()) }
     }
 
@@ -68,14 +84,10 @@ impl State {
     fn check_owner(&self, route: &Route, service: &Service) -> Result<(), Refusal> {
         let address = route.address();
         let key = |handle| (route.host.clone(), address.clone(), handle);
-        let owners =
-            self.derived.routes.range(key(0)..=key(u32::MAX)).filter_map(|(.., handle)| self.services.at(*handle));
-        let is_rival = |other: &&Arc<Service>| {
-            let shares = |theirs: &Route| theirs.address() == address && theirs.group == route.group;
-            other.id != service.id
-                && (route.group.is_empty() || !route::of(&other.spec.annotations.labels).iter().any(shares))
-        };
-        let Some(owner) = { owners }.find(is_rival) else { return Ok(()) };
+        let all = self.derived.routes.range(key(0)..=key(u32::MAX));
+        let rivals = all.filter(|(_, theirs)| route.group.is_empty() || theirs.group != route.group);
+        let mut owners = rivals.filter_map(|((.., handle), _)| self.services.at(*handle));
+        let Some(owner) = owners.find(|other| other.id != service.id) else { return Ok(()) };
         let name = &owner.spec.annotations.name;
         Err(Refusal::Invalid {
             reason: format!("the route {address} belongs to service {name}: remove it there first"),

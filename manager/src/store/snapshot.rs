@@ -399,7 +399,7 @@ impl State {
                     self.derived.addresses.insert(network, vip.address.addr());
                 }
             }
-            self.derived.routes.extend(super::routes::keys(service, reference.handle()));
+            self.derived.routes.extend(super::routes::entries(service, reference.handle()));
             for port in mesh_ports(service) {
                 self.derived.ingress_ports.insert(port, reference.handle());
             }

@@ -85,8 +85,10 @@ pub fn choose(
     chosen.may_be_empty = *empty;
     if let (None, [before]) = (stored, &given_up[..]) {
         (chosen.labels, chosen.settings) = (before.labels.clone(), before.settings.clone());
-        chosen.backups.clone_from(&before.backups);
+        (chosen.backups, chosen.has_own_labels) = (before.backups.clone(), before.has_own_labels);
     }
+    // The backups of an empty volume must not expire those of the lost data.
+    chosen.backups.iter_mut().filter(|_| *empty).for_each(|history| history.lineage.clear());
     if state.cluster_version() >= MOVES_VERSION {
         // This opens a copy that was sealed for a move of which the managers know nothing.
         chosen.epoch = Epochs::of(state).next();
@@ -188,8 +190,8 @@ pub fn before_removal(state: &State, node: &Node, rng: &mut dyn RngCore) -> Vec<
     unrecorded.map(|name| Change::create(&new_record(VolumeId::random(rng), name, node))).collect()
 }
 
-/// Those of `names` that a prune on `node` must keep: volumes of services, whether or not these have tasks, and claims,
-/// which exist without a service.
+/// Those of `names` that a prune on `node` must keep: volumes of services, whether or not these have tasks; claims,
+/// which exist without a service; and volumes with a schedule or a standby.
 pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String> {
     let mounted = mounted(state, node);
     let has_user = |record: &Arc<ClusterVolume>| {
@@ -198,16 +200,17 @@ pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String>
             mounts::of_slot(&service.spec.task, service, user.slot).iter().any(|volume| volume.name == record.name())
         })
     };
+    let is_protected = |record: &ClusterVolume| !record.protection().schedule.is_empty() || !record.standbys.is_empty();
     names.retain(|name| {
         mounted.contains(name)
             || node.description.volumes.contains(name)
-            || state.volume_on(name, node.id).is_some_and(has_user)
+            || state.volume_on(name, node.id).is_some_and(|record| has_user(record) || is_protected(record))
     });
     names
 }
 
 /// The names of the volumes that services would mount on `node`.
-fn mounted(state: &State, node: &Node) -> BTreeSet<String> {
+pub(super) fn mounted(state: &State, node: &Node) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for service in state.services().values().filter(|service| !service.pending_delete) {
         let slots: Vec<String> = match service.spec.mode {

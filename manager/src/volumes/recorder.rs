@@ -112,6 +112,8 @@ pub(super) fn new_record(id: VolumeId, name: &str, node: &Node) -> ClusterVolume
         is_leased: false,
         recovery: None,
         recovery_failure: None,
+        has_own_labels: false,
+        failover: None,
     }
 }
 

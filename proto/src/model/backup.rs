@@ -2,13 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::document::Kind;
 use super::protection::{Capture, Hooks};
 use super::repository::{Backup, Bucket, Confidential, RepositoryKey, Retention};
 use super::transfer::{MoveFailure, MoveProgress, TransferPeer};
-use super::{NodeId, Timestamp};
+use super::{Labels, NodeId, Timestamp};
 
 /// The repository of the managers' state, below a target.
 pub const STATE_REPOSITORY: &str = "cluster";
+/// In an endpoint, for servers that want the bucket in the host's name.
+pub const BUCKET_IN_HOST: &str = "{bucket}.";
 /// A regular verification reads one of so many parts of a repository's data.
 pub const VERIFIED_PARTS: u32 = 20;
 
@@ -60,6 +63,11 @@ pub struct BackupHistory {
     pub next_part: u32,
     /// Why the latest verification failed; empty if it did not.
     pub damage: String,
+    /// Of a volume's scheduled backups. It is drawn for the first one, and again when the volume has started empty.
+    /// Stored since cluster version 13.
+    pub lineage: String,
+    /// Where a volume's backups go unless a label or a request names a target. Stored since cluster version 13.
+    pub target: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -120,6 +128,10 @@ pub struct OrderedBackup {
     pub name: String,
     pub repository: RepositoryAccess,
     pub keep: Retention,
+    /// See [`Backup::lineage`].
+    pub lineage: String,
+    /// Those for its protection, which a restored volume gets again.
+    pub labels: Labels,
 }
 
 /// A target that this node serves to others.
@@ -220,6 +232,19 @@ pub struct BackupStatus {
     pub progress: Option<MoveProgress>,
 }
 
+impl BackupHistory {
+    /// Earlier releases have only recorded that of the last backup.
+    pub fn usual_target(&self) -> Option<&str> {
+        Some(&*self.target).filter(|target| !target.is_empty()).or(self.last.as_ref().map(|last| &*last.target))
+    }
+}
+
+/// The path of the document that a restore of the managers' state adds. While it exists, nothing is written to a target:
+/// the cluster may be a drill beside the one that uses them.
+pub fn restored_path() -> String {
+    Kind::Setting.path("", "restored")
+}
+
 /// The repository of a volume, below a target.
 pub fn repository_of(volume: &str) -> String {
     format!("volumes/{volume}")
@@ -249,7 +274,10 @@ impl RepositoryAccess {
             Place::Bucket(bucket) if bucket.endpoint.is_empty() => {
                 (format!("s3:s3.{}.amazonaws.com/{}", bucket.region, bucket.path(&self.path)), String::new())
             }
-            Place::Bucket(bucket) => (format!("s3:{}/{}", bucket.endpoint, bucket.path(&self.path)), String::new()),
+            Place::Bucket(bucket) => (
+                format!("s3:{}/{}", bucket.endpoint.replace(BUCKET_IN_HOST, ""), bucket.path(&self.path)),
+                String::new(),
+            ),
             Place::Folder(folder) => (format!("{}/{}", folder.path, self.path), folder.hostname.clone()),
         };
         BackupList { target: self.target.clone(), repository, node, backups }
@@ -277,6 +305,7 @@ impl Bucket {
             format!("a bucket is s3://BUCKET or s3://BUCKET/PREFIX, of letters, digits and _.- only, not {url:?}")
         })?;
         let host = ["https://", "http://"].iter().find_map(|scheme| endpoint.strip_prefix(scheme));
+        let host = host.map(|host| host.strip_prefix(BUCKET_IN_HOST).unwrap_or(host));
         let is_host =
             |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "_.-:[]/".contains(c));
         if !endpoint.is_empty() && !host.is_some_and(is_host) {

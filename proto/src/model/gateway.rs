@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::repository::Confidential;
+use super::route::RouteAddress;
 use super::traffic::{RouteTraffic, RouteUsage};
 use super::view::EndpointView;
 use super::{Labels, ServiceId, TaskId, Timestamp};
@@ -46,6 +47,7 @@ pub struct NodeGateway {
     pub is_drained: bool,
 }
 
+/// The routes of a service, or those of an Ingress, which then has the id of its document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutedService {
     pub id: ServiceId,
@@ -59,6 +61,8 @@ pub struct RoutedService {
     pub concurrency: u32,
     /// During an update that changes the port of a route: the port of the old tasks, by the route's address.
     pub earlier_ports: BTreeMap<String, u16>,
+    /// Requests for these get 503 unless a service has the same route.
+    pub reserved: Vec<RouteAddress>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,7 +139,14 @@ pub struct GatewayReport {
 pub struct RouteStatus {
     /// Host and path.
     pub route: String,
+    /// Empty for a rule of an Ingress that no service serves.
     pub service: String,
+    /// `NAMESPACE/NAME`, for such a rule.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub ingress: String,
+    /// Why it answers 503.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub problem: String,
     pub port: u16,
     /// Those that run.
     pub tasks: u64,
@@ -152,7 +163,7 @@ pub struct CertificateStatus {
     pub source: String,
     /// `None` while there is no certificate.
     pub expires: Option<Timestamp>,
-    /// Why the last order has failed.
+    /// Why the last order has failed, or why clients refuse the certificate of a secret.
     pub error: String,
 }
 
@@ -173,6 +184,14 @@ impl Default for GatewaySettings {
     }
 }
 
+impl RoutedService {
+    /// Without routes.
+    pub fn new(id: ServiceId, name: String) -> Self {
+        let (labels, secrets, earlier_ports, reserved) = Default::default();
+        Self { id, name, labels, secrets, canary: None, concurrency: 0, earlier_ports, reserved }
+    }
+}
+
 impl GatewayOrders {
     pub fn apply(&mut self, change: GatewayChange) {
         match change {
@@ -184,6 +203,18 @@ impl GatewayOrders {
             GatewayChange::RemoveCertificate(host) => drop(self.certificates.remove(&host)),
             GatewayChange::Measure(id) => drop(self.measured.insert(id)),
             GatewayChange::StopMeasuring(id) => drop(self.measured.remove(&id)),
+        }
+    }
+}
+
+impl RouteStatus {
+    /// `None` unless it answers 503 whatever its tasks do.
+    pub fn why_closed(&self) -> Option<String> {
+        match (&*self.problem, &*self.ingress) {
+            ("", "") => None,
+            ("", ingress) => Some(format!("the workload behind the Ingress {ingress} is not deployed")),
+            (problem, "") => Some(problem.to_owned()),
+            (problem, ingress) => Some(format!("for the Ingress {ingress}, {problem}")),
         }
     }
 }

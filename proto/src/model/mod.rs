@@ -29,6 +29,7 @@ pub mod node;
 pub mod pod;
 pub mod protection;
 pub mod recovery;
+mod registry_auth;
 pub mod release;
 pub mod repository;
 pub mod role;

@@ -147,6 +147,8 @@ pub struct NodeDescription {
     pub transfers: Vec<TransferReport>,
     /// The epoch in which it took over each volume by a move, a failover or a restore. Stored since cluster version 7.
     pub volume_epochs: BTreeMap<String, u64>,
+    /// Of its volumes that ask for backups or standbys. Stored since cluster version 13.
+    pub volume_labels: Vec<super::volume::VolumeLabels>,
     /// Why its gateway does not run. Stored since cluster version 8.
     pub gateway_error: String,
 }

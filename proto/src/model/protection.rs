@@ -158,6 +158,11 @@ pub fn is_label(key: &str) -> bool {
     settings::is_reserved(key) && labels().any(|label| label == key)
 }
 
+/// Whether a label counts on a volume that no service gives labels. The others need a task.
+pub fn is_own_label(key: &str) -> bool {
+    is_label(key) && ![FAILOVER_LABEL, RESTORE_FROM_LABEL].contains(&key)
+}
+
 /// The labels that [`Protection`] reads, as a list for messages.
 pub fn label_names() -> String {
     Vec::from_iter(labels()).join(", ")

@@ -63,6 +63,9 @@ pub struct RecoveryRequest {
     pub node_is_off: bool,
     /// Ends the failover or restore instead.
     pub cancel: bool,
+    /// Ends the finding about the last automatic failover instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub acknowledge: bool,
 }
 
 /// A [`Recovery`] as `GET /skep/volumes` shows it.

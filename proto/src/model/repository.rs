@@ -63,6 +63,10 @@ pub struct Backup {
     pub added: u64,
     /// Of the volume.
     pub labels: Labels,
+    /// The same for the scheduled backups of one volume or cluster, and only those expire each other. Empty for a backup
+    /// that somebody has asked for, and for one of an earlier release.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub lineage: String,
 }
 
 impl fmt::Debug for Confidential {

@@ -100,12 +100,31 @@ impl ServiceSpec {
             self.storage = None;
         }
         self.keep_storage(present);
+        self.keep_protection(present);
         for own in self.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
             let now = present.mounts().find(|mount| mount.target == own.target).and_then(Mount::sent_files);
             let files = own.volume.as_mut().and_then(|options| options.files.as_mut());
             if let Some(files) = files.filter(|files| now.is_some_and(|now| now.parts != files.parts)) {
                 (files.node, files.original) = (None, String::new());
             }
+        }
+    }
+
+    /// A rollback is about the program, so it changes no backup or standby of `present`, and brings back no retention.
+    pub fn keep_protection(&mut self, present: &Self) {
+        let mut kept = self.clone();
+        for own in kept.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
+            let mut same = present.mounts().filter(|mount| (mount.kind, &mount.source) == (own.kind, &own.source));
+            let Some(first) = same.next() else { continue };
+            let volumes = std::iter::once(first).chain(same).flat_map(|mount| &mount.volume);
+            let labels = Vec::from_iter(volumes.flat_map(|volume| &volume.labels));
+            own.volume.iter_mut().for_each(|volume| _ = volume.labels.remove(crate::labels::BACKUP_KEEP_LABEL));
+            for (key, value) in labels.into_iter().filter(|(key, _)| super::protection::is_label(key)) {
+                own.volume.get_or_insert_default().labels.insert(key.clone(), value.clone());
+            }
+        }
+        if super::protection::check::faults(&kept).is_empty() {
+            *self = kept;
         }
     }
 

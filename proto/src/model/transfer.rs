@@ -121,7 +121,7 @@ pub struct TaskImage {
 impl From<&ContainerSpec> for TaskImage {
     fn from(spec: &ContainerSpec) -> Self {
         let pull = spec.pod.as_ref().and_then(|pod| pod.pull);
-        Self { reference: spec.image.clone(), auth: spec.registry_auth.clone(), pull }
+        Self { reference: spec.image.clone(), auth: spec.auth_for(&spec.image), pull }
     }
 }
 

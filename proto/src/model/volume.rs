@@ -7,7 +7,7 @@ use super::protection::Protection;
 use super::recovery::{Recovery, RecoveryStatus};
 use super::standby::{Standby, StandbyStatus};
 use super::transfer::{Leftover, MoveFailure, MoveStatus, VolumeMove};
-use super::{Labels, Meta, NodeId, VolumeId};
+use super::{Labels, Meta, NodeId, Timestamp, VolumeId};
 
 /// The volume moves when its node is drained or no longer satisfies the constraints. This is the default.
 pub const FOLLOW: &str = "follow";
@@ -66,6 +66,25 @@ pub struct ClusterVolume {
     pub recovery: Option<Recovery>,
     /// Why the last failover or restore did not succeed.
     pub recovery_failure: Option<MoveFailure>,
+    /// `labels` are those with which the volume was created, so they stay while its services have none. This and the
+    /// following field are stored since cluster version 13.
+    pub has_own_labels: bool,
+    /// The last automatic one, until an operator has acknowledged it.
+    pub failover: Option<Failover>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failover {
+    pub at: Timestamp,
+    /// The host name of the node whose last writes were lost.
+    pub from: String,
+}
+
+/// The labels for its [`Protection`] with which a volume was created on its node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeLabels {
+    pub name: String,
+    pub labels: Labels,
 }
 
 /// A slot of a service.

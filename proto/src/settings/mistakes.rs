@@ -6,9 +6,9 @@ use std::fmt;
 
 use ipnet::IpNet;
 
-use super::{Object, Setting, Type, Writer, find, is_reserved, option_in, options, similar};
+use super::{Object, Setting, Type, Writer, find, foreign_guards, is_reserved, option_in, options, similar};
 use crate::labels::{NAMED_ROUTE_LABEL, OBJECT_LABEL, ROUTE_ALLOW_LABEL, ROUTE_LABEL};
-use crate::model::{ContainerSpec, Labels, ServiceSpec, route};
+use crate::model::{ContainerSpec, Labels, ServiceSpec, protection, route};
 use crate::text::printable;
 use crate::units::parse_flag;
 
@@ -44,6 +44,8 @@ pub enum Kind {
     NotAnOption,
     /// A route whose value is a flag, a number, or the path of another route.
     NotAHost,
+    /// Another proxy's guard, beside a route that has none.
+    ForeignGuard,
 }
 
 /// Checks the key of a label or an annotation. It counts as being on all objects of `here`; messages name the first.
@@ -94,12 +96,19 @@ pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Mistake<'_>> {
     let guards = similar::GUARDS.iter().map(|(guard, _)| *guard).filter(|_| route::has_any(labels));
     let has = |guard: &str| labels.keys().any(|key| find(key).is_some_and(|setting| setting.key == guard));
     let lacking = Vec::from_iter(guards.filter(|guard| !has(guard)));
+    let is_open = lacking.len() == similar::GUARDS.len();
+    let all_labels = spec.task.containers.iter().map(|container| &container.labels).chain([labels]);
+    let foreign = all_labels
+        .filter(move |_| is_open)
+        .flat_map(foreign_guards::labels)
+        .take(1)
+        .map(|key| Mistake { is_unsafe: true, ..Mistake::new(key, &[Object::Service], Kind::ForeignGuard, None) });
     let mut seen = BTreeSet::new();
     let others = own.chain(of_containers).chain(of_volumes).map(move |mistake| Mistake {
         is_unsafe: mistake.meant.is_some_and(|meant| lacking.contains(&meant.key)),
         ..mistake
     });
-    routes.chain(others).filter(move |mistake| seen.insert((mistake.key, mistake.found_on.noun())))
+    routes.chain(others).chain(foreign).filter(move |mistake| seen.insert((mistake.key, mistake.found_on.noun())))
 }
 
 /// Warnings for a container that belongs to no service.
@@ -110,16 +119,17 @@ pub fn of_plain_container(spec: &ContainerSpec) -> impl Iterator<Item = String> 
     own.chain(keys.filter_map(|(name, key)| of_plain_volume(name, key))).take(MAX_REPORTED)
 }
 
-/// Managers take backups and standbys from the mounts of services, and never see the labels that a node's volume has.
-/// Returns what to do instead if `key` asks for those.
+/// For a label with which a volume is created outside a service. Says what to do if it was meant to protect the volume,
+/// and will not.
 pub fn of_plain_volume(name: &str, key: &str) -> Option<String> {
-    let meant = find(key).or_else(|| of_key(key, &[Object::Volume])?.meant);
-    let meant = meant.filter(|meant| meant.objects.contains(&Object::Claim))?.key;
-    let (name, key) = (if name.is_empty() { "NAME".into() } else { shown(name) }, shown(key));
-    Some(format!(
-        "the label {key} has no effect on a volume that is created this way: leave it out, and run `skep volume set \
-         {name} {meant}=VALUE`, or give it to the mount of a service"
-    ))
+    if protection::is_label(key) {
+        let (name, key) = (if name.is_empty() { "NAME".into() } else { shown(name) }, shown(key));
+        return (!protection::is_own_label(&key)).then(|| {
+            format!("the label {key} of the volume {name} has no effect without a service: give it to the mount of one")
+        });
+    }
+    let mistake = of_key(key, &[Object::Volume])?;
+    mistake.meant.filter(|meant| meant.objects.contains(&Object::Claim)).map(|_| mistake.to_string())
 }
 
 /// Refuses the unsafe mistakes of a service. Those that it has had `before` stay accepted, so that it can still be
@@ -190,7 +200,7 @@ impl<'a> Mistake<'a> {
 
     /// Whether it was meant to keep clients out of a route.
     pub fn is_about_guard(&self) -> bool {
-        self.meant.is_some_and(is_guard)
+        self.kind == Kind::ForeignGuard || self.meant.is_some_and(is_guard)
     }
 }
 
@@ -203,6 +213,7 @@ impl fmt::Display for Mistake<'_> {
             Kind::Internal => "has no effect: skep takes this from the spec of a StatefulSet, DaemonSet or Job",
             Kind::NotAnOption => "is no option, so it adds a route",
             Kind::NotAHost => "adds a route, but names no host: remove it, or write skep.route=HOST/PATH",
+            Kind::ForeignGuard => "is for another proxy",
         })?;
         if self.is_unsafe && self.is_about_guard() {
             f.write_str(", and leaves the service open to anybody")?;
@@ -215,6 +226,9 @@ impl fmt::Display for Mistake<'_> {
             Some(meant) => write!(f, "; did you mean {}?", meant.key),
             None if matches!(self.kind, Kind::Unknown | Kind::NotAnOption) => {
                 f.write_str("; docs/settings.md lists the settings of skep")
+            }
+            None if self.kind == Kind::ForeignGuard => {
+                f.write_str(": give the route allow or basic-auth, or remove the label if the site is public")
             }
             None => Ok(()),
         }

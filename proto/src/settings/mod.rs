@@ -7,6 +7,7 @@
 //! [`Type::parse`] reads only the stored form, and **must not accept more than earlier releases do**: all managers and
 //! nodes read stored labels, Raft's state machine included.
 
+pub mod foreign_guards;
 pub mod mistakes;
 #[cfg(test)]
 mod reference;

@@ -37,8 +37,9 @@ These mistakes are refused:
 - A misspelt or misplaced `allow` or `basic-auth`, which would leave a route open.
 - A misspelt option that would be the name of a route, like `skep.route.ports=8080`. If a route is meant, write its
   scheme: `skep.route.auth=https://sso`.
-- Labels for backups and standbys in `docker volume create`. Use `skep volume set`, or the labels of a service's mount.
-  `docker compose up` gets a warning instead.
+- Another proxy's password or allow list beside a route that has none of skep's.
+- Labels for backups and standbys in `docker volume create` that cannot take effect: they are misspelt, the volume has
+  options or no name, or there is no cluster. `docker compose up` gets a warning instead.
 
 A service that has such a mistake already keeps running, and can be scaled and updated.
 

@@ -189,7 +189,8 @@ impl Run<'_> {
     }
 
     fn stay_quiet(&mut self) -> Result<(), Failed> {
-        self.until("an idle service shrinks to its minimum", convergence::is_scaled_down)?;
+        self.complete(Phase::Rest)?;
+        self.until("idle services come to rest", convergence::is_at_rest)?;
         self.pass(QUIET)?;
         let index = |world: &World| world.state.as_ref().map(|state| state.index());
         let settled = index(&self.world);

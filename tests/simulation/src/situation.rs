@@ -34,6 +34,7 @@ pub enum Situation {
     Restored,
     NewClusterVersion,
     StackApplied,
+    BackupExpired,
 }
 
 impl Situation {

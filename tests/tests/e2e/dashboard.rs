@@ -24,6 +24,9 @@ fn sign_in(lab: &Lab) -> Visitor {
     assert!(head.contains("HttpOnly") && head.contains("SameSite=Strict"), "{head}");
     let (head, _) = browser.get(&browser.link).unwrap();
     assert!(head.starts_with("HTTP/1.0 403"), "a link works once: {head}");
+    let proof = std::mem::take(&mut browser.proof);
+    assert!(browser.get("/").unwrap().0.starts_with("HTTP/1.0 401"), "another port of the host gets the cookie too");
+    browser.proof = proof;
     browser
 }
 
@@ -237,7 +240,7 @@ fn a_webhook_is_tested_when_it_is_added(lab: &Lab) {
 /// Returns the live page and a freshly loaded copy, without time-dependent parts.
 const LIVE_AND_LOADED: &str = "(async () => {
   const box = document.createElement('template')
-  box.innerHTML = policy.createHTML(await (await fetch(location.href)).text())
+  box.innerHTML = policy.createHTML(await (await fetch(withProof(location.href))).text())
   const texts = [document.querySelector('main'), box.content.querySelector('main')].map(main => {
     const copy = main.cloneNode(true)
     copy.querySelectorAll('time, .log, .spark, .bar').forEach(element => element.remove())
@@ -258,14 +261,25 @@ fn a_browser_runs_the_scripts(lab: &Lab) {
         ensure!(chromium.evaluate("document.querySelector('#health') !== null")? == true, "it is not");
         Ok(())
     });
+    // An address that is typed has no proof of the session: the page that refuses it adds one.
+    chromium.open(&format!("{base}/nodes")).unwrap();
+    eventually("the session is resumed", || {
+        let is_shown = "document.readyState === 'complete' && document.querySelector('#health') !== null";
+        ensure!(chromium.evaluate(is_shown)? == true, "it is not");
+        Ok(())
+    });
+    assert_eq!(chromium.evaluate("location.href").unwrap(), format!("{base}/nodes"));
+    chromium.complaints.retain(|complaint| !complaint.contains("status of 401"));
+    let proof = chromium.evaluate("localStorage.getItem('proof')").unwrap();
+    let url = |path: &str| format!("{base}{path}?_={}", proof.as_str().unwrap());
     chromium.resize(390, 844).unwrap();
     for path in ["/", "/services", "/services/web", "/nodes", "/networks", "/storage", "/events", "/routes", "/apply"] {
-        chromium.open(&format!("{base}{path}")).unwrap();
+        chromium.open(&url(path)).unwrap();
         let too_wide = chromium.evaluate("document.documentElement.scrollWidth - innerWidth").unwrap();
         assert!(too_wide.as_i64().unwrap() <= 0, "{path} is {too_wide} px wider than a phone");
     }
     for path in ["/", "/services/web"] {
-        chromium.open(&format!("{base}{path}")).unwrap();
+        chromium.open(&url(path)).unwrap();
         let replicas = if path == "/" { 3 } else { 1 };
         lab.docker("m1", &format!("service scale -d web={replicas}")).unwrap();
         lab.wait_for_running("m1", "web", replicas);

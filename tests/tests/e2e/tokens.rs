@@ -149,7 +149,6 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
         "service exec shop_web true",
         "ps",
         "images",
-        "info",
         "secret ls",
         "swarm join-token manager",
         "token create more --role admin",

@@ -75,7 +75,7 @@ fn backups_on_a_node_run_their_hooks_and_restic_reads_them() {
     let hook = |label: &str| lab.docker("m1", &["service", "update", "-d", "--label-add", label, "count"]).unwrap();
     hook("skep.backup.after=busybox touch /v/after");
     hook("skep.backup.before=echo no way >&2; exit 3");
-    counter.refused("volume backup data", "code 3: no way");
+    counter.refused("volume backup data", "code 3");
     let after = lab.daemon_root("w1").join("volumes/data/_data/after");
     eventually("the last hook has run", || Ok(std::fs::remove_file(&after)?));
 
@@ -86,6 +86,9 @@ fn backups_on_a_node_run_their_hooks_and_restic_reads_them() {
     assert!(after.exists());
     let count =
         |volume| lab.skep("m1", &format!("volume backup ls {volume} --format {{{{.ID}}}}")).unwrap().lines().count();
+    assert_eq!([count("data"), count("files")], [3, 3], "a backup by hand removes nothing");
+    let listed = lab.skep("m1", "volume backup ls data --format {{.ID}}").unwrap();
+    lab.skep("m1", &format!("volume backup rm data {}", listed.lines().next().unwrap())).unwrap();
     assert_eq!([count("data"), count("files")], [2, 3]);
     for (path, content) in [("/data/_data/before", "ready\n"), ("/data/dump", "dumped\n")] {
         assert_eq!(restic(&repository("data"), &password, &["dump", "latest", path]).unwrap(), content);

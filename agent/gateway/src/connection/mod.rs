@@ -2,12 +2,14 @@
 
 pub mod activity;
 pub mod admission;
+mod linger;
 pub mod proxy_header;
 pub mod tls;
 
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +24,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use self::activity::Activity;
-use crate::{Gateway, request};
+use self::linger::Lingering;
+use crate::{Gateway, request, sys};
 
 /// Bytes of a request's line and headers.
 pub const MAX_HEAD: usize = 64 << 10;
@@ -42,6 +45,7 @@ pub struct Client {
     /// It is a proxy whose `X-Forwarded-*` headers count.
     pub is_trusted: bool,
     pub activity: Activity,
+    socket: RawFd,
 }
 
 pub fn listen(gateway: &Arc<Gateway>, socket: std::net::TcpListener, is_tls: bool) -> io::Result<()> {
@@ -83,9 +87,17 @@ async fn serve(gateway: Arc<Gateway>, mut stream: TcpStream, peer: IpAddr, tls: 
     }
     let (is_trusted, header) = (trusts(address), HeaderValue::try_from(address.to_string()).ok()?);
     gateway.admission.enter(address, is_trusted).then_some(())?;
-    let client =
-        Arc::new(Client { gateway, address, header, is_tls: tls.is_some(), is_trusted, activity: Activity::default() });
-    let Some(tls) = tls else { return Box::pin(serve_http1(stream, client)).await };
+    let (activity, socket) = (Activity::default(), stream.as_raw_fd());
+    let client = Arc::new(Client { gateway, address, header, is_tls: tls.is_some(), is_trusted, activity, socket });
+    let Some(tls) = tls else {
+        // gRPC without TLS begins with the preface of HTTP/2 (RFC 9113 section 3.3).
+        let mut first = [0; 4];
+        timeout(activity::TICK, stream.peek(&mut first)).await.ok()?.ok()?;
+        return match &first {
+            b"PRI " => Box::pin(serve_http2(stream, client)).await,
+            _ => Box::pin(serve_http1(stream, client)).await,
+        };
+    };
     let accept = Box::pin(async { tls.accept(stream).await.map(Box::new) });
     let mut stream = timeout(OPENING, accept).await.ok()?.ok()?;
     match stream.get_ref().1.alpn_protocol() {
@@ -108,11 +120,12 @@ async fn serve_http1(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'stati
             Ok::<_, Infallible>(response)
         })
     });
-    let connection = http1::Builder::new().max_buf_size(MAX_HEAD).serve_connection(TokioIo::new(stream), service);
+    let stream = TokioIo::new(Lingering::new(stream, Arc::clone(&client)));
+    let connection = http1::Builder::new().max_buf_size(MAX_HEAD).serve_connection(stream, service);
     tokio::select! {
         biased;
         served = connection.with_upgrades() => served.ok(),
-        () = client.activity.expired() => None,
+        () = client.expired() => None,
     }
 }
 
@@ -127,15 +140,21 @@ async fn serve_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'stati
     let is_retiring = tokio::select! {
         biased;
         served = &mut connection => return served.ok(),
-        () = client.activity.expired() => false,
+        () = client.expired() => false,
         () = client.gateway.retiring.cancelled() => true,
     };
     // GOAWAY twice, a round trip apart (RFC 9113 section 6.8).
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         served = connection => served.ok(),
-        () = client.activity.expired() => None,
+        () = client.expired() => None,
         () = tokio::time::sleep(Duration::from_secs(1)), if !is_retiring => None,
+    }
+}
+
+impl Client {
+    async fn expired(&self) {
+        self.activity.expired(|| sys::tcp_counters_of(self.socket).map_or(0, |counters| counters.bytes_acked)).await;
     }
 }
 

@@ -19,6 +19,12 @@ use crate::Gateway;
 
 pub const ACME: &[u8] = b"acme-tls/1";
 
+/// For a host without a certificate, and for load balancers that name none. No client that verifies accepts it.
+static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
+    let made = rcgen::generate_simple_self_signed(["default.skep.invalid".to_owned()]).ok()?;
+    load(&made.cert.pem(), &made.signing_key.serialize_pem())
+});
+
 struct Certificates(Arc<Gateway>);
 
 pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
@@ -43,7 +49,7 @@ pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(address: IpAddr, stream:
     CONNECTOR.connect(address.into(), stream).await
 }
 
-/// From PEM. The managers have checked that both belong together.
+/// From PEM.
 pub fn load(chain: &str, key: &str) -> Option<Arc<CertifiedKey>> {
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>().ok()?;
     let key = any_supported_type(&PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?).ok()?;
@@ -64,7 +70,7 @@ impl ResolvesServerCert for Certificates {
         if hello.alpn().is_some_and(|offered| offered.eq([ACME])) {
             return table.host(hello.server_name()?)?.challenge.clone();
         }
-        table.certificate(hello.server_name()).cloned()
+        table.certificate(hello.server_name()).or_else(|| FALLBACK.as_ref()).cloned()
     }
 }
 

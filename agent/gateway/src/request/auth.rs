@@ -1,7 +1,7 @@
 //! Basic authentication (RFC 7617) against the users of a secret.
 
-use std::collections::HashSet;
-use std::sync::Mutex;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, Weak};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use hyper::header::HeaderValue;
 use md5::{Digest, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use skep_proto::model::users::{PasswordHash, Users};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::local_response::LocalResponse;
 use crate::lock;
@@ -22,31 +22,29 @@ static HASHING: Semaphore = Semaphore::const_new(1);
 static WAITING: Semaphore = Semaphore::const_new(64);
 
 pub struct Passwords {
-    users: Users,
+    /// `None` if the secret is missing or cannot be read.
+    users: Option<Users>,
     /// Digests of the credentials that were right.
     accepted: Mutex<HashSet<Vec<u8>>>,
+    /// Credentials that are being hashed, by their digest. A page's parallel requests wait for one result.
+    pending: Mutex<HashMap<Vec<u8>, Weak<OnceCell<bool>>>>,
 }
 
 impl Passwords {
-    /// A text that cannot be read admits nobody.
     pub fn new(htpasswd: &str) -> Self {
-        Self { users: Users::read(htpasswd).unwrap_or_default(), accepted: Mutex::default() }
+        let users = Users::read(htpasswd).ok().filter(|_| !htpasswd.is_empty());
+        Self { users, accepted: Mutex::default(), pending: Mutex::default() }
     }
 
     pub async fn check(&self, header: Option<&HeaderValue>) -> Result<(), LocalResponse> {
+        let users = self.users.as_ref().ok_or(LocalResponse::Incomplete)?;
         let credentials = header.and_then(decode).ok_or(LocalResponse::Unauthorized)?;
         let remembered = digest(&SHA256, credentials.as_bytes()).as_ref().to_vec();
         if lock(&self.accepted).contains(&remembered) {
             return Ok(());
         }
-        let (name, password) = credentials.split_once(':').ok_or(LocalResponse::Unauthorized)?;
-        let own = self.users.0.get(name);
-        // An unknown name takes as long as a known one.
-        let hash = own.or_else(|| self.users.0.values().next()).ok_or(LocalResponse::Unauthorized)?.clone();
-        let _place = WAITING.try_acquire().map_err(|_| LocalResponse::TooMany)?;
-        let (turn, password) = (HASHING.acquire().await, password.to_owned());
-        let is_right = tokio::task::spawn_blocking(move || (matches(&hash, password.as_bytes()), drop(turn)).0).await;
-        if !(is_right.unwrap_or(false) && own.is_some()) {
+        let result = self.result_for(&remembered);
+        if !*result.get_or_try_init(|| verify(users, &credentials)).await? {
             return Err(LocalResponse::Unauthorized);
         }
         let mut accepted = lock(&self.accepted);
@@ -56,6 +54,25 @@ impl Passwords {
         accepted.insert(remembered);
         Ok(())
     }
+
+    fn result_for(&self, credentials: &[u8]) -> Arc<OnceCell<bool>> {
+        let mut pending = lock(&self.pending);
+        pending.retain(|_, result| result.strong_count() > 0);
+        let result = pending.get(credentials).and_then(Weak::upgrade).unwrap_or_default();
+        pending.insert(credentials.to_vec(), Arc::downgrade(&result));
+        result
+    }
+}
+
+async fn verify(users: &Users, credentials: &str) -> Result<bool, LocalResponse> {
+    let (name, password) = credentials.split_once(':').ok_or(LocalResponse::Unauthorized)?;
+    let own = users.0.get(name);
+    // An unknown name takes as long as a known one.
+    let hash = own.or_else(|| users.0.values().next()).ok_or(LocalResponse::Unauthorized)?.clone();
+    let _place = WAITING.try_acquire().map_err(|_| LocalResponse::TooMany)?;
+    let (turn, password) = (HASHING.acquire().await, password.to_owned());
+    let is_right = tokio::task::spawn_blocking(move || (matches(&hash, password.as_bytes()), drop(turn)).0).await;
+    Ok(is_right.unwrap_or(false) && own.is_some())
 }
 
 fn decode(header: &HeaderValue) -> Option<String> {

@@ -119,8 +119,8 @@ impl Answer {
         Self::new(Content::LocalResponse(text), None, exchange)
     }
 
-    pub fn relayed(body: Incoming, lease: Option<Lease>, exchange: Exchange) -> Self {
-        Self::new(Content::Relayed(body), lease, exchange)
+    pub fn relayed(body: Incoming, lease: Lease, exchange: Exchange) -> Self {
+        Self::new(Content::Relayed(body), Some(lease), exchange)
     }
 
     /// hyper asks for the next part when the client has room for it, so until then the client is waited for.

@@ -1,10 +1,10 @@
 //! What the gateway reads in headers, and what it changes.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use hyper::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, SET_COOKIE, TE,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, SERVER, SET_COOKIE, TE,
     TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::http::request::Parts;
@@ -23,23 +23,36 @@ static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto"
 static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 static FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+/// In `Server`, where the task names none.
+pub static OWN_NAME: HeaderValue = HeaderValue::from_static("skep");
 const COOKIE_NAME: &str = "skep_task";
 
 /// Each trusted proxy has appended its own client, so the last address that is not trusted is the first to be true.
 pub fn origin(client: &Client, settings: &NodeGateway, headers: &HeaderMap) -> Origin {
-    let mut origin = Origin { address: client.address, is_https: client.is_tls };
+    let mut origin = Origin { address: client.address, is_unknown: false, is_https: client.is_tls };
     if client.is_trusted {
         let hops =
             headers.get_all(&FORWARDED_FOR).iter().rev().flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
-        for address in hops.map_while(|hop| hop.trim().parse::<IpAddr>().ok()) {
-            origin.address = address.to_canonical();
-            if !settings.trusted_proxies.iter().any(|proxies| proxies.contains(&origin.address)) {
+        for hop in hops.map(str::trim).filter(|hop| !hop.is_empty()) {
+            let address = parse_hop(hop);
+            (origin.address, origin.is_unknown) = (address.unwrap_or(origin.address), address.is_none());
+            if origin.is_unknown || !settings.trusted_proxies.iter().any(|proxies| proxies.contains(&origin.address)) {
                 break;
             }
         }
-        origin.is_https = headers.get(&FORWARDED_PROTO).map_or(client.is_tls, |scheme| scheme == "https");
+        // The first proxy's is the client's.
+        let scheme = headers.get(&FORWARDED_PROTO).and_then(|list| list.to_str().ok()?.split(',').next());
+        let is_secure = |scheme: &str| ["https", "wss"].iter().any(|known| scheme.trim().eq_ignore_ascii_case(known));
+        origin.is_https = scheme.map_or(client.is_tls, is_secure);
     }
     origin
+}
+
+/// Some load balancers add the port.
+fn parse_hop(text: &str) -> Option<IpAddr> {
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let address = bare.parse().ok().or_else(|| text.parse::<SocketAddr>().ok().map(|socket| socket.ip()));
+    address.map(|address: IpAddr| address.to_canonical())
 }
 
 /// The host that selects the rule. The task gets the same one in `Host`, and a target without it.
@@ -62,9 +75,15 @@ pub fn take_host(head: &mut Parts) -> Option<String> {
     is_valid.then(|| name.trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// Other protocols, such as h2c, would carry requests past the rules.
-pub fn wants_websocket(headers: &HeaderMap) -> bool {
-    headers.get(UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
+/// Not to another version of HTTP, or to TLS: those would carry requests past the rules.
+pub fn may_upgrade(headers: &HeaderMap) -> bool {
+    let is_tunnel = |protocol: &str| {
+        let name = protocol.split('/').next().unwrap_or_default().trim().to_ascii_lowercase();
+        name.is_empty() || name.starts_with("h2") || ["http", "tls"].contains(&name.as_str())
+    };
+    let mut values = headers.get_all(UPGRADE).iter();
+    values.next().is_some_and(|list| list.to_str().is_ok_and(|list| !list.split(',').any(is_tunnel)))
+        && values.next().is_none()
 }
 
 pub fn is_event_stream(headers: &HeaderMap) -> bool {
@@ -84,10 +103,16 @@ pub fn to_task(
     let forwarded_host = client.is_trusted.then(|| headers.get(&FORWARDED_HOST).cloned()).flatten();
     // CGI and its descendants read `_` in a name as `-`, and `Proxy` as HTTP_PROXY.
     let is_ours = |name: &str| matches!(name, "forwarded" | "x-real-ip" | "proxy") || name.starts_with("x-forwarded-");
-    remove_hop_by_hop(headers, |name| is_ours(name) || (name.contains('_') && is_ours(&name.replace('_', "-"))));
-    if upgrades {
-        allow_upgrade(headers);
-    }
+    let is_of_proxy = |name: &str| match name.strip_prefix("x-forwarded-").filter(|_| client.is_trusted) {
+        None | Some("for" | "proto" | "host") => false,
+        Some("prefix") => !route.strips_path,
+        Some(_) => true,
+    };
+    let upgrade = headers.get(UPGRADE).filter(|_| upgrades).cloned();
+    remove_hop_by_hop(headers, |name| {
+        (is_ours(name) && !is_of_proxy(name)) || (name.contains('_') && is_ours(&name.replace('_', "-")))
+    });
+    allow_upgrade(headers, upgrade);
     // RFC 9113 section 8.2.3.
     if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
         let crumbs = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
@@ -122,10 +147,10 @@ pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
     *response.version_mut() = Version::HTTP_11;
     let upgrades = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
+    let upgrade = upgrades.then(|| headers.get(UPGRADE).cloned().unwrap_or(HeaderValue::from_static("websocket")));
     remove_hop_by_hop(headers, |_| false);
-    if upgrades {
-        allow_upgrade(headers);
-    }
+    allow_upgrade(headers, upgrade);
+    headers.entry(SERVER).or_insert_with(|| OWN_NAME.clone());
     if let Some(cookie) = cookie {
         headers.append(SET_COOKIE, cookie);
     }
@@ -152,9 +177,11 @@ pub fn cookie(target: &Target, task: &Task, origin: &Origin) -> HeaderValue {
     value(format!("{COOKIE_NAME}={:x}; Path={path}; HttpOnly; SameSite=Lax{secure}", task.mark()))
 }
 
-fn allow_upgrade(headers: &mut HeaderMap) {
-    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+fn allow_upgrade(headers: &mut HeaderMap, protocol: Option<HeaderValue>) {
+    if let Some(protocol) = protocol {
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, protocol);
+    }
 }
 
 /// RFC 9110 section 7.6.1. A length beside chunks goes too (RFC 9112 section 6.3).

@@ -1,6 +1,6 @@
 //! The responses that the gateway makes itself.
 
-use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, SERVER, WWW_AUTHENTICATE};
 use hyper::{Response, StatusCode};
 
 use super::body::Answer;
@@ -20,6 +20,8 @@ pub enum LocalResponse {
     Failed,
     NoTask,
     NoCertificate,
+    /// The route lacks its workload, or what a guard needs.
+    Incomplete,
     Drained,
     Timeout,
 }
@@ -42,6 +44,7 @@ impl LocalResponse {
             Self::Failed => (502, "http_response_incomplete", "The service has not answered properly.\n"),
             Self::NoTask => (503, "destination_unavailable", "No task of the service accepts requests.\n"),
             Self::NoCertificate => (503, "proxy_configuration_error", "The host has no certificate yet.\n"),
+            Self::Incomplete => (503, "proxy_configuration_error", "The route is not complete.\n"),
             Self::Drained => (503, "destination_unavailable", "The node is drained.\n"),
             Self::Timeout => (504, "http_response_timeout", "The service has not answered in time.\n"),
         };
@@ -52,6 +55,7 @@ impl LocalResponse {
         let fixed = HeaderValue::from_static;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, fixed("text/plain; charset=utf-8"));
+        headers.insert(SERVER, super::headers::OWN_NAME.clone());
         let cause = HeaderValue::try_from(format!("skep; error={error}")).ok().filter(|_| !error.is_empty());
         headers.extend(cause.map(|cause| (HeaderName::from_static("proxy-status"), cause)));
         headers.extend(match self {

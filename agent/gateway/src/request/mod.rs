@@ -10,6 +10,7 @@ mod local_response;
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use hyper::body::{Body, Incoming};
 use hyper::header::{AUTHORIZATION, HeaderValue, TRANSFER_ENCODING};
@@ -17,7 +18,7 @@ use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use skep_proto::model::route::{TaskProtocol, Tls, path};
+use skep_proto::model::route::{Route, TaskProtocol, Tls, path};
 
 use self::body::{Answer, Upload};
 use self::exchange::Exchange;
@@ -31,37 +32,43 @@ const READY_PATH: &str = "/.well-known/skep/ready";
 
 /// Who has sent a request, as far as trusted proxies say.
 pub struct Origin {
+    /// That of the proxy if `is_unknown`.
     address: IpAddr,
+    /// A trusted proxy has named the client in a form that cannot be read.
+    is_unknown: bool,
     is_https: bool,
 }
 
 pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Response<Answer> {
     let (mut head, body) = request.into_parts();
     let mut exchange = Exchange::begin(client);
+    if !body.is_end_stream() {
+        client.activity.has_uploaded.store(true, Relaxed);
+    }
     let (rule, origin) = match select(client, &mut head, &mut exchange) {
         Ok(found) => found,
         Err(own) => return own.into_response(exchange),
     };
-    let first = rule.first();
-    if let Some(passwords) = &first.passwords
-        && let Err(own) = Box::pin(passwords.check(head.headers.get(AUTHORIZATION))).await
-    {
-        return own.into_response(exchange);
+    for passwords in rule.targets.iter().filter_map(|target| target.passwords.as_ref()) {
+        if let Err(own) = Box::pin(passwords.check(head.headers.get(AUTHORIZATION))).await {
+            return own.into_response(exchange);
+        }
     }
-    if first.route.max_body.is_some_and(|most| body.size_hint().lower() > most) {
+    let (first, max_body) = (rule.first(), rule.routes().filter_map(|route| route.max_body).min());
+    if max_body.is_some_and(|most| body.size_hint().lower() > most) {
         return LocalResponse::TooLarge.into_response(exchange);
     }
 
     let (target, mark) = headers::sticky(&rule, &head.headers).unwrap_or_else(|| (rule.draw(), None));
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| target.route.protocol != TaskProtocol::H2c);
-    let upgrade = upgrade.filter(|_| headers::wants_websocket(&head.headers));
+    let upgrade = upgrade.filter(|_| headers::may_upgrade(&head.headers));
     headers::to_task(&mut head, client, &origin, &first.route, target.route.protocol, upgrade.is_some());
     // Without this header hyper's client drops the body of a GET whose length is unknown.
     if !body.is_end_stream() && body.size_hint().exact().is_none() && target.route.protocol != TaskProtocol::H2c {
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-    let request = Request::from_parts(head, Upload::new(body, client, &target.route, first.route.max_body));
-    let (mut response, lease) = match forward::send(&mut exchange, target, &first.route, mark, request).await {
+    let request = Request::from_parts(head, Upload::new(body, client, &target.route, max_body));
+    let (mut response, mut lease) = match forward::send(&mut exchange, target, &first.route, mark, request).await {
         Ok(answered) => answered,
         Err(own) => return own.into_response(exchange),
     };
@@ -76,9 +83,12 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
     }
     exchange.answered(response.status(), is_stream);
     // A stream may last for ever, so a task that is to stop does not wait for it.
-    let lease = (!is_stream).then_some(lease);
+    if is_stream {
+        lease.release_task();
+    }
     match upgrade.filter(|_| is_upgrade) {
         Some(outer) => {
+            client.activity.has_uploaded.store(false, Relaxed);
             client.gateway.open.spawn(tunnel(outer, hyper::upgrade::on(&mut response), exchange));
             response.map(|_| Answer::empty())
         }
@@ -113,44 +123,60 @@ fn select(client: &Client, head: &mut Parts, exchange: &mut Exchange) -> Result<
     if client.activity.is_abusive() {
         return Err(LocalResponse::TooMany);
     }
-    if let Cow::Owned(path) = path::normalised(head.uri.path()).ok_or(LocalResponse::Invalid)? {
-        head.uri = with_path(&head.uri, &path).ok_or(LocalResponse::Invalid)?;
-    }
-    let path = head.uri.path();
-    if let Some(answer) = challenge(&table, &host, path) {
+    let path = path::normalised(head.uri.path()).ok_or(LocalResponse::Invalid)?;
+    if let Some(answer) = challenge(&table, &host, &path) {
         return Err(LocalResponse::Text(answer));
     }
-    let rule = table.rule(&host, path).ok_or(LocalResponse::NoRoute)?;
-    // A task that reads the path leniently must not find one behind another rule's guards.
-    if path::lenient(path).is_some_and(|other| table.rule(&host, &other).is_none_or(|other| !Arc::ptr_eq(other, rule)))
+    let rule = table.rule(&host, &path).ok_or(LocalResponse::NoRoute)?;
+    let is_same = |path: &str| table.rule(&host, path).is_some_and(|other| Arc::ptr_eq(other, rule));
+    // A task that reads the path leniently, or ignores its case, must not find one behind another rule's guards.
+    let lenient = path::lenient(&path);
+    let is_guarded = |path: &str| table.rule(&host, path).is_some_and(|other| other.is_guarded()) && !is_same(path);
+    let read = lenient.as_deref().unwrap_or(&path);
+    if lenient.as_deref().is_some_and(|other| !is_same(other))
+        || (!rule.is_guarded()
+            && read.bytes().any(|byte| byte.is_ascii_uppercase())
+            && is_guarded(&read.to_ascii_lowercase()))
     {
         return Err(LocalResponse::Invalid);
+    }
+    if let Cow::Owned(path) = path {
+        // Escapes stay as they were written where that changes nothing (RFC 9110 section 7.7): a signature may cover them.
+        let (written, route) = (head.uri.path(), &rule.first().route);
+        let is_kept = !path::has_dot_segment(written) && is_same(written) && written.starts_with(&route.path);
+        if !is_kept {
+            head.uri = with_path(&head.uri, &path).ok_or(LocalResponse::Invalid)?;
+        }
     }
     exchange.count_for(rule.first());
     guard(&table, rule, &host, &head.uri, &origin).map(|()| (Arc::clone(rule), origin))
 }
 
 fn guard(table: &Table, rule: &Rule, host: &str, uri: &Uri, origin: &Origin) -> Result<(), LocalResponse> {
-    let route = &rule.first().route;
-    if !(route.allow.is_empty() || route.allow.iter().any(|allowed| allowed.contains(&origin.address))) {
+    if rule.first().is_reserved {
+        return Err(LocalResponse::Incomplete);
+    }
+    let allows = |route: &Route| !origin.is_unknown && route.allow.iter().any(|net| net.contains(&origin.address));
+    if !rule.routes().all(|route| route.allow.is_empty() || allows(route)) {
         return Err(LocalResponse::Forbidden);
     }
+    let route = &rule.first().route;
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
     if !route.redirect_to.is_empty() {
-        return Err(LocalResponse::Redirect(format!(
-            "{}{}",
-            route.redirect_to,
-            &target[route.path.trim_end_matches('/').len()..]
-        )));
+        let rest = &target[route.path.trim_end_matches('/').len()..];
+        let url = if rest.starts_with('/') { route.redirect_to.trim_end_matches('/') } else { &route.redirect_to };
+        return Err(LocalResponse::Redirect(format!("{url}{rest}")));
     }
-    if !origin.is_https && route.redirects_http && route.tls != Tls::None {
+    if !origin.is_https && rule.routes().any(|route| route.redirects_http && route.tls != Tls::None) {
         let port = Some(table.settings.https_port).filter(|port| *port != 443).map(|port| format!(":{port}"));
         match table.certificate(Some(host)) {
             Some(_) => {
                 return Err(LocalResponse::Redirect(format!("https://{host}{}{target}", port.unwrap_or_default())));
             }
             // Nobody is asked for a password in the clear by accident.
-            None if !route.basic_auth.is_empty() => return Err(LocalResponse::NoCertificate),
+            None if rule.routes().any(|route| !route.basic_auth.is_empty()) => {
+                return Err(LocalResponse::NoCertificate);
+            }
             None => {}
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use rustls::sign::CertifiedKey;
 use skep_proto::model::gateway::{GatewayChange, GatewayRequest, HostCertificate, RoutedService};
-use skep_proto::model::route::{self, Tls};
+use skep_proto::model::route::{self, Route, Tls};
 use skep_proto::model::traffic::RouteUsage;
 use skep_proto::model::view::EndpointView;
 use skep_proto::model::{ServiceId, TaskId};
@@ -83,7 +83,7 @@ impl Builder {
         let (hosts, services) = std::mem::take(&mut self.touched);
         services.into_iter().for_each(|id| self.publish(id));
         for name in hosts {
-            let host = self.host(&name);
+            let host = self.host(&name, table.host(&name));
             if name.parse::<IpAddr>().is_ok() && host.as_ref().is_some_and(|host| host.certificate.is_some()) {
                 table.nameless = Some(name.clone());
             }
@@ -152,20 +152,28 @@ impl Builder {
         let secret =
             |name: &str| orders.as_ref().and_then(|orders| orders.secrets.get(name)).map_or("", |text| &text.0);
         let routes = orders.as_ref().map(|orders| route::read(&orders.labels)).transpose();
-        for route in
-            routes.inspect_err(|error| tracing::warn!(error, "a service has no routes")).into_iter().flatten().flatten()
-        {
-            let (address, host) = (route.address(), route.host.clone());
+        let routes = routes.inspect_err(|error| tracing::warn!(error, "a service has no routes"));
+        let routes = routes.into_iter().flatten().flatten().map(|route| (route, false));
+        let reserved =
+            orders.iter().flat_map(|orders| &orders.reserved).map(|address| (Route::new(address.clone()), true));
+        // A thousand routes may use one secret.
+        let (mut passwords, mut certificates) = (BTreeMap::new(), BTreeMap::new());
+        for (route, is_reserved) in routes.chain(reserved) {
+            let (address, host, users) = (route.address(), route.host.clone(), &route.basic_auth);
+            let read_users = || (!users.is_empty()).then(|| Arc::new(Passwords::new(secret(users))));
+            let load = || match &route.tls {
+                Tls::Secret { chain, key } => {
+                    tls::load(secret(chain), secret(key)).filter(|own| own.keys_match().is_ok())
+                }
+                Tls::None | Tls::Internal | Tls::Acme => None,
+            };
             let target = Arc::new(Target {
                 earlier_port: orders.as_ref().and_then(|orders| orders.earlier_ports.get(&address).copied()),
                 backend: Arc::clone(&service.backend),
                 counters: before.get(&address).map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
-                passwords: (!route.basic_auth.is_empty()).then(|| Passwords::new(secret(&route.basic_auth))),
-                certificate: if let Tls::Secret { chain, key } = &route.tls {
-                    tls::load(secret(chain), secret(key))
-                } else {
-                    None
-                },
+                passwords: passwords.entry(users.clone()).or_insert_with(read_users).clone(),
+                certificate: certificates.entry(route.tls.clone()).or_insert_with(load).clone(),
+                is_reserved,
                 route,
             });
             self.targets.entry(host.clone()).or_default().insert((address.clone(), id), Arc::clone(&target));
@@ -211,26 +219,30 @@ impl Builder {
     }
 
     /// `None` without a route: the certificate of a host that is gone is not served.
-    fn host(&mut self, name: &str) -> Option<Host> {
+    fn host(&mut self, name: &str, before: Option<&Host>) -> Option<Host> {
         let Some(targets) = self.targets.get(name).filter(|targets| !targets.is_empty()) else {
             self.targets.remove(name);
             return None;
         };
         let managed =
             self.certificates.get(name).filter(|_| targets.values().any(|target| target.route.tls != Tls::None));
+        let is_ordered = targets.values().any(|target| target.route.tls == Tls::Acme);
         let own = targets.values().filter_map(|target| Some((&target.route.tls, target.certificate.as_ref()?)));
         let mut host = Host {
             certificate: own
                 .max_by_key(|(tls, _)| *tls)
                 .map(|(_, own)| Arc::clone(own))
-                .or_else(|| managed?.certificate.clone()),
+                .or_else(|| managed?.certificate.clone())
+                // That of a secret serves until the first one has been ordered.
+                .or_else(|| before.filter(|_| is_ordered)?.certificate.clone()),
             challenge: managed.and_then(|managed| managed.challenge.clone()),
             thumbprint: managed.map(|managed| managed.thumbprint.clone()).unwrap_or_default(),
             ..Host::default()
         };
         for same in Vec::from_iter(targets).chunk_by(|((a, _), _), ((b, _), _)| a == b) {
             let mut targets = Vec::from_iter(same.iter().map(|(_, target)| Arc::clone(target)));
-            targets.sort_by_key(|target| target.route.weight.is_some());
+            targets.sort_by_key(|target| (target.is_reserved, target.route.weight.is_some()));
+            targets.truncate(targets.iter().filter(|target| !target.is_reserved).count().max(1));
             host.add(Rule { targets });
         }
         Some(host)

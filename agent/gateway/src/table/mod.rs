@@ -40,6 +40,7 @@ pub struct Host {
 }
 
 /// A host and path, with the services behind it. The first one has no weight, if any has none, and sets the options.
+/// The guards of all of them apply.
 pub struct Rule {
     pub targets: Vec<Arc<Target>>,
 }
@@ -51,7 +52,9 @@ pub struct Target {
     pub earlier_port: Option<u16>,
     pub backend: Arc<Backend>,
     pub counters: Arc<Counters>,
-    pub passwords: Option<Passwords>,
+    pub passwords: Option<Arc<Passwords>>,
+    /// It only keeps the requests of an Ingress's rule from broader rules, and has no tasks.
+    pub is_reserved: bool,
     /// From a secret.
     certificate: Option<Arc<CertifiedKey>>,
 }
@@ -99,6 +102,15 @@ impl Host {
 impl Rule {
     pub fn first(&self) -> &Arc<Target> {
         &self.targets[0]
+    }
+
+    pub fn routes(&self) -> impl Iterator<Item = &Route> {
+        self.targets.iter().map(|target| &target.route)
+    }
+
+    /// Whether it refuses some requests that a broader rule would take.
+    pub fn is_guarded(&self) -> bool {
+        self.first().is_reserved || self.routes().any(Route::has_guard)
     }
 
     /// Those with a weight get that percentage while they have tasks. The others share the rest by their tasks.

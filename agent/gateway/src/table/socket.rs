@@ -162,7 +162,7 @@ mod tests {
         let is_silent = |counters: fn(u32) -> (u8, u32, u32)| {
             let mut silence = Silence::default();
             for (probes, unacked, segments_in) in (0..SILENT_AFTER).map(counters) {
-                silence.observe(TcpCounters { probes, unacked, segments_in });
+                silence.observe(TcpCounters { probes, unacked, segments_in, bytes_acked: 0 });
             }
             silence.checks >= SILENT_AFTER
         };

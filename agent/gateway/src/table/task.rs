@@ -1,8 +1,9 @@
 //! One task behind a route: its connections, and its requests in flight.
 
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,10 @@ const AVOID_SILENT: Duration = Duration::from_secs(5);
 const FRESH: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(30);
 const MAX_IDLE: usize = 512;
+/// Requests on one connection of HTTP/2, unless the task allows fewer. Its window holds those of all its streams, so a
+/// client that does not read stalls no other.
+const MAX_STREAMS: usize = 100;
+const STREAM_WINDOW: u32 = 2 << 20;
 /// A pod without a readiness probe is offered before it listens, and so is a task on a node of an earlier release.
 const STARTING: Duration = Duration::from_secs(10);
 
@@ -61,7 +66,15 @@ struct Sender {
 
 enum Http {
     V1(http1::SendRequest<Upload>),
-    V2(http2::SendRequest<Upload>),
+    V2(http2::SendRequest<Upload>, Streams),
+}
+
+/// The streams of one connection.
+#[derive(Clone)]
+struct Streams {
+    allowed: Arc<AtomicUsize>,
+    /// The pool and each open request hold a copy.
+    holders: Arc<()>,
 }
 
 /// The right to send one request. The task is busy until this is dropped.
@@ -69,6 +82,7 @@ pub struct Lease {
     pub task: Arc<Task>,
     port: Port,
     sender: Option<Sender>,
+    is_counted: bool,
 }
 
 impl Task {
@@ -88,7 +102,7 @@ impl Task {
     ) -> Option<Lease> {
         // Count, then check. The control thread withdraws, then reads the count: one of the two sees the other.
         self.in_flight.fetch_add(1, SeqCst);
-        let mut lease = Lease { task: self, port, sender: None };
+        let mut lease = Lease { task: self, port, sender: None, is_counted: true };
         if lease.task.is_withdrawn() {
             return None;
         }
@@ -147,12 +161,12 @@ impl Task {
             *of == port
                 && match &sender.http {
                     Http::V1(sender) => sender.is_ready() && (is_repeatable || now - *since < FRESH),
-                    Http::V2(sender) => !sender.is_closed(),
+                    Http::V2(sender, streams) => !sender.is_closed() && streams.has_room(),
                 }
         })?;
-        if let (_, since, Sender { http: Http::V2(shared), is_silent }) = &mut idle[at] {
+        if let (_, since, Sender { http: Http::V2(shared, streams), is_silent }) = &mut idle[at] {
             *since = now;
-            return Some(Sender { http: Http::V2(shared.clone()), is_silent: Arc::clone(is_silent) });
+            return Some(Sender { http: Http::V2(shared.clone(), streams.clone()), is_silent: Arc::clone(is_silent) });
         }
         Some(idle.remove(at).2)
     }
@@ -208,11 +222,19 @@ impl Task {
                 let mut http2 = http2::Builder::new(TokioExecutor::new());
                 // gRPC servers end a connection that pings more often than every five minutes.
                 http2.timer(TokioTimer::new()).keep_alive_interval(10 * KEEPALIVE);
-                let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
-                tokio::spawn(connection);
-                let shared = Sender { http: Http::V2(sender.clone()), is_silent: Arc::clone(&is_silent) };
+                http2.initial_stream_window_size(STREAM_WINDOW).max_header_list_size(2 * MAX_HEAD as u32);
+                http2.initial_connection_window_size(MAX_STREAMS as u32 * STREAM_WINDOW);
+                let (sender, mut connection) = http2.handshake(TokioIo::new(stream)).await?;
+                let allowed = Arc::new(AtomicUsize::new(MAX_STREAMS));
+                let streams = Streams { allowed: Arc::clone(&allowed), holders: Arc::default() };
+                tokio::spawn(std::future::poll_fn(move |cx| {
+                    allowed.store(connection.current_max_send_streams().min(MAX_STREAMS), Relaxed);
+                    Pin::new(&mut connection).poll(cx)
+                }));
+                let shared =
+                    Sender { http: Http::V2(sender.clone(), streams.clone()), is_silent: Arc::clone(&is_silent) };
                 self.put_idle((number, protocol), shared);
-                Http::V2(sender)
+                Http::V2(sender, streams)
             }
         };
         Ok(Sender { http, is_silent })
@@ -223,19 +245,35 @@ impl Sender {
     fn is_closed(&self) -> bool {
         match &self.http {
             Http::V1(sender) => sender.is_closed(),
-            Http::V2(sender) => sender.is_closed(),
+            Http::V2(sender, _) => sender.is_closed(),
         }
     }
 }
 
+impl Streams {
+    fn has_room(&self) -> bool {
+        Arc::strong_count(&self.holders) <= self.allowed.load(Relaxed)
+    }
+}
+
 impl Lease {
+    /// The task is no longer busy with this request, which keeps its connection.
+    pub fn release_task(&mut self) {
+        if std::mem::take(&mut self.is_counted)
+            && self.task.in_flight.fetch_sub(1, SeqCst) == 1
+            && self.task.is_withdrawn()
+        {
+            self.task.urgent.notify_one();
+        }
+    }
+
     pub fn send(
         &mut self,
         request: Request<Upload>,
     ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<Upload>>>> + use<> {
         match &mut self.sender.as_mut().expect("a lease has a connection until it is dropped").http {
             Http::V1(sender) => Either::Left(sender.try_send_request(request)),
-            Http::V2(sender) => Either::Right(sender.try_send_request(request)),
+            Http::V2(sender, _) => Either::Right(sender.try_send_request(request)),
         }
     }
 
@@ -253,8 +291,6 @@ impl Drop for Lease {
         {
             self.task.put_idle(self.port, sender);
         }
-        if self.task.in_flight.fetch_sub(1, SeqCst) == 1 && self.task.is_withdrawn() {
-            self.task.urgent.notify_one();
-        }
+        self.release_task();
     }
 }

@@ -111,7 +111,7 @@ async fn a_websocket_outlives_its_gateway_and_holds_back_no_stop() {
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n\r\n";
     outer.write_all(format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}").as_bytes()).await.unwrap();
     let mut inner = listener.accept().await.unwrap().0;
-    assert_has(&read_head(&mut inner).await, "upgrade: websocket");
+    assert_has(&read_head(&mut inner).await, "upgrade: WebSocket");
     inner.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}").as_bytes()).await.unwrap();
     assert_eq!(status(&read_head(&mut outer).await), 101);
 

@@ -2,6 +2,8 @@
 
 mod canary;
 mod continuity;
+mod fairness;
+mod guards;
 mod rules;
 mod silence;
 
@@ -76,15 +78,7 @@ impl Node {
         let labels = labels.chain([("skep.route".into(), route.into())]).collect();
         skep_proto::model::route::read(&labels).unwrap();
         let id = ServiceId(id.into());
-        let service = RoutedService {
-            id,
-            name: "web".into(),
-            labels,
-            secrets: [].into(),
-            canary: None,
-            concurrency: 0,
-            earlier_ports: [].into(),
-        };
+        let service = RoutedService { labels, ..RoutedService::new(id, "web".into()) };
         self.orders.apply(GatewayChange::PutService(Arc::new(service)));
         Arc::make_mut(&mut self.orders.services[&id])
     }

@@ -46,12 +46,13 @@ async fn no_spelling_of_a_path_avoids_its_guard() {
     node.serve(1, "http://a", "").await;
     node.serve(2, "http://a/admin", "allow=192.0.2.0/24").await;
     let paths = "/admin //admin /./admin /x/../admin /%61dmin /x/%2e%2e/admin /x/..%2fadmin /x/..;/admin /admin;x \
-                 /x\\..\\admin /x/%2E./admin/ /../admin /admin%2fx http://a/admin /admin%00";
+                 /x\\..\\admin /x/%2E./admin/ /../admin /admin%2fx http://a/admin /admin%00 /ADMIN //Admin/x";
     for path in paths.split(' ') {
         let answer = node.get("a", path, "X-Forwarded-For: 192.0.2.1\r\n").await;
         assert!([400, 403].contains(&outcome(&answer)), "{path}: {answer}");
     }
     assert_has(&node.get("a", "/x/../p/a%2Fb?q=/../", "").await, "GET /p/a%2Fb?q=/../ ");
+    assert_has(&node.get("a", "/%7Euser/%c3%a9", "").await, "GET /%7Euser/%c3%a9 ");
 }
 
 /// RFC 9112 sections 3.2, 5, 6.1 and 6.3. A second request hides in each.
@@ -80,6 +81,8 @@ async fn a_request_with_an_ambiguous_end_smuggles_nothing() {
     assert!(answer.contains(", 2 bytes") && !answer.contains("> content-length"), "{answer}");
     let upgrade = node.get("a", "/", "Upgrade: h2c\r\nConnection: Upgrade, HTTP2-Settings\r\nHTTP2-Settings: \r\n");
     assert!(!upgrade.await.contains("> upgrade"));
+    let upgrade = node.get("a", "/", "Upgrade: tailscale-control-protocol\r\nConnection: Upgrade\r\n");
+    assert_has(&upgrade.await, "> upgrade: tailscale-control-protocol");
 }
 
 #[tokio::test]
@@ -99,6 +102,8 @@ async fn only_trusted_proxies_name_the_client() {
     node.apply().await;
     let answer = node.get("a", "/app", forged).await;
     ["for: 192.0.2.1\n", "proto: https\n"].iter().for_each(|part| assert_has(&answer, part));
+    let answer = node.get("a", "/app", "X-Forwarded-User: ann\r\nX-Forwarded-Proto: wss, http\r\n").await;
+    ["user: ann\n", "proto: https\n"].iter().for_each(|part| assert_has(&answer, part));
 
     node.set(|settings| (settings.trusted_proxies, settings.proxy_protocol) = (trusted(), true));
     node.apply().await;
@@ -126,10 +131,11 @@ async fn sizes_and_times_have_limits() {
 async fn plain_requests_are_redirected_once_there_is_a_certificate() {
     let mut node = Node::new();
     node.serve(1, "shop.example.com", "").await;
-    node.serve(2, "http://www.example.com/old", "redirect-to=https://example.com/new").await;
+    node.serve(2, "http://www.example.com/old", "redirect-to=https://example.com/new/").await;
     let token = "/.well-known/acme-challenge/t0k-en";
     assert_eq!(outcome(&node.get("shop.example.com", token, "").await), 1);
     assert_has(&node.get("www.example.com", "/old/a?b", "").await, "location: https://example.com/new/a?b\r\n");
+    assert_has(&node.get("www.example.com", "/old", "").await, "location: https://example.com/new/\r\n");
 
     node.orders.apply(certificate("shop.example.com", "print"));
     node.apply().await;
@@ -210,7 +216,7 @@ async fn http2_over_tls_reaches_tasks_of_both_versions() {
     let connect = async |name: &'static str| {
         connector.connect(name.try_into().unwrap(), TcpStream::connect(("127.0.0.1", port)).await.unwrap()).await
     };
-    assert!(connect("other.test").await.unwrap_err().to_string().contains("received fatal alert"));
+    assert!(connect("other.test").await.unwrap_err().to_string().contains("invalid peer certificate"));
     let stream = TokioIo::new(connect("a.test").await.unwrap());
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     tokio::spawn(connection);

@@ -44,8 +44,10 @@ pub enum Error {
     Unsupported { path: String, reason: String },
     #[error("cannot {action} {path}: {cause}")]
     Disk { action: String, path: String, cause: String },
-    #[error("no space is left for {path}: free some on its disk, or keep fewer backups")]
+    #[error("no space is left for {path}: free some on its disk, or remove backups; their data is deleted a day later")]
     Full { path: String },
+    #[error("the restore does not fit on the disk of {path} beside the running services: free some space there")]
+    NoRoom { path: String },
     #[error("the connection to the other node failed: {cause}; check that the node is running")]
     Connection { cause: String },
     #[error("the other node sent invalid data: {reason}")]
@@ -62,6 +64,10 @@ impl Error {
     /// Whether a folder that had to stay as it was has changed.
     pub fn is_changed(&self) -> bool {
         matches!(self, Self::Changed { .. })
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        matches!(self, Self::Damaged { .. })
     }
 
     /// `path` is escaped already.

@@ -2,16 +2,26 @@
 
 use skep_proto::model::repository::Retention;
 
+use crate::error::printable;
 use crate::format::Id;
 use crate::session::Session;
 use crate::store::{Kind, Name};
 use crate::{Error, retention, rustic};
 
-pub fn forget(session: &Session, retention: &Retention) -> Result<(), Error> {
+pub fn forget(session: &Session, retention: &Retention, lineage: &str) -> Result<(), Error> {
     let backups: Vec<_> = session.backups()?.into_iter().map(|(backup, _)| backup).collect();
-    for id in retention::expired(retention, &backups).iter().filter_map(|backup| Id::parse(&backup.id)) {
+    for id in retention::expired(retention, lineage, &backups).iter().filter_map(|backup| Id::parse(&backup.id)) {
         session.store.remove(Name { kind: Kind::Snapshot, id })?;
     }
     // Also if none has expired: an earlier run may have marked packs, and a failed backup leaves some.
     rustic::prune(session, rustic::GRACE_HOURS)
+}
+
+pub fn remove(session: &Session, backup: &str) -> Result<(), Error> {
+    let missing = || Error::NoBackup { repository: session.shown(), backup: printable(backup) };
+    let name = Name { kind: Kind::Snapshot, id: Id::parse(backup).ok_or_else(missing)? };
+    session.store.get(name, None)?.ok_or_else(missing)?;
+    session.store.remove(name)?;
+    // Another damaged backup prevents it, and a later run makes up for it.
+    rustic::prune(session, rustic::GRACE_HOURS).or_else(|error| if error.is_damaged() { Ok(()) } else { Err(error) })
 }

@@ -12,7 +12,7 @@ use skep_proto::model::{Labels, Timestamp};
 use crate::error::FirstError;
 use crate::format::Id;
 use crate::session::Session;
-use crate::store::Name;
+use crate::store::{Kind, Name};
 use crate::{Error, Progress, forget, restore, save, verify};
 
 /// How long a small request may take. A person waits for a probe; other jobs should outlast a server's restart.
@@ -45,6 +45,8 @@ pub struct Save {
     pub at: Timestamp,
     pub host: String,
     pub labels: Labels,
+    /// See [`Backup::lineage`].
+    pub lineage: String,
     pub stability: Stability,
     /// A file that is stored as `/data/dump`.
     pub dump: Option<PathBuf>,
@@ -60,7 +62,7 @@ pub enum Stability {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
-    /// Writes, reads and deletes a test object, and checks that the key opens the repository. One that is missing is
+    /// Writes, reads, deletes and lists, and checks that the key opens the repository. One that is missing is
     /// created, so that the place is never used with a second password.
     Probe,
     /// Creates the repository if it is missing.
@@ -76,8 +78,14 @@ pub enum Job {
         part: u32,
         parts: u32,
     },
-    /// Removes the backups that the retention does not keep. Their data is deleted by a run at least a day later.
-    Forget(Retention),
+    /// Removes the backups of a lineage that the retention does not keep. Their data is deleted by a run at least a day
+    /// later.
+    Forget {
+        keep: Retention,
+        lineage: String,
+    },
+    /// The same for one backup, by its full id. It may be damaged.
+    Remove(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,11 +111,11 @@ pub(crate) fn run_watched(
 ) -> Result<Outcome, Error> {
     let session = Session::open(repository, if *job == Job::Probe { PROBE_TIMEOUT } else { REQUEST_TIMEOUT }, failure)?;
     match job {
-        Job::Probe => probe(&session).and_then(|()| session.create()).map(|()| Outcome::Done),
-        Job::List | Job::Forget(_) if !session.exists => {
+        Job::Probe => probe(&session).map(|()| Outcome::Done),
+        Job::List | Job::Forget { .. } if !session.exists => {
             Ok(if *job == Job::List { Outcome::Listed(Vec::new()) } else { Outcome::Done })
         }
-        Job::Restore { .. } | Job::Verify { .. } if !session.exists => {
+        Job::Restore { .. } | Job::Verify { .. } | Job::Remove(_) if !session.exists => {
             Err(Error::NoRepository { repository: session.shown() })
         }
         // Its existence shows that the target is the one that was added.
@@ -116,7 +124,8 @@ pub(crate) fn run_watched(
         Job::Restore { backup, into } => restore::restore(&session, backup, into, progress).map(Outcome::Restored),
         Job::List => Ok(Outcome::Listed(session.backups()?.into_iter().map(|(backup, _)| backup).collect())),
         Job::Verify { part, parts } => verify::verify(&session, *part, *parts, progress).map(|()| Outcome::Done),
-        Job::Forget(retention) => forget::forget(&session, retention).map(|()| Outcome::Done),
+        Job::Forget { keep, lineage } => forget::forget(&session, keep, lineage).map(|()| Outcome::Done),
+        Job::Remove(id) => forget::remove(&session, id).map(|()| Outcome::Done),
     }
 }
 
@@ -129,5 +138,13 @@ fn probe(session: &Session) -> Result<(), Error> {
     if read?.as_deref() != Some(&id.0[..]) {
         return Err(Error::Refused { reason: "it did not return the test object that it had accepted".into() });
     }
-    removed
+    // Keys that cannot delete are a defence against ransomware. Only retention fails with them.
+    removed.or_else(|error| if matches!(error, Error::Denied { .. }) { Ok(()) } else { Err(error) })?;
+    session.create()?;
+    if session.store.list(Kind::Key)?.is_empty() {
+        let reason =
+            "it does not list what it has stored; give an endpoint without the bucket, or with {bucket} for it";
+        return Err(Error::Refused { reason: reason.into() });
+    }
+    Ok(())
 }

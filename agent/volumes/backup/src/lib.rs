@@ -26,4 +26,5 @@ pub mod worker;
 pub use error::Error;
 pub use job::{Job, Outcome, Repository, Save, Stability, Storage, run};
 pub use progress::Progress;
+pub use retention::expired;
 pub use store::serve;

@@ -9,11 +9,11 @@ use skep_proto::model::repository::{Backup, Retention};
 /// Equal for two times in the same hour, day and so on.
 type Period = fn(DateTime) -> (i16, i16, i8);
 
-/// `backups` ascend by sequence, which decides what is newer. The last one never expires.
+/// `backups` ascend by sequence, which decides what is newer. Only those of `lineage` expire, and never its last one.
 ///
 /// As in `restic forget`, each rule counts only periods that have a backup, and one backup can satisfy several rules.
-pub fn expired<'a>(retention: &Retention, backups: &'a [Backup]) -> Vec<&'a Backup> {
-    if *retention == Retention::default() {
+pub fn expired<'a>(retention: &Retention, lineage: &str, backups: &'a [Backup]) -> Vec<&'a Backup> {
+    if *retention == Retention::default() || lineage.is_empty() {
         return Vec::new();
     }
     let rules: [(u32, Period); 5] = [
@@ -25,7 +25,7 @@ pub fn expired<'a>(retention: &Retention, backups: &'a [Backup]) -> Vec<&'a Back
     ];
     let mut periods = rules.map(|_| BTreeSet::new());
     let mut expired = Vec::new();
-    for (newer, backup) in backups.iter().rev().enumerate() {
+    for (newer, backup) in backups.iter().rev().filter(|backup| backup.lineage == lineage).enumerate() {
         let at = i64::try_from(backup.at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
         let at = Offset::UTC.to_datetime(at.unwrap_or(jiff::Timestamp::MAX));
         let mut is_kept = newer < retention.last.max(1) as usize;
@@ -49,10 +49,10 @@ mod tests {
     fn kept<'a>(retention: Retention, times: &[&'a str]) -> Vec<&'a str> {
         let backup = |time: &&str| {
             let at = Offset::UTC.to_timestamp(time.parse().unwrap()).unwrap().as_millisecond();
-            Backup { id: time.to_string(), at: Timestamp(at as u64), ..Backup::default() }
+            Backup { id: time.to_string(), at: Timestamp(at as u64), lineage: "a".into(), ..Backup::default() }
         };
         let backups: Vec<_> = times.iter().map(backup).collect();
-        let expired = expired(&retention, &backups);
+        let expired = expired(&retention, "a", &backups);
         times.iter().copied().filter(|time| expired.iter().all(|backup| backup.id != *time)).collect()
     }
 
@@ -81,5 +81,19 @@ mod tests {
     fn the_highest_sequence_stays_whatever_its_clock_showed() {
         let times = ["2025-03-01T00:00", "2025-03-02T00:00", "1970-01-01T00:00"];
         assert_eq!(kept(Retention { daily: 1, ..Retention::default() }, &times), [times[2]]);
+    }
+
+    #[test]
+    fn only_backups_of_the_same_lineage_expire() {
+        let all = ["", "lost", "lost", "", "new", "new", ""].into_iter().zip(0..);
+        let all = Vec::from_iter(all.map(|(lineage, sequence)| Backup {
+            lineage: lineage.into(),
+            sequence,
+            ..Backup::default()
+        }));
+        let of = |lineage| {
+            Vec::from_iter(expired(&"daily=7".parse().unwrap(), lineage, &all).iter().map(|one| one.sequence))
+        };
+        assert_eq!([of("new"), of("")], [vec![4], vec![]]);
     }
 }

@@ -75,10 +75,22 @@ impl<'a> Session<'a> {
         Error::Damaged { repository: self.shown(), reason: reason.into() }
     }
 
-    /// The backups that skep wrote, each with its root tree, from the oldest to the latest.
+    /// The backups that skep wrote, each with its root tree, from the oldest to the latest. A damaged one is left out,
+    /// so that it blocks no other.
     pub fn backups(&self) -> Result<Vec<(Backup, Id)>, Error> {
-        let files = self.store.list(Kind::Snapshot)?;
-        let backups = self.in_parallel(&files, |&(id, _), _| self.backup(id))?;
+        self.read_backups(|id| self.backup(id).or_else(|error| if error.is_damaged() { Ok(None) } else { Err(error) }))
+    }
+
+    /// The same, but a damaged one is an error.
+    pub fn all_backups(&self) -> Result<Vec<(Backup, Id)>, Error> {
+        self.read_backups(|id| self.backup(id))
+    }
+
+    fn read_backups(
+        &self,
+        read: impl Fn(Id) -> Result<Option<(Backup, Id)>, Error> + Sync,
+    ) -> Result<Vec<(Backup, Id)>, Error> {
+        let backups = self.in_parallel(&self.store.list(Kind::Snapshot)?, |&(id, _), _| read(id))?;
         let mut backups: Vec<_> = backups.into_iter().flatten().collect();
         backups.sort_by(|(a, _), (b, _)| (a.sequence, a.at, &a.id).cmp(&(b.sequence, b.at, &b.id)));
         Ok(backups)

@@ -14,7 +14,7 @@ pub fn verify(session: &Session, part: u32, parts: u32, progress: &Progress) -> 
         return Err(Error::invalid("part to verify", format!("{part} is not below the number of parts, {parts}")));
     }
     // Before the index, which then has the blobs of each of them.
-    let backups = session.backups()?;
+    let backups = session.all_backups()?;
     check_key_file(session)?;
     let index = Index::load(session)?;
     let (mut trees, mut seen) = (TreeReader::new(session, &index), HashSet::new());

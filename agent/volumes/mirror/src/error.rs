@@ -15,7 +15,7 @@ pub enum Error {
     Unsupported { path: String, reason: &'static str },
     #[error("{path} changed during the last pass: stop whatever still writes to it")]
     Changed { path: String },
-    #[error("{path} has no room for {size} bytes: {free} bytes are free, and the copy already holds {held}")]
+    #[error("{path} has no room for {size} bytes: {free} bytes are free for copies, and the copy already holds {held}")]
     NoSpace { path: String, size: u64, free: u64, held: u64 },
     #[error("the file system did not store the {what} of {path} as given")]
     NotStored { path: String, what: &'static str },

@@ -40,6 +40,7 @@ pub use replica::Replica;
 pub use source::Source;
 pub use spool::Spool;
 pub use standby::{Generation, Standby};
+pub use write::has_room;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pass {

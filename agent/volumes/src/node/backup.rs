@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use skep_backend::protection::Repositories;
-use skep_backup::{Job, Outcome, Save, Stability};
+use skep_backup::{Error, Job, Outcome, Save, Stability};
 use skep_containers::capture::{self, Cancel};
 use skep_engine::volumes::{Shelf, Volumes};
 use skep_mirror::{LocalCopy, Pass};
 use skep_proto::chain;
 use skep_proto::model::Labels;
 use skep_proto::model::backup::{BackupOrder, OrderedBackup, RepositoryAccess, SavedBackup, Verification};
+use skep_proto::model::protection::is_label;
 use skep_proto::model::recovery::RestoreOrder;
 use skep_proto::model::transfer::{MoveProgress, TransferReport, TransferStage};
 use tokio::time::Instant;
@@ -46,11 +47,17 @@ impl Drop for Shown<'_> {
 
 impl NodeCopies {
     pub(super) async fn run_backup(&self, order: &BackupOrder) -> Vec<TransferReport> {
-        let one_at_a_time = Arc::new(Arc::clone(&self.backups).lock_owned().await);
+        let target = order.volumes.first().map(|volume| volume.repository.target.clone());
+        let (_one_at_a_time, mut mirrors) = (self.targets.lock(target.unwrap_or_default()).await, Vec::new());
+        // They are sorted, so two runs cannot wait for each other.
+        for volume in &order.volumes {
+            mirrors.push(self.mirrors.lock(volume.name.clone()).await);
+        }
+        let mirrors = Arc::new(mirrors);
         let results = match order.verification {
             Some(verification) => self.verify(order, verification).await,
             None => self
-                .save_all(order, one_at_a_time.clone())
+                .save_all(order, Arc::clone(&mirrors))
                 .await
                 .unwrap_or_else(|why| vec![(None, Err(why)); order.volumes.len()]),
         };
@@ -78,9 +85,11 @@ impl NodeCopies {
         let runner = &self.volumes.runner;
         let names: Vec<String> = order.volumes.iter().map(|volume| volume.name.clone()).collect();
         let mut saves = Vec::new();
-        for name in &names {
-            let volume = runner.volumes.movable(name).map_err(|error| chain(&error))?;
-            saves.push(fixed(&volume.mountpoint, order.sequence, volume.labels));
+        for ordered in &order.volumes {
+            let mut volume = runner.volumes.movable(&ordered.name).map_err(|error| chain(&error))?;
+            volume.labels.extend(ordered.labels.clone());
+            let save = fixed(&volume.mountpoint, order.sequence, volume.labels);
+            saves.push(Save { lineage: ordered.lineage.clone(), ..save });
         }
         // A volume at rest needs no copy, unless a container starts during the backup.
         if let ([volume], [save]) = (&order.volumes[..], &saves[..])
@@ -159,11 +168,19 @@ impl NodeCopies {
         }
     }
 
-    /// Old backups are removed only after a success.
+    /// Old backups are removed after a success, and when the target is full. The last of their lineage always stays.
     async fn conclude(&self, volume: &OrderedBackup, saved: Result<SavedBackup, JobError>) -> Saved {
+        let forget = || self.workers.forget(&volume.repository, volume.keep, &volume.lineage);
         match saved {
-            Ok(saved) => (Some(saved), self.workers.forget(&volume.repository, volume.keep).await),
-            Err(error) => (None, Err(error.to_string())),
+            Ok(saved) => (Some(saved), forget().await),
+            Err(error) => {
+                if matches!(error, JobError::Job(Error::Full { .. }))
+                    && let Err(error) = forget().await
+                {
+                    tracing::warn!(volume = volume.name, error, "a full target keeps its old backups");
+                }
+                (None, Err(error.to_string()))
+            }
         }
     }
 
@@ -194,6 +211,9 @@ impl NodeCopies {
             }
             None => Err(TransferError::Permanent("the backup target was removed".into())),
         };
+        // A copy under another name is for looking at, and gets no schedule or standby.
+        let is_copy = order.name != order.origin.volume;
+        let labels = labels.map(|all| all.into_iter().filter(|(key, _)| !(is_copy && is_label(key))).collect());
         blocking(move || {
             let _lock = lock;
             let completed = labels.and_then(|labels| volumes.complete_copy(&dir, epoch, labels).map_err(permanent));
@@ -215,7 +235,14 @@ impl NodeCopies {
                 || TransferError::Permanent(format!("{} has no backup of {}", repository.target, order.origin.volume));
             backup = self.workers.list(repository).await.map_err(TransferError::Permanent)?.pop().ok_or_else(none)?.id;
         }
-        match self.job(&order.name, repository, &Job::Restore { backup, into }).await.map_err(permanent)? {
+        let job = Job::Restore { backup, into };
+        let mut restored = self.job(&order.name, repository, &job).await;
+        if matches!(restored, Err(JobError::Job(Error::NoRoom { .. }))) {
+            // The next backup makes the mirror again.
+            self.remove_mirror(order.origin.volume.clone()).await?;
+            restored = self.job(&order.name, repository, &job).await;
+        }
+        match restored.map_err(permanent)? {
             Outcome::Restored(backup) => Ok(backup.labels),
             Outcome::Done | Outcome::Listed(_) | Outcome::Saved(_) => Err(permanent(JobError::Unexpected)),
         }

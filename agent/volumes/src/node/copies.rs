@@ -32,8 +32,10 @@ pub struct NodeCopies {
     pub workers: Workers,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) folders: Folders,
-    /// Held by the backup that runs, and so guards the mirrors.
-    pub(super) backups: Arc<tokio::sync::Mutex<()>>,
+    /// By target: held by the backup that runs. A stalled target holds up no other.
+    pub(super) targets: Arc<KeyLocks<String>>,
+    /// By volume: held while its mirror is written, read or removed.
+    pub(super) mirrors: Arc<KeyLocks<String>>,
     /// By the first name of a group. The thread that works on its standby copies holds the lock.
     standbys: Arc<KeyLocks<String>>,
     /// Held while a volume is put under a lease, or released.
@@ -46,14 +48,23 @@ pub struct NodeCopies {
 impl NodeCopies {
     pub fn new(volumes: NodeVolumes, engine: Arc<dyn Engine>) -> Self {
         let workers = Workers { peers: volumes.peers.clone() };
-        let (folders, backups, standbys, leasing, offers, grants) = Default::default();
-        Self { volumes, workers, engine, folders, backups, standbys, leasing, offers, grants }
+        let (folders, targets, mirrors, standbys, leasing, offers, grants) = Default::default();
+        Self { volumes, workers, engine, folders, targets, mirrors, standbys, leasing, offers, grants }
     }
 
     pub(super) fn offered_rounds(&self, first: &str, epoch: u64, to: NodeId) -> Option<Arc<Rounds>> {
         let rounds = lock(&self.offers).get(&epoch).and_then(Weak::upgrade)?;
         (rounds.volumes[0] == first && rounds.standby.peer.node == to && !rounds.calls.withdrawn.is_cancelled())
             .then_some(rounds)
+    }
+
+    pub(super) async fn remove_mirror(&self, name: String) -> Result<(), TransferError> {
+        let (lock, volumes) = (self.mirrors.lock(name.clone()).await, self.volumes.runner.volumes.clone());
+        blocking(move || {
+            let _lock = lock;
+            volumes.remove_copy(Shelf::Mirrors, &name).map_err(permanent)
+        })
+        .await
     }
 
     /// Works on the standby copies of a group, once its round has ended.
@@ -215,13 +226,7 @@ impl CopyStore for NodeCopies {
         for (name, _) in mirrors? {
             let is_read = orders.backups.iter().flat_map(|order| &order.volumes).any(|volume| volume.name == name);
             if !is_read && !orders.scheduled.contains(&name) {
-                let (lock, volumes) =
-                    (Arc::clone(&self.backups).lock_owned().await, self.volumes.runner.volumes.clone());
-                blocking(move || {
-                    let _lock = lock;
-                    volumes.remove_copy(Shelf::Mirrors, &name).map_err(permanent)
-                })
-                .await?;
+                self.remove_mirror(name).await?;
             }
         }
         Ok(next)

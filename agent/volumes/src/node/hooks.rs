@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use rustix::process::{Pid, Signal, kill_process};
 use skep_backend::Engine;
 use skep_proto::chain;
 use skep_proto::labels::{AFTER_BACKUP_LABEL, BEFORE_BACKUP_LABEL, DUMP_LABEL};
@@ -14,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 
 /// Docker's label of a task's container.
 const SERVICE_NAME_LABEL: &str = "com.docker.swarm.service.name";
-/// Bytes of a command's last output that an error shows.
+/// Bytes of a command's last output that the log shows.
 const SHOWN: usize = 300;
 
 /// The hooks of a service, with the container in which they run.
@@ -80,15 +81,22 @@ impl Hooked {
             let command = ["/bin/sh", "-c", command].map(str::to_owned).to_vec();
             let config = ExecConfig { command, attach_stdout: true, attach_stderr: true, ..ExecConfig::default() };
             let id = self.engine.exec_create(&self.container, config).await.map_err(|error| chain(&error))?;
-            let Ok(said) = tokio::time::timeout(self.hooks.timeout, self.read(&id, file)).await else {
+            let late = |_| Err(format!("it did not end in {} s", self.hooks.timeout.as_secs()));
+            let said = tokio::time::timeout(self.hooks.timeout, self.read(&id, file)).await.unwrap_or_else(late);
+            if said.is_err() {
                 self.kill(&id).await;
-                return Err(format!("it did not end in {} s", self.hooks.timeout.as_secs()));
-            };
+            }
             let said = said?;
             match self.engine.exec(&id).await.map_err(|error| chain(&error))?.exit_code {
                 Some(0) => Ok(()),
                 code => {
-                    Err(format!("it ended with code {}: {}", code.unwrap_or(-1), String::from_utf8_lossy(&said).trim()))
+                    // It may repeat a password of the command, and viewers see the error.
+                    let output = String::from_utf8_lossy(&said);
+                    tracing::warn!(service = self.hooks.service, label, output = ?output.trim(), "a backup's command failed");
+                    Err(format!(
+                        "it ended with code {}; the log of skep on its node has its output",
+                        code.unwrap_or(-1)
+                    ))
                 }
             }
         };
@@ -102,6 +110,11 @@ impl Hooked {
         let copied = async {
             while let Some(chunk) = output.next().await.transpose()? {
                 match file.as_mut().filter(|_| chunk.stream == OutputStream::Stdout) {
+                    Some(file) if !skep_mirror::has_room(&*file, chunk.bytes.len() as u64) => {
+                        return Err(std::io::Error::other(
+                            "the dump does not fit on the disk beside the running services",
+                        ));
+                    }
                     Some(file) => file.write_all(&chunk.bytes).await?,
                     None => said.extend_from_slice(&chunk.bytes),
                 }
@@ -116,13 +129,28 @@ impl Hooked {
         Ok(said)
     }
 
+    /// Also the processes that the shell has started.
     async fn kill(&self, id: &str) {
         let running = self.engine.exec(id).await.ok().filter(|exec| exec.running);
-        if let Some(pid) = running.and_then(|exec| rustix::process::Pid::from_raw(exec.pid.try_into().ok()?)) {
-            // Fails if the process has already exited.
-            _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+        let mut pids = Vec::from_iter(running.and_then(|exec| Pid::from_raw(exec.pid.try_into().ok()?)));
+        while let Some(pid) = pids.pop() {
+            // These fail if the process has already exited. A stopped one starts no other.
+            _ = kill_process(pid, Signal::STOP);
+            pids.extend(children(pid));
+            _ = kill_process(pid, Signal::KILL);
         }
     }
+}
+
+fn children(parent: Pid) -> Vec<Pid> {
+    let is_child = |pid: &Pid| {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
+        status.lines().any(|line| {
+            line.strip_prefix("PPid:").and_then(|id| id.trim().parse().ok()) == Some(parent.as_raw_nonzero())
+        })
+    };
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).filter(is_child).collect()
 }
 
 impl After {

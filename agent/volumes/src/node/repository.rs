@@ -141,6 +141,7 @@ pub fn fixed(folder: &Path, sequence: u64, labels: Labels) -> Save {
         at: now(),
         host: "skep".into(),
         labels,
+        lineage: String::new(),
         stability: Stability::Fixed,
         dump: None,
     }
@@ -159,12 +160,19 @@ impl Repositories for Workers {
         }
     }
 
-    async fn save_state(&self, repository: &RepositoryAccess, state: Vec<u8>, sequence: u64) -> Result<Backup, String> {
+    async fn save_state(
+        &self,
+        repository: &RepositoryAccess,
+        state: Vec<u8>,
+        sequence: u64,
+        lineage: &str,
+    ) -> Result<Backup, String> {
         let save = async {
             // The state has all keys, so it must not touch the disk.
             let dir = scratch()?;
             tokio::fs::write(dir.path().join(STATE_FILE), state).await?;
-            match self.run(repository, &Job::Save(fixed(dir.path(), sequence, Labels::new())), |_, _| ()).await? {
+            let save = Save { lineage: lineage.into(), ..fixed(dir.path(), sequence, Labels::new()) };
+            match self.run(repository, &Job::Save(save), |_, _| ()).await? {
                 Outcome::Saved(backup) => Ok(backup),
                 Outcome::Done | Outcome::Listed(_) | Outcome::Restored(_) => Err(JobError::Unexpected),
             }
@@ -172,11 +180,20 @@ impl Repositories for Workers {
         save.await.map_err(|error| error.to_string())
     }
 
-    async fn forget(&self, repository: &RepositoryAccess, keep: Retention) -> Result<(), String> {
-        if keep == Retention::default() {
+    async fn forget(&self, repository: &RepositoryAccess, keep: Retention, lineage: &str) -> Result<(), String> {
+        if keep == Retention::default() || lineage.is_empty() {
             return Ok(());
         }
-        let forgotten = self.run(repository, &Job::Forget(keep), |_, _| ()).await;
+        let forgotten = self.run(repository, &Job::Forget { keep, lineage: lineage.into() }, |_, _| ()).await;
         forgotten.map(drop).map_err(|error| format!("the backup was saved, but old ones were not removed: {error}"))
+    }
+
+    async fn remove(&self, repository: &RepositoryAccess, id: &str) -> Result<(), String> {
+        self.run(repository, &Job::Remove(id.into()), |_, _| ()).await.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn verify(&self, repository: &RepositoryAccess) -> Result<(), String> {
+        let all = Job::Verify { part: 0, parts: 1 };
+        self.run(repository, &all, |_, _| ()).await.map(drop).map_err(|error| error.to_string())
     }
 }

@@ -1,6 +1,7 @@
 //! This node's part in standbys, leases, backups and restores. [`skep_proto::model::standby`] has the rules for leases.
 
 mod primary;
+mod remembered;
 mod standby;
 pub mod store;
 
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
+pub use self::remembered::Remembered;
 pub use self::standby::StandbyGrants;
 use self::store::{CopyStore, Leader};
 use super::workers::{Report, STOP_POLL, Workers, persist, wait_for};
@@ -50,13 +52,19 @@ enum Key {
 type Wanted = BTreeMap<Key, BoxFuture<'static, ()>>;
 
 impl Protector {
-    /// Follows the orders until `cancel`. Before the first ones it changes nothing, and renews no lease.
-    pub async fn run(self, cancel: CancellationToken) {
-        let (mut orders, this, mut workers) = (self.orders.clone(), Arc::new(self), Workers::default());
-        let mut _collector = None;
+    /// Follows the orders until `cancel`. Before the first ones it only continues the leases that it remembers.
+    pub async fn run(mut self, mut remembered: Remembered, cancel: CancellationToken) {
+        let (stored, orders) = watch::channel(remembered.orders());
+        let mut received = std::mem::replace(&mut self.orders, orders);
+        let (this, mut workers, mut _collector) = (Arc::new(self), Workers::default(), None);
+        remembered.orders().into_iter().for_each(|orders| workers.start(this.workers_for(&orders)));
         loop {
-            let current = orders.borrow_and_update().clone();
+            let current = received.borrow_and_update().clone();
             if let Some(current) = current {
+                if cancel.run_until_cancelled(remembered.store(&current)).await.is_none() {
+                    break;
+                }
+                stored.send_replace(Some(Arc::clone(&current)));
                 this.store.serve(&current.folders);
                 let mut wanted = this.workers_for(&current);
                 workers.end_others(&wanted).await;
@@ -65,10 +73,11 @@ impl Protector {
                 workers.start(wanted);
                 _collector = Some(this.collect(current));
             }
-            if !matches!(cancel.run_until_cancelled(orders.changed()).await, Some(Ok(()))) {
-                return this.store.serve(&[]);
+            if !matches!(cancel.run_until_cancelled(received.changed()).await, Some(Ok(()))) {
+                break;
             }
         }
+        this.store.serve(&[]);
     }
 
     fn workers_for(self: &Arc<Self>, orders: &VolumeOrders) -> Wanted {

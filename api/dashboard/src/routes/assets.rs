@@ -12,6 +12,7 @@ use crate::view;
 
 const STYLE: &str = include_str!("../../ui/app.css");
 const SCRIPT: &str = include_str!("../../ui/app.js");
+const SESSION: &str = include_str!("../../ui/session.js");
 const TERMINAL: &str = include_str!("../../ui/term.js");
 
 pub async fn style(headers: HeaderMap) -> Response {
@@ -22,6 +23,11 @@ pub async fn style(headers: HeaderMap) -> Response {
 pub async fn script(headers: HeaderMap) -> Response {
     static TAG: OnceLock<String> = OnceLock::new();
     file(&headers, "text/javascript; charset=utf-8", SCRIPT, TAG.get_or_init(|| tag(SCRIPT)))
+}
+
+pub async fn session(headers: HeaderMap) -> Response {
+    static TAG: OnceLock<String> = OnceLock::new();
+    file(&headers, "text/javascript; charset=utf-8", SESSION, TAG.get_or_init(|| tag(SESSION)))
 }
 
 pub async fn terminal(headers: HeaderMap) -> Response {

@@ -28,7 +28,7 @@ pub async fn open(State(app): State<App>, Path(secret): Path<String>, headers: H
     let secure = if app.transport == Transport::Tls { "; Secure" } else { "" };
     let (name, value) = (app.transport.cookie(&headers), session.sign(&key));
     let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
-    let mut response = html(StatusCode::OK, &messages::signed_in()).into_response();
+    let mut response = html(StatusCode::OK, &messages::resume(Some(&session::proof(&value, &key)))).into_response();
     let cookie = HeaderValue::from_str(&cookie).expect("the cookie has only letters, digits and signs of its own");
     response.headers_mut().insert(SET_COOKIE, cookie);
     response

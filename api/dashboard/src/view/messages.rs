@@ -43,21 +43,21 @@ pub fn sign_in(is_wrong_link: bool) -> Markup {
     )
 }
 
-/// The session exists now. A page that continues by itself instead of a redirect: browsers send a strict cookie only
-/// along requests that this site began.
-pub fn signed_in() -> Markup {
+/// Continues with the proof of the session. After a sign-in it first stores that `proof`. It is a page instead of a
+/// redirect also because browsers send a strict cookie only along requests that this site began.
+pub fn resume(proof: Option<&str>) -> Markup {
     html! {
         (maud::DOCTYPE)
-        html lang="en" {
+        html lang="en" data-proof=[proof] data-resume {
             head {
                 meta charset="utf-8";
-                meta http-equiv="refresh" content="0;url=/";
                 title { "skep" }
                 // Without it browsers ask for /favicon.ico.
                 link rel="icon" href="/mark.svg";
                 link rel="stylesheet" href="/app.css";
+                script src="/session.js" {}
             }
-            body { main.door #main { (mark()) p { a href="/" { "Continue to the dashboard" } } } }
+            body { noscript { main.door #main { (mark()) p { "The dashboard needs JavaScript." } } } }
         }
     }
 }

@@ -109,6 +109,7 @@ pub fn document(title: &str, icon: &str, revision: Option<u64>, now: u64, body: 
                 title { (title) " · skep" }
                 link rel="icon" href=(icon);
                 link rel="stylesheet" href="/app.css";
+                script src="/session.js" {}
                 script src="/app.js" defer {}
             }
             body data-revision=[revision] data-now=(now) { (body) }

@@ -54,7 +54,10 @@ fn table(cx: &Context<'_>, mut routes: Vec<&RouteStatus>) -> Markup {
             tbody { @for status in routes.iter().take(ROWS) { tr {
                 @let [rate, failed, latency] = status.traffic.describe();
                 th scope="row" { code { (status.route) } }
-                td { a href={ "/services/" (status.service) } { (status.service) } small { "port " (status.port) } }
+                td {
+                    @if !status.service.is_empty() { a href={ "/services/" (status.service) } { (status.service) } small { "port " (status.port) } }
+                    @if let Some(why) = status.why_closed() { span.error { "503: " (why) } }
+                }
                 td { (status.tasks) }
                 td { (rate) "/s" }
                 td { (failed) }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
 use skep_stack::StackLimit;
@@ -46,7 +46,7 @@ pub async fn answer(
     let version = &uri.path()[..uri.path().len() - route.len()];
     let (mut path, mut query) = (route.to_owned(), uri.query().unwrap_or_default().to_owned());
     let parts: Vec<&str> = route.split('/').skip(1).collect();
-    // The key of the service's id in the items of a list.
+    // The key of the service's or network's id in the items of a list.
     let mut listed = None;
     match (method.as_str(), parts.as_slice()) {
         ("GET" | "HEAD", ["_ping" | "version"]) | ("POST", ["skep", "stacks", "apply"]) => {}
@@ -56,6 +56,17 @@ pub async fn answer(
         }
         // Clients ask for the names of the nodes of tasks.
         ("GET", ["nodes"]) => return Ok(Json([(); 0]).into_response()),
+        // `docker inspect` asks whether there is a swarm, and tries each kind of object until it finds the name.
+        ("GET", ["info"]) => {
+            return Ok(Json(json!({"Swarm": {"LocalNodeState": "active", "ControlAvailable": true}})).into_response());
+        }
+        (
+            "GET",
+            [kind @ ("containers" | "images" | "plugins"), name, "json"] | [kind @ ("networks" | "volumes"), name],
+        ) => {
+            return Err(ApiError::not_found(format!("no such {}: {name}", kind.trim_end_matches('s'))));
+        }
+        ("GET", ["networks"]) => listed = Some("Id"),
         ("GET", ["services"]) => listed = Some("ID"),
         ("GET", ["tasks"]) => listed = Some("ServiceID"),
         ("GET", [kind @ ("services" | "tasks"), name, rest @ ..]) if matches!(rest, [] | ["logs"]) => {
@@ -90,7 +101,9 @@ pub async fn answer(
     let response = api.oneshot(request).await.into_response();
     let Some(key) = listed.filter(|_| response.status().is_success()) else { return Ok(response) };
     let services = control.state().services().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
-    let own: BTreeSet<String> = services.map(|service| service.id.to_string()).collect();
+    let networks = control.state().networks().into_iter().filter(|one| limit.covers(&one.spec.annotations.labels));
+    let own = services.map(|service| service.id.to_string()).chain(networks.map(|network| network.id.to_string()));
+    let own = BTreeSet::from_iter(own);
     let (mut head, body) = response.into_parts();
     let body =
         axum::body::to_bytes(body, usize::MAX).await.map_err(|error| ApiError::bad_gateway(error.to_string()))?;
@@ -112,7 +125,9 @@ fn build_query(query: &str, token: &str, limit: &StackLimit, state: &dyn Cluster
             ("networkmode", "none") | ("version", _) => {}
             ("t", name) if limit.owns_image(name, state) => {}
             ("t", name) => {
-                return Err(forbidden(&format!("the image name {name}: begin it with {}-", limit.0.join("- or "))));
+                let prefixes = limit.0.join("- or ");
+                let advice = format!("begin it with {prefixes}-, and take one that no other stack has");
+                return Err(forbidden(&format!("the image name {name}: {advice}")));
             }
             ("buildargs", text) => {
                 arguments = serde_json::from_str(text).map_err(|error| ApiError::bad_request(error.to_string()))?;
@@ -128,5 +143,5 @@ fn build_query(query: &str, token: &str, limit: &StackLimit, state: &dyn Cluster
         return Err(forbidden(&format!("the build argument {name}")));
     }
     arguments.insert("BUILDKIT_CACHE_MOUNT_NS".to_owned(), Some(format!("token:{token}")));
-    Ok(kept.append_pair("buildargs", &serde_json::json!(arguments).to_string()).finish())
+    Ok(kept.append_pair("buildargs", &json!(arguments).to_string()).finish())
 }

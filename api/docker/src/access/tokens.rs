@@ -20,6 +20,10 @@ use crate::peer::Peer;
 const NO_TOKEN: &str = "this address needs a valid token of `skep token create`: skep takes it from SKEP_TOKEN, and \
                         docker from DOCKER_CUSTOM_HEADERS=Authorization=Bearer TOKEN";
 
+/// The first segments of the API's paths that need no version. The dashboard has pages at the others, like `/services`.
+const UNVERSIONED: &str = "_ping skep auth build commit configs containers distribution exec grpc images info plugins \
+                           secrets session swarm system tasks version volumes";
+
 /// Serves `api` as far as a request's token allows, and `pages` at the paths that are not the API's.
 pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
     let viewers = read_only(api.clone());
@@ -27,7 +31,8 @@ pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
         let (routers, backend, pages) = ((api.clone(), viewers.clone()), backend.clone(), pages.clone());
         async move {
             let path = request.uri().path();
-            if split_version(path).is_none() && path != "/_ping" && !path.starts_with("/skep/") {
+            let first = path.split('/').nth(1).unwrap_or_default();
+            if split_version(path).is_none() && !UNVERSIONED.split(' ').any(|known| known == first) {
                 return pages.oneshot(request).await.into_response();
             }
             answer(routers, &backend, request).await.into_response()

@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::extract::Path;
-use axum::routing::{delete, get};
+use axum::routing::{delete, get, post};
 use http::StatusCode;
 use serde::Deserialize;
 use skep_backend::ControlError;
@@ -20,6 +20,9 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/backup-targets/{name}", delete(remove_target))
         .route("/skep/backup-targets/{name}/password", get(password))
         .route("/skep/cluster/backups", get(of_state).post(back_up_state))
+        .route("/skep/cluster/backups/resume", post(resume))
+        .route("/skep/cluster/backups/{id}", delete(remove_of_state))
+        .route("/skep/volumes/{name}/backups/{id}", delete(remove_of_volume))
         .route("/skep/volumes/{name}/backups", get(of_volume).post(back_up_volume))
 }
 
@@ -89,5 +92,31 @@ async fn back_up_volume(
     Json(request): Json<BackupRequest>,
 ) -> Result<StatusCode, ApiError> {
     app.control()?.protect()?.back_up_volume(&name, request).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/cluster/backups/resume`: lets a restored cluster write to its targets (`skep backup-target resume`).
+async fn resume(app: App) -> Result<StatusCode, ApiError> {
+    app.control()?.protect()?.resume_backups().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `DELETE /skep/cluster/backups/{id}`: removes a backup of the managers' state (`skep cluster backups --rm`).
+async fn remove_of_state(
+    app: App,
+    Path(id): Path<String>,
+    Query(query): Query<TargetQuery>,
+) -> Result<StatusCode, ApiError> {
+    app.control()?.protect()?.remove_backup(None, &query.target, &id).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `DELETE /skep/volumes/{name}/backups/{id}`: removes a backup of a volume (`skep volume backup rm`).
+async fn remove_of_volume(
+    app: App,
+    Path((name, id)): Path<(String, String)>,
+    Query(query): Query<TargetQuery>,
+) -> Result<StatusCode, ApiError> {
+    app.control()?.protect()?.remove_backup(Some(&name), &query.target, &id).await?;
     Ok(StatusCode::NO_CONTENT)
 }

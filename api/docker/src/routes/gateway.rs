@@ -14,6 +14,7 @@ pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/gateway", get(settings).post(set))
         .route("/skep/routes", get(list))
+        .route("/skep/routes/{host}/retry", post(retry))
         .route("/skep/services/{id}/promote", post(promote))
 }
 
@@ -31,6 +32,12 @@ async fn set(app: App, Json(settings): Json<GatewaySettings>) -> Result<StatusCo
 /// `GET /skep/routes`: all routes, with their certificates and requests (`skep route ls`).
 async fn list(app: App) -> Result<axum::Json<Vec<RouteStatus>>, ApiError> {
     Ok(axum::Json(app.control()?.gateway()?.routes().await?))
+}
+
+/// `POST /skep/routes/{host}/retry`: orders a host's certificate now, after an order has failed (`skep route retry`).
+async fn retry(app: App, Path(host): Path<String>) -> Result<StatusCode, ApiError> {
+    app.control()?.gateway()?.retry_certificate(&host).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// `POST /skep/services/{id}/promote`: ends a service's canary early, so that its update continues (`skep service

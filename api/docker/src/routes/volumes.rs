@@ -7,6 +7,7 @@ use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_backend::control::LocalState;
 use skep_backend::engine::NewVolume;
 use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::volume as json;
@@ -14,7 +15,8 @@ use skep_operations::volumes::is_anonymous;
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::engine::{Container, Volume};
-use skep_proto::settings::mistakes;
+use skep_proto::model::{Labels, protection};
+use skep_proto::settings::{self, mistakes};
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, Json, Query};
@@ -70,7 +72,7 @@ async fn create(
     // The answer has no field for a warning. Compose gets one with its containers, so that a file can serve both it and
     // `skep apply`.
     if !body.labels.contains_key(COMPOSE_PROJECT)
-        && let Some(text) = body.labels.keys().find_map(|key| mistakes::of_plain_volume(&body.name, key))
+        && let Some(text) = why_unprotected(&app, &body.name, &body.labels, (&body.driver, &body.driver_opts))
     {
         return Err(ApiError::bad_request(text));
     }
@@ -86,14 +88,31 @@ async fn create(
     Ok((StatusCode::CREATED, axum::Json(show(&volume, version))))
 }
 
-/// Warnings for a container of Compose whose volumes ask for backups or standbys.
+/// Why a volume will not get the backups or standbys that its labels ask for.
+fn why_unprotected(app: &App, name: &str, labels: &Labels, (driver, options): (&str, &Labels)) -> Option<String> {
+    if let Some(mistake) = labels.keys().find_map(|key| mistakes::of_plain_volume(name, key)) {
+        return Some(mistake);
+    }
+    let key = labels.keys().find(|key| protection::is_label(key))?;
+    if name.is_empty() || !["", "local"].contains(&driver) || !options.is_empty() {
+        return Some(format!("the label {key} needs a volume with a name, the driver local and no options"));
+    }
+    if app.backend.swarm.status().state == LocalState::Inactive {
+        return Some(format!("the label {key} needs a cluster, even of one node: run `docker swarm init` first"));
+    }
+    let mut labels = labels.clone();
+    settings::normalise(&mut labels, settings::Object::Volume);
+    protection::check::read(&labels).err()
+}
+
+/// Warnings for a container of Compose whose volumes ask for backups or standbys in vain.
 pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> {
     let mut warnings = Vec::new();
     if spec.labels.contains_key(COMPOSE_PROJECT) {
         for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Volume) {
             // One that does not exist yet gets the labels of its mount, which have their own warnings.
             let Ok(volume) = app.engine().volume(&mount.source).await else { continue };
-            warnings.extend(volume.labels.keys().find_map(|key| mistakes::of_plain_volume(&volume.name, key)));
+            warnings.extend(why_unprotected(app, &volume.name, &volume.labels, (&volume.driver, &volume.options)));
         }
     }
     warnings

@@ -64,22 +64,28 @@ async fn the_tasks_of_a_removed_service_are_not_found() {
 #[tokio::test]
 async fn a_volume_is_not_created_with_a_backup_that_would_never_be_made() {
     let face = Face::open().await;
-    for key in ["skep.backup", "skep.bakup"] {
-        let body = json!({"Name": "data", "Labels": {key: "@daily"}});
+    let nfs = json!({"type": "nfs", "device": ":/data"});
+    for (labels, options, expected) in [
+        (json!({"skep.bakup": "@daily"}), json!({}), "did you mean skep.backup?"),
+        (json!({"skep.backup": "nightly"}), json!({}), "is never or a schedule"),
+        (json!({"skep.standby": "1", "skep.failover": "auto"}), json!({}), "has no effect without a service"),
+        (json!({"skep.backup": "@daily"}), nfs, "and no options"),
+    ] {
+        let body = json!({"Name": "data", "Labels": labels, "DriverOpts": options});
         let (status, answer) = face.ask("POST", "/volumes/create", &body).await;
-        assert_eq!(status, 400);
-        assert!(answer["message"].as_str().unwrap().contains("skep volume set data skep.backup=VALUE"), "{answer}");
+        assert!(status == 400 && answer["message"].as_str().unwrap().contains(expected), "{answer}");
     }
+    face.send("POST", "/volumes/create", &json!({"Name": "data", "Labels": {"skep.backup": "@daily"}})).await;
 }
 
 #[tokio::test]
 async fn compose_is_warned_of_such_a_backup_instead() {
     let (face, project) = (Face::open().await, "com.docker.compose.project");
-    let volume = json!({"Name": "data", "Labels": {"skep.backup": "@daily", project: "shop"}});
+    let volume = json!({"Name": "data", "Labels": {"skep.bakup": "@daily", project: "shop"}});
     assert_eq!(face.ask("POST", "/volumes/create", &volume).await.0, 201);
     let container =
         json!({"Image": "bb:1", "Cmd": ["true"], "Labels": {project: "shop"}, "HostConfig": {"Binds": ["data:/data"]}});
     let (status, answer) = face.ask("POST", "/containers/create", &container).await;
     assert_eq!(status, 201, "{answer}");
-    assert!(answer["Warnings"][0].as_str().unwrap().contains("skep volume set data skep.backup=VALUE"), "{answer}");
+    assert!(answer["Warnings"][0].as_str().unwrap().contains("did you mean skep.backup?"), "{answer}");
 }

@@ -66,18 +66,22 @@ impl Files {
         files
     }
 
-    /// Replaces the declared names by those in the cluster; false when one does not exist yet.
-    pub fn resolve(&self, spec: &mut ServiceSpec) -> bool {
+    /// As [`Self::resolve`], for the secrets of routes.
+    pub fn resolve_routes(&self, labels: &mut Labels) -> bool {
         let mut is_complete = true;
-        for (_, secret) in
-            spec.annotations.labels.iter_mut().filter(|(key, value)| route::secret_in(key, value).is_some())
-        {
+        for (_, secret) in labels.iter_mut().filter(|(key, value)| route::secret_in(key, value).is_some()) {
             match self.0.get(&(FileKind::Secret, secret.clone())) {
                 Some((name, _)) => secret.clone_from(name),
-                // An annotation may name a secret of the cluster, which the managers check.
+                // An annotation may name a secret of the cluster.
                 None => is_complete &= !self.1.contains(secret),
             }
         }
+        is_complete
+    }
+
+    /// Replaces the declared names by those in the cluster; false when one does not exist yet.
+    pub fn resolve(&self, spec: &mut ServiceSpec) -> bool {
+        let mut is_complete = self.resolve_routes(&mut spec.annotations.labels);
         for container in &mut spec.task.containers {
             for secret in &mut container.secrets {
                 match self.0.get(&(FileKind::Secret, secret.name.clone())) {

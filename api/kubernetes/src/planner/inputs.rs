@@ -65,7 +65,7 @@ impl<'a> Inputs<'a> {
                 }
             }
         }
-        for kind in [Kind::Problem, Kind::Namespace] {
+        for kind in [Kind::Problem, Kind::Namespace, Kind::Routes] {
             others.extend(world.0.documents(&kind.path(namespace, "")));
         }
         let record = world.document(known("Namespace"), "", namespace);

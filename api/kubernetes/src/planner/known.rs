@@ -1,22 +1,20 @@
 //! What the reader of a namespace's manifests must know of the cluster.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde_json::Value;
 use skep_manifest::kube::known::{ClusterContext, Model};
+use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::service::Protocol;
-use skep_proto::model::{Service, route};
+use skep_proto::model::{Annotations, Service, route};
 
 use super::{Applied, Inputs};
 use crate::view::{World, revision};
 
 impl Inputs<'_> {
-    pub fn known(&self) -> ClusterContext {
-        self.known_with(None)
-    }
-
     /// `other` replaces the manifest of the same kind and name.
     pub(super) fn known_with(&self, other: Option<&Value>) -> ClusterContext {
         let key = |object: &Value| {
@@ -31,7 +29,10 @@ impl Inputs<'_> {
             let object = other.filter(|other| key(other) == key(stored)).unwrap_or(stored);
             Some((key(stored), self.model(service, object)))
         });
+        let has_ingress =
+            self.manifests.iter().map(|(_, object)| object).chain(other).any(|one| one["kind"] == "Ingress");
         ClusterContext {
+            routes: if has_ingress { routes(self.world) } else { Vec::new() },
             generations: self.generations.clone(),
             subnet: self.world.pod_subnet(),
             models: models.collect(),
@@ -65,6 +66,24 @@ pub fn published(world: &World) -> BTreeMap<(Protocol, u16), String> {
         all.extend(ports.map(|port| (port, service.spec.annotations.name.clone())));
     }
     all
+}
+
+/// The address of each route, and its service.
+fn routes(world: &World) -> Vec<(String, String)> {
+    let of = |service: &Service| {
+        let Annotations { name, labels } = &service.spec.annotations;
+        Vec::from_iter(route::of(labels).iter().map(|route| (route.address(), name.clone())))
+    };
+    world.0.services().iter().flat_map(|service| of(service)).collect()
+}
+
+/// Changes with the routes of any service.
+pub fn digest_of_routes(world: &World) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for service in world.0.services() {
+        family(&service.spec.annotations.labels, ROUTE_LABEL).for_each(|label| label.hash(&mut hasher));
+    }
+    hasher.finish()
 }
 
 /// The ports of the gateway, and whether it runs.

@@ -15,6 +15,7 @@ mod names;
 mod network;
 mod plan;
 mod revisions;
+mod routes;
 #[cfg(test)]
 mod tests;
 
@@ -120,7 +121,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     };
     // Documents of skep's own, such as stored applies, are no objects of Kubernetes.
     let is_read = |document: &Arc<Document>| {
-        matches!(Kind::of(document), Some(Kind::Problem | Kind::Namespace)) || !document.is_own()
+        matches!(Kind::of(document), Some(Kind::Problem | Kind::Namespace | Kind::Routes)) || !document.is_own()
     };
     for document in world.0.documents("").into_iter().filter(is_read) {
         let is_namespace = document.resource() == "namespaces";
@@ -147,8 +148,11 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
     let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
     let shared = (world.records_claims(), world.pod_subnet(), volumes, known::published(world), known::gateway(world));
+    let routes = known::digest_of_routes(world);
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
         (&networks, &classes, &shared).hash(&mut hasher);
+        // A route of another namespace may have become free.
+        world.documents(crate::kinds::known("Ingress"), Some(&namespace)).first().map(|_| routes).hash(&mut hasher);
         (namespace, hasher.finish())
     };
     hashers.into_iter().filter(|(namespace, _)| planned.contains(namespace)).map(finish).collect()

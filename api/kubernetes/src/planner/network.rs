@@ -1,5 +1,7 @@
 //! Stores what nodes need for the Services and policies of a namespace, and gives an address to each Service without one.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use skep_backend::stacks::{Draft, Step};
 use skep_proto::model::document::Stored;
@@ -41,6 +43,11 @@ impl Plan {
         if self.steps.len() > before {
             return false;
         }
+        // Pods whose workload was deleted with `--cascade=orphan` keep their labels, and so their policies.
+        let earlier = stored.as_ref().and_then(|stored| stored.read::<Namespace>().ok()).unwrap_or_default();
+        let planned = BTreeSet::from_iter(namespace.workloads.iter().map(|workload| workload.service.clone()));
+        let is_left = |name: &String| !planned.contains(name) && inputs.world.0.service_named(name).is_some();
+        namespace.workloads.extend(earlier.workloads.into_iter().filter(|workload| is_left(&workload.service)));
         if namespace == Namespace::default() {
             self.steps.extend(stored.map(|stored| Step::RemoveDocument(stored.id, stored.meta.version)));
             return true;

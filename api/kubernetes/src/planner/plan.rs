@@ -11,7 +11,7 @@ use skep_proto::model::document::{DOCUMENT_LABEL, Kind, Stored};
 use skep_proto::model::kube::guest::LABEL as GUEST_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::task::NetworkAttachmentSpec;
-use skep_proto::model::{Document, DocumentId, Labels, NetworkId, Service, ServiceMode, ServiceSpec};
+use skep_proto::model::{Document, DocumentId, Labels, NetworkId, Service, ServiceMode, ServiceSpec, route};
 
 use super::applied::Applied;
 use super::files::{self, Files};
@@ -53,6 +53,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     plan.orphans(inputs);
     let (mut read, _) = inputs.read(None);
     let has_policies = plan.network(inputs, std::mem::take(&mut read.namespace));
+    plan.ingresses(inputs, &read.routes);
     let mut problems: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
     read.problems.iter().for_each(|problem| problems.entry(problem.object).or_default().push(&problem.message));
     for (position, messages) in &problems {
@@ -62,15 +63,20 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
             plan.problem(inputs, document, object, Some(&messages.join("; ")));
         }
     }
-    let services = read.parts.services.iter().zip(&read.origins).filter(|(_, origin)| !problems.contains_key(origin));
+    let all = read.parts.services.iter().zip(&read.origins);
+    let (faulty, services): (Vec<_>, Vec<_>) = all.partition(|(_, origin)| problems.contains_key(origin));
     let sound: Vec<_> = services
+        .into_iter()
         .map(|(service, origin)| (&inputs.manifests[*origin].0, &inputs.manifests[*origin].1, service.whole_spec()))
         .filter(|(_, object, _)| !is_suspended_job(object))
         .collect();
-    let used: BTreeSet<&String> = sound.iter().flat_map(|(_, _, spec)| file_names(spec)).collect();
-    let files = read.parts.files.iter().filter(|file| used.contains(&file.name));
-    let files = Files::find(inputs, files, &mut plan.steps);
     let state = &inputs.world.0;
+    let held = faulty.iter().filter(|(service, _)| state.service_named(&service.spec.annotations.name).is_some());
+    let used = held.clone().flat_map(|(service, _)| route::secrets(&service.spec.annotations.labels));
+    let used: BTreeSet<&str> = used.chain(sound.iter().flat_map(|(_, _, spec)| file_names(spec))).collect();
+    let files = read.parts.files.iter().filter(|file| used.contains(&*file.name));
+    let files = Files::find(inputs, files, &mut plan.steps);
+    held.for_each(|(service, origin)| plan.follow_routes(inputs, &inputs.manifests[**origin].0, &service.spec, &files));
     let exists = |name: &str| state.networks().iter().any(|network| network.spec.annotations.name == name);
     for network in read.parts.networks.iter().filter(|network| !exists(&network.annotations.name)) {
         let name = &network.annotations.name;
@@ -85,8 +91,8 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
         join_host(&mut spec, document, object);
         name_pods(&mut spec, document, object);
         let has_networks = spec.task.networks.iter().all(|used| is_local(&used.target) || exists(&used.target));
-        let networks = spec.task.networks.iter().map(|used| &used.target);
-        let needs: Vec<String> = file_names(&spec).chain(networks).cloned().collect();
+        let networks = spec.task.networks.iter().map(|used| used.target.as_str());
+        let needs: Vec<String> = file_names(&spec).chain(networks).map(str::to_owned).collect();
         if !(files.resolve(&mut spec) && has_networks && has_policies) {
             // Until the next round.
             plan.waiting.extend(needs.into_iter().map(|name| (name, document.id)));
@@ -98,13 +104,11 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     plan
 }
 
-fn file_names(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+fn file_names(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let mounted = spec.task.containers.iter().flat_map(|container| {
         container.secrets.iter().map(|used| &used.name).chain(container.configs.iter().map(|used| &used.name))
     });
-    let of_routes =
-        spec.annotations.labels.iter().filter(|(key, value)| skep_proto::model::route::secret_in(key, value).is_some());
-    mounted.chain(of_routes.map(|(_, name)| name))
+    mounted.map(String::as_str).chain(route::secrets(&spec.annotations.labels))
 }
 
 fn is_local(network: &str) -> bool {
@@ -191,7 +195,12 @@ impl Plan {
         }
         let applied = Applied::of(&present);
         // A job would run again.
-        if applied == wanted || is_rolled_back(&present, &wanted) || object["kind"] == "Job" {
+        if applied == wanted || object["kind"] == "Job" {
+            return false;
+        }
+        if is_rolled_back(&present, &wanted) {
+            // The secrets of its routes are resolved already.
+            self.follow_routes(inputs, document, &spec, &Files::default());
             return false;
         }
         if applied.generation == generation {
@@ -217,7 +226,7 @@ impl Plan {
     }
 
     /// Records why a workload has no service, or clears that record.
-    fn problem(&mut self, inputs: &Inputs<'_>, document: &Document, object: &Value, message: Option<&str>) {
+    pub(super) fn problem(&mut self, inputs: &Inputs<'_>, document: &Document, object: &Value, message: Option<&str>) {
         let kind = object["kind"].as_str().unwrap_or_default();
         let path = problem_path(kind, document);
         let known = inputs.others.iter().find(|other| other.path == path);
@@ -274,7 +283,9 @@ impl Plan {
     /// Removes everything in a namespace, and finally its record.
     fn end(&mut self, inputs: &Inputs<'_>) {
         let documents = inputs.manifests.iter().chain(&inputs.revisions).map(|(document, _)| document);
-        for document in documents.chain(&inputs.others) {
+        // Routes stay closed until their services are gone.
+        let is_due = |document: &&Document| Kind::of(document) != Some(Kind::Routes) || inputs.services.is_empty();
+        for document in documents.chain(&inputs.others).map(|document| &**document).filter(is_due) {
             self.steps.push(Step::RemoveDocument(document.id, document.meta.version));
         }
         self.steps.extend(inputs.services.iter().map(|(service, _)| Step::RemoveService(service.id)));

@@ -1,3 +1,4 @@
+mod routes;
 mod unreadable;
 
 use proptest::prelude::*;

@@ -15,7 +15,7 @@ impl World {
     pub(super) fn with_status(&self, kind: &Kind, document: &Document) -> Value {
         let mut object = meta::stored(document);
         let status = match kind.kind {
-            "Ingress" => Some(self.ingress_status()),
+            "Ingress" => Some(self.ingress_status(&object)),
             "HorizontalPodAutoscaler" => Some(self.autoscaler_status(document, &object).unwrap_or_else(|| {
                 let idle = json!({"type": "ScalingActive", "status": "False", "reason": "FailedGetScale",
                     "message": "the workload is missing, or needs an Ingress for this autoscaler"});
@@ -33,7 +33,12 @@ impl World {
         object
     }
 
-    fn ingress_status(&self) -> Value {
+    fn ingress_status(&self, object: &Value) -> Value {
+        let class = object["spec"]["ingressClassName"].as_str();
+        let class = class.or(object["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str());
+        if !skep_manifest::kube::is_served_class(class.unwrap_or_default()) {
+            return json!({"loadBalancer": {}});
+        }
         let nodes = self.0.nodes();
         let up =
             nodes.iter().filter(|node| node.state == NodeState::Ready && node.description.gateway_error.is_empty());

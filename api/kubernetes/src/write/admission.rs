@@ -3,10 +3,8 @@
 use serde_json::Value;
 use skep_manifest::ProblemKind;
 use skep_manifest::kube::PROVISIONER;
-use skep_manifest::kube::known::ClusterContext;
 use skep_manifest::kube::objects::{Finding, Read};
 use skep_proto::model::protection::is_reserved;
-use skep_proto::model::service::Protocol;
 
 use crate::kinds::{Class, Kind};
 use crate::options::Validation;
@@ -130,9 +128,6 @@ pub fn admit(
     if !causes.is_empty() {
         return Err(Refusal::invalid(kind, name, &causes));
     }
-    if let Some(text) = (kind.kind == "Ingress").then(|| foreign_route(&inputs, &read)).flatten() {
-        return invalid("spec.rules", text);
-    }
     let warnings = |(read, position): (Read, usize)| -> Vec<Finding> {
         // A Service may come before the pods that it selects, and after a StatefulSet.
         let own = read.warnings.into_iter().filter(|one| one.object == position && one.kind != ProblemKind::Missing);
@@ -148,25 +143,6 @@ pub fn admit(
         Some(refused) => invalid(&refused.field, refused.message.clone()),
         None => Ok(found.iter().map(|warning| format!("{}: {}", warning.field, warning.message)).collect()),
     }
-}
-
-/// A route that the namespace would get, and that a service outside it has. The store would refuse the workload's
-/// update, which nobody waits for.
-fn foreign_route(inputs: &Inputs<'_>, read: &Read) -> Option<String> {
-    let addresses = |labels| skep_proto::model::route::of(labels).into_iter().map(|route| route.address());
-    let wanted =
-        Vec::from_iter(read.parts.services.iter().flat_map(|service| addresses(&service.spec.annotations.labels)));
-    let is_own = |name: &str| read.parts.services.iter().any(|service| service.spec.annotations.name == name);
-    let services = inputs.world.0.services();
-    let ClusterContext { ports, gateway: (needed, _), .. } = inputs.known();
-    let mut holders = needed.iter().filter_map(|port| Some((port, ports.get(&(Protocol::Tcp, *port))?)));
-    if let Some((port, holder)) = holders.find(|(_, holder)| !wanted.is_empty() && !is_own(holder)) {
-        return Some(format!("the gateway needs port {port}, which service {holder} publishes"));
-    }
-    services.iter().filter(|service| !is_own(&service.spec.annotations.name)).find_map(|service| {
-        let taken = addresses(&service.spec.annotations.labels).find(|address| wanted.contains(address))?;
-        Some(format!("the route {taken} belongs to service {}", service.spec.annotations.name))
-    })
 }
 
 fn data_bytes(kind: &Kind, object: &Value) -> usize {

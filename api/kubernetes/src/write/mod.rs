@@ -11,6 +11,7 @@ mod guest;
 mod node;
 mod object;
 mod operate;
+mod pod_security;
 mod scale;
 mod service;
 mod store;

@@ -98,6 +98,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     // Only a deletion sets it.
     let deleted_at = before.as_ref().and_then(|before| before["metadata"].get("deletionTimestamp"));
     deleted_at.iter().for_each(|at| object["metadata"]["deletionTimestamp"] = (*at).clone());
+    warnings.extend(super::pod_security::admit(world, kind, namespace, before.as_ref(), &object)?);
     warnings.extend(admission::admit(world, kind, namespace, before.as_ref(), &object)?);
     set_generation(before.as_ref(), live.as_ref(), &mut object);
     if before.as_ref() == Some(&object) {

@@ -1,6 +1,6 @@
 //! Reports mistakes in skep's own labels and `x-` keys.
 
-use skep_proto::labels::{ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL};
+use skep_proto::labels::{ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL, ROUTE_LABEL};
 use skep_proto::model::{Labels, ServiceSpec, route};
 use skep_proto::settings::mistakes::{self, MAX_REPORTED, Mistake};
 use skep_proto::settings::{self, Object};
@@ -42,8 +42,23 @@ pub fn service(spec: &mut ServiceSpec, entry: &Entry, problems: &mut Problems) {
         warn(&mistake, deploy.unwrap_or(&entry.value), problems);
     }
     if route::has_any(&spec.annotations.labels) {
+        spread_guards(&mut spec.annotations.labels, &entry.value);
         for mapping in [Some(&entry.value), entry.value.get("deploy")].into_iter().flatten() {
             stray_guards(mapping, &spec.annotations.labels, problems);
+        }
+    }
+}
+
+/// A guard in `deploy.labels` is for all entries of `x-route`, though only the first has the label's name.
+fn spread_guards(labels: &mut Labels, service: &Node) {
+    let Some(Value::Sequence(routes)) = service.get("x-route").map(|node| &node.value) else { return };
+    for (option, label) in [("allow", ROUTE_ALLOW_LABEL), ("basic-auth", ROUTE_BASIC_AUTH_LABEL)] {
+        let is_of_first = routes.first().is_some_and(|first| first.get(option).is_some());
+        let Some(value) = labels.get(label).filter(|_| !is_of_first).cloned() else { continue };
+        for route in (2..=routes.len()).map(|number| format!("{ROUTE_LABEL}.{number}")) {
+            if labels.contains_key(&route) {
+                labels.entry(format!("{route}.{option}")).or_insert_with(|| value.clone());
+            }
         }
     }
 }

@@ -8,13 +8,14 @@ use skep_proto::model::kube::namespace::Workload as PodsOfService;
 use skep_proto::model::kube::order::{self, Members, Order};
 use skep_proto::model::pod::PortRedirect;
 use skep_proto::model::protection::is_reserved;
+use skep_proto::model::route::ingress::IngressRoutes;
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PortConfig, PublishMode};
 use skep_proto::model::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
 use skep_proto::model::{Annotations, Labels, ServiceMode, ServiceSpec, TaskSpec};
 use skep_proto::settings::normalise_service;
 
 use super::extension;
-use super::ingress;
+use super::ingress::labels::Routes;
 use super::known::NEEDS_API;
 use super::meta::{DEFAULT, Meta};
 use super::network::{Names, Networks, OF_EACH_TASK};
@@ -34,9 +35,15 @@ pub fn parts(objects: &Objects, stack: &str, problems: &mut Problems) -> Parts {
     with_workloads(objects, stack, problems).0
 }
 
-/// Also returns what nodes know of the pods of each service.
-pub fn with_workloads(objects: &Objects, stack: &str, problems: &mut Problems) -> (Parts, Vec<PodsOfService>) {
+/// Also returns what nodes know of the pods of each service, and the routes of each Ingress.
+pub fn with_workloads(
+    objects: &Objects,
+    stack: &str,
+    problems: &mut Problems,
+) -> (Parts, Vec<PodsOfService>, Vec<(SourceLocation, IngressRoutes)>) {
+    objects.check_claims(stack, problems);
     let mut build = Build {
+        routes: Routes::resolve(objects, stack, problems),
         objects,
         stack,
         networks: Networks::of(objects, stack),
@@ -44,8 +51,6 @@ pub fn with_workloads(objects: &Objects, stack: &str, problems: &mut Problems) -
         parts: Parts::default(),
         pods: Vec::new(),
     };
-    objects.check_claims(stack, problems);
-    ingress::labels::check(objects, problems);
     let unused =
         objects.autoscalers.iter().filter(|one| !objects.workloads.iter().any(|workload| one.is_for(workload)));
     unused.for_each(|autoscaler| autoscaler.report_missing(problems));
@@ -57,10 +62,10 @@ pub fn with_workloads(objects: &Objects, stack: &str, problems: &mut Problems) -
         let text = format!("the Service {} selects no pod in the files: its name will not resolve", service.meta.name);
         problems.warn_missing(service.meta.location, text);
     }
-    let Build { networks, uses, mut parts, pods, .. } = build;
+    let Build { networks, uses, mut parts, pods, routes, .. } = build;
     parts.networks = networks.used.values().cloned().collect();
     parts.files = uses.files.into_values().collect();
-    (parts, pods)
+    (parts, pods, routes.into_stored())
 }
 
 /// The name of an object in the cluster. Names of other namespaces than the stack's own are prefixed with the
@@ -86,6 +91,7 @@ struct Build<'a> {
     objects: &'a Objects,
     stack: &'a str,
     networks: Networks,
+    routes: Routes<'a>,
     uses: Uses,
     parts: Parts,
     pods: Vec<PodsOfService>,
@@ -133,7 +139,8 @@ impl Build<'_> {
         let services = if is_second && pod.host_network { Vec::new() } else { services };
         let (endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
         self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
-        let routes = self.routes(&services, &pod, problems);
+        let (routes, secrets) = self.routes.of_workload(&services, &pod);
+        self.uses.files.extend(secrets.into_iter().map(|file| ((file.kind, file.name.clone()), file)));
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
             self.networks.attach_to(declared, &names, meta.location, &mut self.parts.external_networks)
         } else if pod.host_network {
@@ -206,15 +213,6 @@ impl Build<'_> {
             problems.add(*location, format!("{what} is not supported here: {NEEDS_API}"));
         }
         Order::default()
-    }
-
-    /// The labels that Ingresses give to the pods behind `services`.
-    fn routes(&mut self, services: &[&Service], pod: &pod::Pod, problems: &mut Problems) -> Labels {
-        let (objects, stack) = (self.objects, self.stack);
-        let mut routes = ingress::labels::Routes { objects, stack, labels: Labels::new(), files: Vec::new() };
-        routes.add_all(services, pod, problems);
-        self.uses.files.extend(routes.files.into_iter().map(|file| ((file.kind, file.name.clone()), file)));
-        routes.labels
     }
 
     fn labels(&self, workload: &Workload, image: String) -> Labels {

@@ -19,6 +19,8 @@ pub struct ClusterContext {
     pub ports: BTreeMap<(Protocol, u16), String>,
     /// The TCP ports of the gateway, and whether it runs.
     pub gateway: (Vec<u16>, bool),
+    /// The address of each route, and its service.
+    pub routes: Vec<(String, String)>,
 }
 
 /// How a pod template becomes a task. A workload changes its model only when its pods are replaced anyway.

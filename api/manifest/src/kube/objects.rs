@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use serde_json::Value;
 use skep_proto::model::kube::namespace::Namespace;
+use skep_proto::model::route::ingress::IngressRoutes;
 
 use super::build;
 use super::known::ClusterContext;
@@ -24,6 +25,8 @@ pub struct Read {
     pub origins: Vec<usize>,
     /// Without its name and labels. It has a workload for each service of `parts`.
     pub namespace: Namespace,
+    /// For each Ingress that the gateway serves, with its position.
+    pub routes: Vec<(usize, IngressRoutes)>,
     pub problems: Vec<Finding>,
     pub warnings: Vec<Finding>,
 }
@@ -53,7 +56,7 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
         let file = problems.file("", "");
         found.read(&to_node(object, file, &mut String::new(), &mut fields), &mut problems);
     }
-    let (mut parts, workloads) = build::with_workloads(&found, stack, &mut problems);
+    let (mut parts, workloads, routes) = build::with_workloads(&found, stack, &mut problems);
     if found.known.is_current() {
         super::ports::settle(&mut parts.services, &found.known);
     }
@@ -70,6 +73,7 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
         origins: parts.services.iter().map(|service| position(service.location)).collect(),
         problems: problems.all().iter().map(finding).collect(),
         warnings: problems.all_warnings().iter().map(finding).collect(),
+        routes: routes.into_iter().map(|(location, routes)| (position(location), routes)).collect(),
         parts,
         namespace: Namespace { workloads, services, policies: found.policies, ..Namespace::default() },
     }

@@ -124,7 +124,7 @@ impl Source<'_> {
     }
 
     fn check(&self) -> Advice {
-        Advice::command("Check that the target answers", &self.list)
+        Advice::command("List the backups, which also tests the target", &self.list)
     }
 }
 

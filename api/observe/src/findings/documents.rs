@@ -52,6 +52,9 @@ fn consequences(document: &Document) -> (&'static str, &'static str) {
              have, or deny all connections of its pods. No drain evicts them, and no change reaches the workloads.",
             "; skep then makes it again from the namespace's objects",
         ),
+        Some(Kind::Routes) => {
+            ("Rules of its Ingress that lack something may not answer 503.", "; skep then writes it again")
+        }
         Some(Kind::Problem) => ("`kubectl describe` does not show why the workload is not deployed.", ""),
         Some(Kind::Setting) => ("The Kubernetes API is off.", ", and run `skep kubeconfig` again"),
         Some(Kind::Token) => ("The token is refused.", ", and create the token again"),

@@ -1,10 +1,21 @@
-//! Findings about routes: a host without a certificate, a renewal that fails, a node whose gateway does not run.
+//! Findings about routes: a host without a certificate, a renewal that fails, a route that lacks something, a node
+//! whose gateway does not run.
 
+use std::collections::BTreeSet;
+
+use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
+use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::gateway::CertificateStatus;
+use skep_proto::model::route::ingress::IngressRoutes;
 use skep_proto::model::route::{self, Tls};
 
+use super::outage::GRACE;
 use crate::overview::Overview;
+
+/// The beginning of the topics of findings about routes that lack something.
+pub const CLOSED_TOPIC: &str = "routes-";
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let broken =
@@ -21,7 +32,85 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         since: node.node.meta.updated_at,
         ..Finding::default()
     });
-    of_nodes.chain(certificates(overview)).collect()
+    let of_routes = own_certificates(overview).chain(closed_routes(overview)).chain(ignored_guards(overview));
+    of_nodes.chain(certificates(overview)).chain(of_routes).collect()
+}
+
+/// One for each service or Ingress, since a thousand routes may lack the same Secret.
+fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
+    let (mut seen, documents) = (BTreeSet::new(), &overview.ingress_routes);
+    overview.routes.iter().filter_map(move |status| {
+        let why = status.why_closed().filter(|_| seen.insert((&status.service, &status.ingress)))?;
+        let path = format!("{}{}", Kind::Routes.prefix(), status.ingress);
+        let since = documents.iter().find(|document| document.path == path).map(|document| document.meta.updated_at);
+        // The service of a new workload is created a moment after the routes.
+        if status.problem.is_empty() && since.is_none_or(|since| overview.now.since(since) < GRACE) {
+            return None;
+        }
+        let (subject, advice) = match status.ingress.split_once('/') {
+            Some((namespace, name)) => {
+                let describe = format!("kubectl describe ingress -n {} {}", quote(namespace), quote(name));
+                (Subject::Cluster, Advice::command("Add what it lacks, or delete the Ingress", describe))
+            }
+            None => (Subject::Service(status.service.clone()), Advice::text("Correct the Secret with its users")),
+        };
+        Some(Finding {
+            outcome: Outcome::Failed,
+            subject,
+            topic: format!("{CLOSED_TOPIC}{}", status.ingress),
+            problem: format!("The route {} answers 503: {why}", status.route),
+            advice: vec![advice],
+            since: since.unwrap_or_default(),
+            ..Finding::default()
+        })
+    })
+}
+
+fn ignored_guards(overview: &Overview) -> impl Iterator<Item = Finding> {
+    overview.ingress_routes.iter().filter_map(|document| {
+        let IngressRoutes { ignored_guard, .. } = document.read().ok()?;
+        let name = format!("{}/{}", document.namespace(), document.name());
+        (!ignored_guard.is_empty()).then(|| Finding {
+            outcome: Outcome::Failed,
+            subject: Subject::Cluster,
+            topic: format!("{CLOSED_TOPIC}guard-{name}"),
+            problem: format!("The Ingress {name} may be open to anybody: {ignored_guard}"),
+            advice: vec![Advice::text("Replace it by a guard that skep has (docs/routes.md), or remove it")],
+            since: document.meta.updated_at,
+            ..Finding::default()
+        })
+    })
+}
+
+/// Nobody renews a certificate that comes from a secret.
+fn own_certificates(overview: &Overview) -> impl Iterator<Item = Finding> {
+    let mut seen = BTreeSet::new();
+    overview.routes.iter().filter_map(move |status| {
+        let CertificateStatus { host, expires, error, .. } =
+            status.certificate.as_ref().filter(|one| one.source == "secret" && seen.insert(&one.host))?;
+        let hours = expires.unwrap_or_default().since(overview.now).as_secs() / 3600;
+        let (outcome, problem) = match hours {
+            _ if !error.is_empty() => (Outcome::Failed, format!("{host} has no valid certificate: {error}")),
+            _ if expires.is_none_or(|end| end <= overview.now) => {
+                (Outcome::Failed, format!("The certificate of {host} has expired"))
+            }
+            ..72 => (Outcome::Failed, format!("The certificate of {host} ends in {hours} hours")),
+            72..336 => (Outcome::Warning, format!("The certificate of {host} ends in {} days", hours / 24)),
+            _ => return None,
+        };
+        Some(Finding {
+            outcome,
+            subject: Subject::Service(status.service.clone()),
+            topic: format!("certificate-{host}"),
+            problem,
+            cause: "It comes from a secret, so skep does not renew it.".into(),
+            advice: vec![
+                Advice::text("Give the route a secret with a new certificate"),
+                Advice::text("Or let skep order one: remove the option tls, or delete the Secret of the Ingress"),
+            ],
+            ..Finding::default()
+        })
+    })
 }
 
 fn certificates(overview: &Overview) -> Vec<Finding> {
@@ -48,6 +137,7 @@ fn certificates(overview: &Overview) -> Vec<Finding> {
                     Advice::text(
                         "Point the name at the nodes, and open port 80 or 443 to them; skep tries again by itself",
                     ),
+                    Advice::command("Try again now", format!("skep route retry {}", quote(host))),
                     Advice::command("See the state of all certificates", "skep route ls"),
                 ],
                 since: failure.since,
@@ -56,4 +146,43 @@ fn certificates(overview: &Overview) -> Vec<Finding> {
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use skep_proto::model::gateway::RouteStatus;
+
+    use super::*;
+    use crate::overview::testing::{Observed, World};
+
+    fn problems(routes: impl Fn(&Overview) -> Vec<RouteStatus>) -> Vec<(Outcome, String)> {
+        let mut overview = World::new(&["m1"]).overview();
+        overview.routes = routes(&overview);
+        find(&overview).into_iter().map(|finding| (finding.outcome, finding.problem)).collect()
+    }
+
+    #[test]
+    fn a_certificate_from_a_secret_is_watched() {
+        let ending_in = |days: u64| {
+            problems(|overview| {
+                let expires = Some(overview.now.after(Duration::from_secs(days * 24 * 3600)));
+                let status =
+                    CertificateStatus { host: "a.test".into(), source: "secret".into(), expires, ..Default::default() };
+                vec![RouteStatus { certificate: Some(status), ..RouteStatus::default() }; 2]
+            })
+        };
+        assert_eq!(ending_in(14), []);
+        assert_eq!(ending_in(13), [(Outcome::Warning, "The certificate of a.test ends in 13 days".into())]);
+        assert_eq!(ending_in(0), [(Outcome::Failed, "The certificate of a.test has expired".into())]);
+    }
+
+    #[test]
+    fn an_ingress_that_lacks_something_is_named_once() {
+        let (route, ingress, problem) = ("a.test/admin".into(), "shop/admin".into(), "there is no Secret users".into());
+        let status = RouteStatus { route, ingress, problem, ..RouteStatus::default() };
+        let text = "The route a.test/admin answers 503: for the Ingress shop/admin, there is no Secret users";
+        assert_eq!(problems(|_| vec![status.clone(); 2]), [(Outcome::Failed, text.into())]);
+    }
 }

@@ -48,6 +48,8 @@ pub fn volume(name: &str, owner: &Node, labels: &[(&str, &str)]) -> ClusterVolum
         is_leased: false,
         recovery: None,
         recovery_failure: None,
+        has_own_labels: false,
+        failover: None,
     }
 }
 

@@ -12,8 +12,15 @@ pub(super) fn carry(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
     let mut result = Resolved::default();
     for (name, shown) in &wanted.services {
         let Some(present) = state.service_named(name) else { continue };
-        let Some(record) = present.spec.storage.as_deref() else { continue };
-        let Ok(mut spec) = read_service_spec(shown.clone()) else { continue };
+        let Ok(written) = read_service_spec(shown.clone()) else { continue };
+        let mut spec = written.clone();
+        if wanted.is_return {
+            spec.keep_protection(&present.spec);
+        }
+        let Some(record) = present.spec.storage.as_deref() else {
+            result.services.extend((spec != written).then(|| (name.clone(), with_storage(shown, &spec))));
+            continue;
+        };
         let unsent = spec.keep_placed_mounts(&present.spec);
         // The volumes of images are not in the file.
         let declared = present.spec.mounts().filter(|mount| record.anonymous.contains(&mount.target));

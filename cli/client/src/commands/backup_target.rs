@@ -62,6 +62,8 @@ enum Action {
         #[arg(short, long)]
         force: bool,
     },
+    /// Let a cluster that was restored from a backup write to its targets; never in a drill
+    Resume,
 }
 
 #[derive(Debug, Args)]
@@ -111,6 +113,7 @@ pub async fn run(command: TargetCommand, client: &Client) -> anyhow::Result<()> 
             }
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
         }
+        Action::Resume => drop(client.post("/skep/cluster/backups/resume", &()).await?),
         Action::Password { name } => {
             let TargetPassword { password } =
                 client.get(&format!("/skep/backup-targets/{}/password", encode(&name))).await?;

@@ -55,6 +55,9 @@ enum Action {
         /// json, or a text with fields such as {{.ID}}
         #[arg(long)]
         format: Option<String>,
+        /// Remove this backup instead; may be repeated
+        #[arg(long, value_name = "ID", conflicts_with = "format")]
+        rm: Vec<String>,
     },
 }
 
@@ -77,9 +80,13 @@ pub async fn run(command: ClusterCommand, client: impl FnOnce() -> anyhow::Resul
                 client()?.post("/skep/cluster/backups", &StateBackupRequest { target, schedule, keep }).await?;
             println!("{}", backup::short(&parse::<SavedBackup>(&answer)?.id));
         }
-        Action::Backups { target, format } => {
+        Action::Backups { target, format, rm } => {
             let path = format!("/skep/cluster/backups?target={}", encode(&target.unwrap_or_default()));
-            backup::print(client()?.get(&path).await?, format.as_deref())?;
+            let client = client()?;
+            match client.get(&path).await? {
+                all if rm.is_empty() => backup::print(all, format.as_deref())?,
+                all => backup::remove(&client, "/skep/cluster/backups", &all, &rm).await?,
+            }
         }
     }
     Ok(())

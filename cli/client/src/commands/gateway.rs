@@ -6,6 +6,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 use skep_proto::model::route::parse_network;
+use skep_proto::text::printable;
 
 use crate::client::Client;
 use crate::output::format::Format;
@@ -26,6 +27,11 @@ enum RouteAction {
         /// json, or a text with fields such as {{.Route}}
         #[arg(long)]
         format: Option<String>,
+    },
+    /// Order a host's certificate now, after an order has failed
+    Retry {
+        /// Like shop.example.com
+        host: String,
     },
 }
 
@@ -79,25 +85,32 @@ struct UpdateFlags {
 }
 
 pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result<()> {
-    let RouteAction::Ls { format } = command.action;
+    match command.action {
+        RouteAction::Ls { format } => list(format, client).await,
+        RouteAction::Retry { host } => {
+            let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+            anyhow::ensure!(is_host, "give a host without a path, like shop.example.com, not {host:?}");
+            client.post(&format!("/skep/routes/{host}/retry"), &()).await?;
+            println!("{host}");
+            Ok(())
+        }
+    }
+}
+
+async fn list(format: Option<String>, client: &Client) -> anyhow::Result<()> {
     let mut table = Table::new(&["ROUTE", "SERVICE", "PORT", "TASKS", "REQUESTS", "FAILED", "LATENCY", "CERTIFICATE"]);
-    for RouteStatus { route, service, port, tasks, certificate, traffic } in
-        client.get::<Vec<_>>("/skep/routes").await?
-    {
+    let all: Vec<RouteStatus> = client.get("/skep/routes").await?;
+    let problems = Vec::from_iter(all.iter().filter_map(|status| Some((status.route.clone(), status.why_closed()?))));
+    for RouteStatus { route, service, port, tasks, certificate, traffic, .. } in all {
+        let (service, port) = if service.is_empty() { ("-".into(), "-".into()) } else { (service, port.to_string()) };
         let [rate, failed, latency] = traffic.describe();
         let certificate = certificate.map_or("-".into(), |status| status.describe(SystemTime::now().into()));
-        table.row([
-            route,
-            service,
-            port.to_string(),
-            tasks.to_string(),
-            format!("{rate}/s"),
-            failed,
-            latency,
-            certificate,
-        ]);
+        table.row([route, service, port, tasks.to_string(), format!("{rate}/s"), failed, latency, certificate]);
     }
     table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
+    for (route, why) in problems {
+        eprintln!("warning: {} answers 503: {}", printable(&route), printable(&why));
+    }
     Ok(())
 }
 

@@ -33,7 +33,7 @@ pub struct DirtyKeys {
     pub cluster: bool,
     pub volumes: bool,
     pub pod_documents: bool,
-    pub certificates: BTreeSet<DocumentId>,
+    pub gateway_documents: BTreeSet<DocumentId>,
 }
 
 /// For how long after a session's last step a change is collected.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use skep_proto::model::autoscale::Autoscale;
+use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{GatewayChange, NodeGateway};
 use skep_proto::model::{DocumentId, NodeId, Service, ServiceId};
 use skep_wire::gateway as wire;
@@ -23,6 +24,8 @@ pub struct SentGateway {
     services: BTreeMap<ServiceId, u64>,
     /// The host and the version of each record.
     certificates: BTreeMap<DocumentId, (String, u64)>,
+    /// The version of each document with the routes of an Ingress.
+    ingresses: BTreeMap<DocumentId, u64>,
     measured: BTreeSet<ServiceId>,
 }
 
@@ -32,7 +35,7 @@ impl SentGateway {
         // With the upgrade of the last manager, routes that were stored earlier take effect.
         let may_differ = dirty.all || dirty.cluster || !(dirty.nodes.is_empty() && dirty.services.is_empty());
         let is_able = || view.node(node).is_some_and(|node| node.description.cluster_version >= GATEWAY_VERSION);
-        if (!may_differ && dirty.certificates.is_empty()) || !is_able() {
+        if (!may_differ && dirty.gateway_documents.is_empty()) || !is_able() {
             return Vec::new();
         }
         let (mut out, settings) = (Vec::new(), view.gateway_of(node).map(Arc::new));
@@ -44,16 +47,18 @@ impl SentGateway {
             }
             self.settings = settings;
         }
-        let (mut services, mut certificates) = (dirty.services.clone(), dirty.certificates.clone());
+        let (mut services, mut documents) = (dirty.services.clone(), dirty.gateway_documents.clone());
         if is_whole {
             services.extend(directory.common.iter().chain(self.services.keys()).chain(&self.measured));
-            certificates.extend(view.certificates().iter().chain(self.certificates.keys()));
+            documents
+                .extend(view.gateway_documents().iter().chain(self.certificates.keys()).chain(self.ingresses.keys()));
         }
         for id in services {
             self.diff_service(view, id, &mut out);
         }
         if self.settings.is_some() {
-            self.diff_certificates(view, certificates, &mut out);
+            documents.retain(|id| !self.diff_ingress(view, *id, &mut out));
+            self.diff_certificates(view, documents, &mut out);
         }
         out
     }
@@ -76,6 +81,19 @@ impl SentGateway {
             }
             None => out.extend(self.services.remove(&id).map(|_| GatewayChange::RemoveService(id))),
         }
+    }
+
+    /// Returns whether the document has the routes of an Ingress.
+    fn diff_ingress(&mut self, view: &dyn ClusterView, id: DocumentId, out: &mut Vec<GatewayChange>) -> bool {
+        let Some(document) = view.document(id).filter(|found| Kind::of(found) == Some(Kind::Routes)) else {
+            out.extend(self.ingresses.remove(&id).map(|_| GatewayChange::RemoveService(ServiceId(id.0))));
+            return false;
+        };
+        let version = document.meta.version.0;
+        if self.ingresses.insert(id, version) != Some(version) {
+            out.extend(orders::ingress(&document).map(|routes| GatewayChange::PutService(Arc::new(routes))));
+        }
+        true
     }
 
     /// Removals come first, since a host may have a new record.

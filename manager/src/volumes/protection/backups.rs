@@ -10,11 +10,11 @@ use skep_proto::model::transfer::{MoveFailure, TransferReport, TransferStage};
 use skep_proto::model::{ClusterVolume, Timestamp};
 use skep_proto::text::clip;
 
-use super::{ProtectionError, Round, check_node, labels, targets};
+use super::{ProtectionError, Round, check_node, labels, restored, targets};
 use crate::cron::Calendar;
 use crate::placement::eviction::is_stopping;
 use crate::placement::location;
-use crate::store::{Group, State};
+use crate::store::{Group, LINEAGE_VERSION, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
 use crate::volumes::moves::request::MoveError;
@@ -41,6 +41,11 @@ pub fn next_run(history: &BackupHistory, calendar: &Calendar) -> Option<Timestam
     retry.into_iter().chain(calendar.first_after(history.decided_at)).min()
 }
 
+/// A damaged repository is read again the next day, since the target may only have been away.
+pub fn next_verification(history: &BackupHistory) -> Option<Timestamp> {
+    history.last.as_ref().map(|_| history.verified_at.after(if history.damage.is_empty() { 7 * DAY } else { DAY }))
+}
+
 /// Records the end of a backup. It may have failed after it had saved the data.
 pub fn conclude(
     history: &mut BackupHistory,
@@ -60,8 +65,17 @@ pub fn conclude(
 
 /// The name of the target for a volume's backups; empty for the only one.
 pub fn target_of(state: &State, record: &ClusterVolume) -> String {
-    let last = record.backups.as_ref().and_then(|history| history.last.as_ref());
-    targets::usual(state, &record.protection().target, last.map(|last| &*last.target)).to_owned()
+    let used = record.backups.as_ref().and_then(BackupHistory::usual_target);
+    targets::usual(state, &record.protection().target, used).to_owned()
+}
+
+/// Remembers the target of a backup or a restore. One that is by hand does not redirect a schedule.
+pub(super) fn remember_target(state: &State, record: &mut ClusterVolume, used: &str) {
+    if state.cluster_version() >= LINEAGE_VERSION {
+        let scheduled = targets::find(state, &target_of(state, record)).ok();
+        let scheduled = scheduled.filter(|_| !record.protection().schedule.is_empty());
+        scheduled.map_or(used, |target| &target.name).clone_into(&mut record.backups.get_or_insert_default().target);
+    }
 }
 
 /// Begins or cancels a backup or a verification.
@@ -83,8 +97,12 @@ pub fn request(
     let target = if request.target.is_empty() { target_of(state, &record) } else { request.target.clone() };
     let verification = request.verify.then_some(Verification { part: 0, parts: 1 });
     let (records, run) = prepare(state, &record, &target, verification, Epochs::of(state).next())?;
-    let run = Some(BackupRun { requested: true, ..run });
-    Ok(VolumeGroup { state, records }.change(|record| record.backup_run.clone_from(&run)))
+    Ok(VolumeGroup { state, records }.change(|record| {
+        if !request.verify {
+            remember_target(state, record, &run.target);
+        }
+        record.backup_run = Some(BackupRun { requested: true, ..run.clone() });
+    }))
 }
 
 /// A run, and its volumes: those that are used together with this one and have the same schedule.
@@ -95,6 +113,7 @@ fn prepare<'a>(
     verification: Option<Verification>,
     sequence: u64,
 ) -> Result<(Vec<&'a ClusterVolume>, BackupRun), ProtectionError> {
+    verification.map_or_else(|| restored::check_may_write(state), |_| Ok(()))?;
     let mut group = VolumeGroup::of(state, record);
     let plan = |record: &ClusterVolume| (record.protection().schedule, record.protection().target);
     group.records.retain(|other| other.id == record.id || (verification.is_none() && plan(other) == plan(record)));
@@ -103,7 +122,7 @@ fn prepare<'a>(
         if member.is_busy() || member.backup_run.is_some() {
             return Err(ProtectionError::Busy(volume));
         }
-        if state.volumes_named(&volume).len() > 1 {
+        if !super::is_unique(state, member) {
             return Err(ProtectionError::SeveralCopies(volume));
         }
         let owner = location::owner(state, member).map_err(|why| MoveError::Lost { volume, why: why.to_string() })?;
@@ -137,10 +156,9 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
         let history = Some(BackupHistory { scheduled_since, decided_at: now, failure, ..history });
         return round.change(vec![record], |record| record.backups.clone_from(&history));
     }
+    restored::check_may_write(state).ok()?;
     let is_due = next_run(&history, &calendar?).is_some_and(|at| round.has_reached(at));
-    // A damaged repository is read again the next day, since the target may only have been away.
-    let pause = if history.damage.is_empty() { 7 * DAY } else { DAY };
-    if !(is_due || (history.last.is_some() && round.has_reached(history.verified_at.after(pause)))) {
+    if !(is_due || next_verification(&history).is_some_and(|at| round.has_reached(at))) {
         return None;
     }
     let verification = (!is_due).then_some(Verification { part: history.next_part, parts: VERIFIED_PARTS });
@@ -151,6 +169,11 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     match prepare(state, record, &target_of(state, record), verification, round.epochs.next()) {
         Ok((records, run)) => round.change(records, |record| {
             decide(record);
+            remember_target(state, record, &run.target);
+            let lineage = &mut record.backups.get_or_insert_default().lineage;
+            if lineage.is_empty() && state.cluster_version() >= LINEAGE_VERSION {
+                *lineage = format!("{}.{}", record.id, run.sequence);
+            }
             record.backup_run = Some(run.clone());
         }),
         Err(error) if !is_due || matches!(error, ProtectionError::Busy(_)) => None,

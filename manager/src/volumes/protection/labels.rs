@@ -6,7 +6,7 @@ use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
 use skep_proto::settings::{Object, mistakes, normalise};
 
-use super::{ProtectionError, Round, backups, check_managers};
+use super::{ProtectionError, Round, backups, check_managers, is_protected, is_unique};
 use crate::placement::mounts;
 use crate::store::{Group, State};
 use crate::volumes::group::VolumeGroup;
@@ -45,7 +45,10 @@ pub(super) fn follow_services<'a>(round: &mut Round<'a>, record: &'a ClusterVolu
     let volumes = users().flat_map(|(service, slot)| mounts::of_slot(&service.spec.task, service, slot));
     let own = volumes.filter(|volume| volume.name == record.name()).map(|volume| volume.labels);
     let labels = own.reduce(|first, next| next.into_iter().chain(first).collect())?;
-    (labels != record.labels).then(|| round.change(vec![record], |record| record.labels.clone_from(&labels)))?
+    let is_due = if record.has_own_labels { !labels.is_empty() } else { labels != record.labels };
+    is_due.then(|| {
+        round.change(vec![record], |record| (record.labels, record.has_own_labels) = (labels.clone(), false))
+    })?
 }
 
 /// Sets labels of a volume, whatever its services say. An empty value removes a setting.
@@ -80,12 +83,16 @@ pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) 
     Ok(VolumeGroup { state, records: vec![&record] }.change(|_| ()))
 }
 
-/// The record of a volume that exists once in the cluster.
+/// The record of a volume that exists once in the cluster, or of its only protected copy.
 ///
 /// # Errors
 /// [`ProtectionError`].
 pub fn find_only(state: &State, name: &str, rng: &mut dyn RngCore) -> Result<ClusterVolume, ProtectionError> {
     check_managers(state)?;
+    let records = state.volumes_named(name);
+    if let Some(protected) = records.iter().find(|record| is_protected(record) && is_unique(state, record)) {
+        return Ok((**protected).clone());
+    }
     request::find(state, name, None, rng).map_err(|error| match error {
         MoveError::SeveralCopies { volume, .. } => ProtectionError::SeveralCopies(volume),
         other => other.into(),

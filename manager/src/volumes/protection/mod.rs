@@ -9,8 +9,10 @@ pub mod failover;
 pub mod labels;
 pub mod leases;
 pub(super) mod orders;
+mod own_labels;
 pub mod recovery;
 pub mod restore;
+pub mod restored;
 mod standbys;
 pub mod targets;
 #[cfg(test)]
@@ -59,7 +61,9 @@ pub enum ProtectionError {
     SeveralTargets,
     #[error("no backup target is named {0}: `skep backup-target ls` lists them")]
     UnknownTarget(String),
-    #[error("the node of the backup target {0} was removed from the cluster")]
+    #[error(
+        "the node of the backup target {0} was removed from the cluster: add the target again under its name, with --password-file"
+    )]
     TargetGone(String),
     #[error("the volume {0} is being moved, restored or backed up: wait for that")]
     Busy(String),
@@ -82,6 +86,13 @@ pub enum ProtectionError {
         "node {node} may only be cut off, and still write to {volume}: make sure that it is off, and add --node-is-off"
     )]
     MayRun { volume: String, node: String },
+    #[error("the volume {0} has no automatic failover to acknowledge")]
+    NoFailover(String),
+    #[error(
+        "the cluster was restored from a backup, and writes to no target in case it is a drill: if it has replaced the \
+         old cluster, run `skep backup-target resume`"
+    )]
+    Restored,
 }
 
 impl From<MoveError> for ProtectionError {
@@ -117,6 +128,12 @@ impl Planner for Protector {
     fn touched(&self, touched: &Touched, state: &State) -> Vec<()> {
         let is_due = touched.objects.iter().any(|object| match object.kind {
             Kind::Service => state.services().at(object.handle).is_some_and(|service| labels::has_any(&service.spec)),
+            Kind::Node if state.nodes().at(object.handle).is_some_and(|n| !n.description.volume_labels.is_empty()) => {
+                true
+            }
+            // The mark of a restore may have been removed.
+            Kind::Document => state.documents().at(object.handle).is_none() && state.volumes().handles() > 0,
+            Kind::Node | Kind::Cluster if restored::mark(state).is_some() => true,
             kind => matches!(kind, Kind::Node | Kind::Cluster | Kind::ClusterVolume) && state.volumes().handles() > 0,
         });
         // A service may have lost its last such label.
@@ -139,8 +156,10 @@ pub fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Durat
         return Plan::default();
     }
     let (epochs, plan, changed) = (Epochs::of(state), Plan::default(), BTreeSet::new());
-    let mut round = Round { state, now: env.now, lease_wait, epochs, targets: None, changed, plan };
+    let awaits_nodes = restored::awaits_nodes(state);
+    let mut round = Round { state, now: env.now, lease_wait, epochs, awaits_nodes, targets: None, changed, plan };
     adoption::adopt(&mut round);
+    restored::end_if_real(&mut round);
     for record in state.volumes().values() {
         if round.changed.len() >= ROUND {
             break;
@@ -149,7 +168,10 @@ pub fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Durat
             round.advance(record);
         }
     }
-    restore::fill_new_volumes(&mut round, env.rng);
+    if !awaits_nodes {
+        own_labels::record(&mut round, env.rng);
+        restore::fill_new_volumes(&mut round, env.rng);
+    }
     round.plan
 }
 
@@ -177,6 +199,11 @@ fn is_protected(record: &ClusterVolume) -> bool {
         || record.backup_run.is_some()
         || record.recovery.is_some()
         || record.recovery_failure.is_some()
+}
+
+/// Whether no other copy of that name is protected. A replica that was added for a while leaves such a copy.
+fn is_unique(state: &State, record: &ClusterVolume) -> bool {
+    state.volumes_named(record.name()).iter().all(|other| other.id == record.id || !is_protected(other))
 }
 
 /// The owner, if it is ready and has the volume.
@@ -211,6 +238,8 @@ struct Round<'a> {
     now: Timestamp,
     lease_wait: &'a dyn Fn(&str) -> Duration,
     epochs: Epochs,
+    /// See [`restored::awaits_nodes`].
+    awaits_nodes: bool,
     /// Built when a node has to be chosen.
     targets: Option<Targets<'a>>,
     changed: BTreeSet<VolumeId>,
@@ -223,7 +252,11 @@ impl<'a> Round<'a> {
         if synced.is_some() || !is_protected(record) {
             return synced;
         }
-        recovery::advance(self, record)
+        let recovered = recovery::advance(self, record);
+        if recovered.is_some() || self.awaits_nodes {
+            return recovered;
+        }
+        own_labels::forget_removed(self, record)
             .or_else(|| standbys::place(self, record))
             .or_else(|| failover::begin_if_due(self, record))
             .or_else(|| backups::advance(self, record))

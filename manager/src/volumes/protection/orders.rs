@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use skep_proto::model::backup::{BackupOrder, FolderClient, OrderedBackup, Place, ServedFolder, repository_of};
 use skep_proto::model::recovery::RestoreOrder;
+use skep_proto::model::repository::Retention;
 use skep_proto::model::standby::{PrimaryOrder, Standby, StandbyOrder, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, VolumeOrders};
 use skep_proto::model::{ClusterVolume, NodeId};
 
 use super::{backups, restore, standbys, targets};
-use crate::store::State;
+use crate::store::{LINEAGE_VERSION, State};
 use crate::volumes::group::VolumeGroup;
 
 pub fn add(state: &State, node: NodeId, orders: &mut VolumeOrders) {
@@ -78,9 +79,15 @@ fn standby_order(state: &State, records: Vec<&ClusterVolume>, standby: Standby) 
 
 fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Option<BackupOrder> {
     let run = records[0].backup_run.as_ref()?;
+    // A node of an earlier release would expire the backups of all lineages.
+    let expires = !run.requested && state.nodes().get(node)?.description.cluster_version >= LINEAGE_VERSION;
     let volume = |record: &&ClusterVolume| {
         let repository = targets::access(state, &run.target, &repository_of(record.name())).ok()?;
-        Some(OrderedBackup { name: record.name().to_owned(), repository, keep: record.protection().keep })
+        let lineage = record.backups.as_ref().filter(|_| expires).map(|history| history.lineage.clone());
+        let lineage = lineage.unwrap_or_default();
+        let keep = if lineage.is_empty() { Retention::default() } else { record.protection().keep };
+        let (name, labels) = (record.name().to_owned(), record.protection_labels());
+        Some(OrderedBackup { name, repository, keep, lineage, labels })
     };
     let captures = records.iter().map(|record| record.protection().capture);
     Some(BackupOrder {

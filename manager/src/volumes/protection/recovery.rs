@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::transfer::{Leftover, MoveFailure, TransferStage};
+use skep_proto::model::volume::Failover;
 use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp};
 use skep_proto::text::clip;
 
-use super::{ProtectionError, Round, check_managers, failover, restore, targets, working_owner};
+use super::{ProtectionError, Round, check_managers, failover, labels, restore, targets, working_owner};
 use crate::reconcile::Env;
-use crate::store::{Change, Group, State};
+use crate::store::{Change, Group, LINEAGE_VERSION, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
 
@@ -47,6 +48,11 @@ pub fn request(
     check_managers(state)?;
     if request.cancel {
         return cancel(state, name, env.now);
+    }
+    if request.acknowledge {
+        let record = labels::find_only(state, name, env.rng)?;
+        record.failover.as_ref().ok_or_else(|| ProtectionError::NoFailover(name.to_owned()))?;
+        return Ok(Group::of(Change::update(&ClusterVolume { failover: None, ..record })));
     }
     if request.origin.is_some() {
         restore::request(state, name, request, node, env)
@@ -149,6 +155,14 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
         Step::Commit(to) => {
             record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, true)));
             record.interrupted = true;
+            if !recovery.requested && state.cluster_version() >= LINEAGE_VERSION {
+                record.failover = Some(Failover { at: now, from: record.owner_name.clone() });
+            }
+            if let Some(origin) =
+                recovery.origin.filter(|origin| origin.volume == record.name() && !origin.target.is_empty())
+            {
+                super::backups::remember_target(state, record, &origin.target);
+            }
             return hand_over(state, record, *to, epoch);
         }
         Step::Withdraw => None,

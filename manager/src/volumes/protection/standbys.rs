@@ -55,7 +55,7 @@ pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Opt
         return None;
     }
     let protection = strictest(&group.records);
-    let is_unique = group.records.iter().all(|record| state.volumes_named(record.name()).len() == 1);
+    let is_unique = group.records.iter().all(|record| super::is_unique(state, record));
     let before = group.records.iter().map(|record| &record.standbys).find(|standbys| !standbys.is_empty());
     let before = before.map_or(&[][..], Vec::as_slice);
     let nodes = match owner {
@@ -121,7 +121,8 @@ fn suits(group: &VolumeGroup<'_>, node: &Node) -> bool {
     !is_leaving && group.services().all(|service| filter::suits(node, &service.spec.task))
 }
 
-/// Of the nodes with room for the tasks, one with the fewest standbys.
+/// Of the nodes with room for the tasks, one with the fewest standbys. A manager that the quorum needs comes last:
+/// without both the leader and the standby, nobody grants a lease.
 fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken: &[NodeId]) -> Option<NodeId> {
     let state = round.state;
     let is_cleaning = |node: &Node| group.records.iter().flat_map(|r| &r.leftovers).any(|left| left.node == node.id);
@@ -138,7 +139,9 @@ fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken:
     for standby in state.volumes().values().flat_map(|record| &record.standbys) {
         counts.entry(standby.node).and_modify(|count| *count += 1);
     }
-    let mut by_count: BTreeMap<usize, Vec<NodeId>> = BTreeMap::new();
-    counts.into_iter().for_each(|(node, count)| by_count.entry(count).or_default().push(node));
+    let managers = Vec::from_iter(state.managers().map(|manager| manager.id));
+    let is_vital = |node| managers.len() < 3 && managers.contains(&node);
+    let mut by_count: BTreeMap<(bool, usize), Vec<NodeId>> = BTreeMap::new();
+    counts.into_iter().for_each(|(node, count)| by_count.entry((is_vital(node), count)).or_default().push(node));
     by_count.into_values().find_map(|nodes| round.targets().best(&nodes, &group.tasks()).ok())
 }

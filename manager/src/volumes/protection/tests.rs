@@ -1,4 +1,6 @@
 mod failover;
+mod lineage;
+mod ownership;
 
 use std::time::Duration;
 

@@ -9,6 +9,7 @@ use super::{Document, Stored, Unreadable};
 use crate::model::certificate::{AcmeAccount, CertificateRecord};
 use crate::model::kube::data;
 use crate::model::kube::namespace::Namespace;
+use crate::model::route::ingress::IngressRoutes;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -19,6 +20,7 @@ pub enum Kind {
     SessionKey,
     Namespace,
     Problem,
+    Routes,
     Setting,
     Target,
     Token,
@@ -38,7 +40,7 @@ impl Stored for TargetOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::AcmeAccount,
         Self::Apply,
         Self::Certificate,
@@ -46,6 +48,7 @@ impl Kind {
         Self::SessionKey,
         Self::Namespace,
         Self::Problem,
+        Self::Routes,
         Self::Setting,
         Self::Target,
         Self::Token,
@@ -67,6 +70,7 @@ impl Kind {
             Self::SessionKey => "keys.skep",
             Self::Namespace => "networks.skep",
             Self::Problem => "problems.skep",
+            Self::Routes => "routes.skep",
             Self::Setting => "settings.skep",
             Self::Target => "targets.skep",
             Self::Token => "tokens.skep",
@@ -104,6 +108,7 @@ impl Document {
             Some(Kind::SessionKey) => self.read::<SessionKey>().map(drop),
             Some(Kind::Namespace) => self.read::<Namespace>().map(drop),
             Some(Kind::Problem) => self.read::<WorkloadProblem>().map(drop),
+            Some(Kind::Routes) => self.read::<IngressRoutes>().map(drop),
             Some(Kind::Setting) => self.read::<ApiSetting>().map(drop),
             Some(Kind::Target) => self.read::<TargetOutline>().map(drop),
             Some(Kind::Token) => self.read::<TokenRecord>().map(drop),

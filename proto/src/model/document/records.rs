@@ -12,7 +12,7 @@ use crate::model::role::Role;
 /// Failures that the record of an apply keeps.
 const MAX_FAILURES: usize = 20;
 
-/// Its presence turns an API on.
+/// Its presence is the setting, such as that an API is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiSetting {}
 

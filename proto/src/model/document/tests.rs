@@ -45,6 +45,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::SessionKey => again::<SessionKey>(&sample),
                 Kind::Namespace => again::<Namespace>(&sample),
                 Kind::Problem => again::<WorkloadProblem>(&sample),
+                Kind::Routes => again::<crate::model::route::ingress::IngressRoutes>(&sample),
                 Kind::Setting => again::<ApiSetting>(&sample),
                 Kind::Target => again::<TargetOutline>(&sample),
                 Kind::Token => again::<TokenRecord>(&sample),

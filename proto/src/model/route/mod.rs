@@ -5,6 +5,7 @@
 //! | `skep.route`, `skep.route.NAME` | `[http://]HOST[/PATH] [-> PORT]`; several with commas between them |
 //! | `skep.route.OPTION`, `skep.route.NAME.OPTION` | a row of [`crate::settings`], for the routes of that label |
 
+pub mod ingress;
 pub mod path;
 mod read;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod tests;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 use super::{Labels, ServiceSpec};
 use crate::labels::{ROUTE_LABEL, family};
@@ -35,7 +37,7 @@ pub struct Route {
     /// Plain requests are redirected once the host has a certificate.
     pub redirects_http: bool,
     pub strips_path: bool,
-    /// A URL to which the rest of the path is appended; empty to pass requests to tasks.
+    /// A URL to which the rest of the path is appended, with one slash between them; empty to pass requests to tasks.
     pub redirect_to: String,
     /// Empty for all clients.
     pub allow: Vec<IpNet>,
@@ -53,6 +55,14 @@ pub struct Route {
     pub group: String,
     /// The percentage of the group's requests; the others share the rest by their numbers of tasks.
     pub weight: Option<u8>,
+}
+
+/// The requests that a route is for. The fields are as in [`Route`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RouteAddress {
+    pub host: String,
+    pub path: String,
+    pub is_exact: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,11 +89,55 @@ pub enum Tls {
 }
 
 impl Route {
+    /// With the default options, and without TLS.
+    pub fn new(RouteAddress { host, path, is_exact }: RouteAddress) -> Self {
+        Self {
+            host,
+            path,
+            is_exact,
+            port: 80,
+            protocol: TaskProtocol::Http,
+            tls: Tls::None,
+            redirects_http: true,
+            strips_path: false,
+            redirect_to: String::new(),
+            allow: Vec::new(),
+            basic_auth: String::new(),
+            is_sticky: false,
+            hold: Duration::from_secs(30),
+            drain: Duration::from_secs(30),
+            timeout: Duration::from_secs(300),
+            max_body: None,
+            group: String::new(),
+            weight: None,
+        }
+    }
+
     /// Host and path as lists and metrics show them. Two routes conflict if this is equal.
     pub fn address(&self) -> String {
-        let host = if self.host.is_empty() { "*" } else { &self.host };
-        format!("{host}{}{}", self.path, if self.is_exact { " (exact)" } else { "" })
+        show(&self.host, &self.path, self.is_exact)
     }
+
+    /// Whether it refuses some clients.
+    pub fn has_guard(&self) -> bool {
+        !(self.allow.is_empty() && self.basic_auth.is_empty())
+    }
+}
+
+impl From<Route> for RouteAddress {
+    fn from(Route { host, path, is_exact, .. }: Route) -> Self {
+        Self { host, path, is_exact }
+    }
+}
+
+impl std::fmt::Display for RouteAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&show(&self.host, &self.path, self.is_exact))
+    }
+}
+
+fn show(host: &str, path: &str, is_exact: bool) -> String {
+    format!("{}{path}{}", if host.is_empty() { "*" } else { host }, if is_exact { " (exact)" } else { "" })
 }
 
 pub fn has_any(labels: &Labels) -> bool {

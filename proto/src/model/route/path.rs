@@ -26,6 +26,11 @@ pub fn normalised(path: &str) -> Option<Cow<'_, str>> {
     without_dots(decoded[1..].split('/')).map(Cow::Owned)
 }
 
+/// Whether [`normalised`] changes more than escapes.
+pub fn has_dot_segment(path: &str) -> bool {
+    path.split('/').any(|segment| matches!(&*segment.replace("%2e", ".").replace("%2E", "."), "." | ".."))
+}
+
 /// A normalised path as a lenient server may read it: with escaped and backward slashes as separators, and without
 /// empty segments and parameters. `None` if there is no difference.
 pub fn lenient(path: &str) -> Option<String> {

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::{MAX_ROUTES, Route, TaskProtocol, Tls, path};
+use super::{MAX_ROUTES, Route, RouteAddress, TaskProtocol, Tls, path};
 use crate::labels::{self, ROUTE_LABEL, family};
 use crate::model::Labels;
 use crate::settings::{self, Value};
@@ -64,26 +63,8 @@ fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, String> {
     let host = read_host(host).filter(|_| !url.is_empty());
     let host =
         host.ok_or_else(|| format!("is like shop.example.com, or shop.example.com/api -> 3000; not {text:?}"))?;
-    let mut route = Route {
-        tls: if is_plain { Tls::None } else { automatic(&host) },
-        host,
-        path: whole.into_owned(),
-        is_exact: false,
-        port: 80,
-        protocol: TaskProtocol::Http,
-        redirects_http: true,
-        strips_path: false,
-        redirect_to: String::new(),
-        allow: Vec::new(),
-        basic_auth: String::new(),
-        is_sticky: false,
-        hold: Duration::from_secs(30),
-        drain: Duration::from_secs(30),
-        timeout: Duration::from_secs(300),
-        max_body: None,
-        group: String::new(),
-        weight: None,
-    };
+    let tls = if is_plain { Tls::None } else { automatic(&host) };
+    let mut route = Route { tls, ..Route::new(RouteAddress { host, path: whole.into_owned(), is_exact: false }) };
     // In the order of the labels, `tls` comes before `tls-key`.
     for (option, value) in [("port", port)].iter().chain(options) {
         let setting = settings::option(ROUTE_LABEL, option).ok_or_else(|| {
@@ -151,7 +132,7 @@ fn set(route: &mut Route, key: &str, value: Value<'_>) -> Result<(), &'static st
         },
         (labels::ROUTE_REDIRECT_HTTP_LABEL, Value::Flag(is_set)) => route.redirects_http = is_set,
         (labels::ROUTE_STRIP_PATH_LABEL, Value::Flag(is_set)) => route.strips_path = is_set,
-        (labels::ROUTE_REDIRECT_TO_LABEL, Value::Text(url)) => route.redirect_to = url.trim_end_matches('/').into(),
+        (labels::ROUTE_REDIRECT_TO_LABEL, Value::Text(url)) => route.redirect_to = url.into(),
         (labels::ROUTE_ALLOW_LABEL, Value::Networks(networks)) => route.allow = networks,
         (labels::ROUTE_BASIC_AUTH_LABEL, Value::Text(secret)) => route.basic_auth = secret.into(),
         (labels::ROUTE_STICKY_LABEL, Value::Flag(is_set)) => route.is_sticky = is_set,

@@ -6,10 +6,12 @@ use super::field::{Field, message, record, required};
 use crate::gateway as wire;
 use crate::gateway::gateway_change::Change;
 use skep_proto::model::gateway::{CanaryShare, GatewayChange, HostCertificate, NodeGateway, RoutedService};
+use skep_proto::model::route::RouteAddress;
 use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage, Usage};
 
 record!(NodeGateway { http_port, https_port, trusted_proxies, proxy_protocol, access_log, is_drained });
-record!(RoutedService { id, name, labels, secrets, canary, concurrency, earlier_ports });
+record!(RoutedService { id, name, labels, secrets, canary, concurrency, earlier_ports, reserved });
+record!(RouteAddress { host, path, is_exact });
 record!(CanaryShare { began, percent });
 record!(HostCertificate { host, pem, thumbprint, digest });
 record!(Usage { routes, tasks });

@@ -46,6 +46,7 @@ use skep_proto::model::gateway::{GatewayReport, GatewayRequest};
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::{AgentMessage, AssignedSpec, AssignedTask, ManagerPeer, StatusReport};
 use skep_proto::model::status::{PodStatus, Reason};
+use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::{EndpointView, OverlayNetwork, Peer, ServiceView};
 use skep_proto::model::{
     Cluster, ClusterSpec, ClusterVolume, Config, Document, Network, Node, NodeDescription, NodeSpec, Secret, Service,
@@ -113,6 +114,7 @@ wire_form! {
     Secret as objects, "secret", MIB;
     Config as objects, "config", 2 * MIB;
     Document as objects, "document", 2 * MIB;
+    VolumeOrders as objects, "orders for volumes", 4 * MIB;
     ClusterVolume as objects, "volume", MIB;
     Reason as objects, "reason", 5 * KIB;
     PodStatus as objects, "status of a pod", 8 * KIB;

@@ -33,6 +33,7 @@ record!(NodeDescription {
     empty_volumes,
     transfers,
     volume_epochs,
+    volume_labels,
     gateway_error,
 });
 record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers });

@@ -38,6 +38,7 @@ use skep_proto::model::status::*;
 use skep_proto::model::task::*;
 use skep_proto::model::transfer::*;
 use skep_proto::model::view::*;
+use skep_proto::model::volume::VolumeLabels;
 use skep_proto::model::*;
 
 /// A type with a strategy for arbitrary values.
@@ -280,8 +281,9 @@ structs! {
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
-        transfers, volume_epochs, gateway_error
+        transfers, volume_epochs, volume_labels, gateway_error
     }
+    VolumeLabels { name, labels }
     TransferReport { name, epoch, stage, error, copy, backup }
     MoveFailure { reason, at, to, attempts, requested }
     Capture { is_live, max_pause }
@@ -292,13 +294,13 @@ structs! {
     BackupTarget { name, place, password }
     NodeFolder { node, hostname, path }
     StateBackups { target, schedule, keep, history }
-    BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage }
+    BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target }
     SavedBackup { id, sequence, target, at, size, added }
     BackupRun { sequence, target, requested, verification, hooks }
     Verification { part, parts }
     RepositoryAccess { target, place, node_index, path, key }
     BackupOrder { sequence, volumes, verification, hooks, capture }
-    OrderedBackup { name, repository, keep }
+    OrderedBackup { name, repository, keep, lineage, labels }
     ServedFolder { target, path, clients }
     FolderClient { node, repository }
     Standby { node, epoch }

@@ -7,6 +7,7 @@ use skep_proto::model::transfer::{
     VolumeMove, VolumeRole,
 };
 use skep_proto::model::volume::{ClusterVolume, VolumeUser};
+use skep_proto::model::volume::{Failover, VolumeLabels};
 
 record!(ClusterVolume {
     id,
@@ -29,7 +30,11 @@ record!(ClusterVolume {
     is_leased,
     recovery,
     recovery_failure,
+    has_own_labels,
+    failover,
 });
+record!(Failover { at, from });
+record!(VolumeLabels { name, labels });
 record!(VolumeUser { service, slot });
 record!(VolumeMove { group, to, phase, since, requested });
 choice!(MovePhase { Waiting, Copying, Stopping });

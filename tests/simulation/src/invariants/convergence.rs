@@ -38,12 +38,17 @@ pub fn check(world: &World) -> anyhow::Result<()> {
 }
 
 /// Clients send no requests after the storm, so the autoscaler comes to rest at the minimum. An update holds it back.
-pub fn is_scaled_down(world: &World) -> anyhow::Result<()> {
-    for service in world.state.iter().flat_map(|state| state.services().values()) {
-        let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
+/// Only a service that has lost a volume can still have one, which ends by itself if all its tasks run.
+pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
+    let state = world.state.as_ref().context("there is no state")?;
+    for service in state.services().values() {
         let update = service.update_status.as_ref().map(|status| status.state);
         let is_held = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
         let name = &service.spec.annotations.name;
+        let mut tasks = state.tasks_of_service(service.id).into_iter();
+        let waits = tasks.any(|task| task.desired <= TaskState::Running && task.status.state < TaskState::Running);
+        ensure!(!is_held || waits, "the update of {name} is being monitored");
+        let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
         ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
     }
     check(world)

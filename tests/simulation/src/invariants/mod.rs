@@ -5,6 +5,7 @@ pub mod applies;
 mod cluster_version;
 pub mod convergence;
 mod justified_stops;
+mod kept_backups;
 mod known_networks;
 mod left_workers;
 mod log_matching;
@@ -67,6 +68,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<volumes::Volumes>::default(),
         Box::new(routes::Routes),
         Box::<plans::Plans>::default(),
+        Box::new(kept_backups::KeptBackups::default()),
         Box::new(known_networks::KnownNetworks),
         Box::new(log_matching::LogMatching),
         Box::<newest_snapshot::NewestSnapshot>::default(),

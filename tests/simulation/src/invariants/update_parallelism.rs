@@ -52,7 +52,9 @@ impl Invariant for UpdateParallelism {
             }
             down.retain(|slot| {
                 let mut new = tasks.iter().filter(|task| task.slot == *slot && task.spec_version == version).peekable();
-                new.peek().is_some() && new.all(|task| task.status.state < TaskState::Running)
+                // An earlier update to this version may have begun the replacement, under its own parallelism.
+                let is_own = |task: &&Task| began.is_none_or(|began| began <= task.meta.created_at);
+                new.peek().is_some() && new.all(|task| task.status.state < TaskState::Running && is_own(task))
             });
             ensure!(down.len() as u64 <= parallelism, "slots {down:?} of {} are down", service.spec.annotations.name);
         }

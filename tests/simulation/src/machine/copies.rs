@@ -29,8 +29,10 @@ use crate::sys;
 
 /// A process runs one seed.
 static ADDRESSES: Mutex<BTreeMap<NodeId, IpAddr>> = Mutex::new(BTreeMap::new());
-/// The latest backup of each volume.
-static BUCKET: Mutex<BTreeMap<String, Content>> = Mutex::new(BTreeMap::new());
+/// The backups of each volume, ascending.
+static BUCKET: Mutex<BTreeMap<String, Vec<(Backup, Content)>>> = Mutex::new(BTreeMap::new());
+/// Volume and sequence of the backups that have expired since the last look.
+static EXPIRED: Mutex<Vec<(String, u64)>> = Mutex::new(Vec::new());
 
 /// As the keepalive of a real connection.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -187,7 +189,7 @@ impl CopyStore for Copies {
         work(3000).await;
         let save = |volume: &OrderedBackup| match self.disk.capture(&volume.name) {
             Ok(content) if rand::random_ratio(7, 8) => {
-                lock(&BUCKET).insert(volume.name.clone(), content);
+                store(volume, order.sequence, content);
                 let backup = Some(SavedBackup { sequence: order.sequence, ..SavedBackup::default() });
                 TransferReport { backup, ..TransferReport::new(&volume.name, order.sequence, TransferStage::Done) }
             }
@@ -198,7 +200,7 @@ impl CopyStore for Copies {
 
     async fn fetch(&self, order: &RestoreOrder) -> Result<(), TransferError> {
         work(3000).await;
-        let content = lock(&BUCKET).get(&order.origin.volume).copied();
+        let content = lock(&BUCKET).get(&order.origin.volume).and_then(|all| Some(all.last()?.1));
         lock(&self.fetched).insert(order.epoch, content.ok_or_else(|| TransferError::Permanent("no backup".into()))?);
         Ok(())
     }
@@ -213,6 +215,29 @@ impl CopyStore for Copies {
     async fn collect_copies(&self, _: &VolumeOrders) -> Result<Option<Duration>, TransferError> {
         Ok(None)
     }
+}
+
+/// Adds a backup, and applies the product's retention.
+fn store(volume: &OrderedBackup, sequence: u64, content: Content) {
+    let mut bucket = lock(&BUCKET);
+    let all = bucket.entry(volume.name.clone()).or_default();
+    all.retain(|(known, _)| known.sequence != sequence);
+    all.push((Backup { sequence, lineage: volume.lineage.clone(), ..Backup::default() }, content));
+    all.sort_by_key(|(backup, _)| backup.sequence);
+    let backups = Vec::from_iter(all.iter().map(|(backup, _)| backup.clone()));
+    for expired in skep_backup::expired(&volume.keep, &volume.lineage, &backups) {
+        all.retain(|(backup, _)| backup != expired);
+        lock(&EXPIRED).push((volume.name.clone(), expired.sequence));
+    }
+}
+
+pub fn take_expired() -> Vec<(String, u64)> {
+    std::mem::take(&mut lock(&EXPIRED))
+}
+
+/// Of the backups that a volume has.
+pub fn sequences(volume: &str) -> Vec<u64> {
+    lock(&BUCKET).get(volume).into_iter().flatten().map(|(backup, _)| backup.sequence).collect()
 }
 
 struct Rounds {
@@ -250,11 +275,19 @@ impl Repositories for Bucket {
         Err("not simulated".into())
     }
 
-    async fn save_state(&self, _: &RepositoryAccess, _: Vec<u8>, _: u64) -> Result<Backup, String> {
+    async fn save_state(&self, _: &RepositoryAccess, _: Vec<u8>, _: u64, _: &str) -> Result<Backup, String> {
         Err("not simulated".into())
     }
 
-    async fn forget(&self, _: &RepositoryAccess, _: Retention) -> Result<(), String> {
+    async fn forget(&self, _: &RepositoryAccess, _: Retention, _: &str) -> Result<(), String> {
+        Err("not simulated".into())
+    }
+
+    async fn remove(&self, _: &RepositoryAccess, _: &str) -> Result<(), String> {
+        Err("not simulated".into())
+    }
+
+    async fn verify(&self, _: &RepositoryAccess) -> Result<(), String> {
         Err("not simulated".into())
     }
 }

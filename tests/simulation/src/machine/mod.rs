@@ -2,7 +2,7 @@
 
 pub mod clock;
 pub mod containers;
-mod copies;
+pub mod copies;
 pub mod disk;
 mod gateway;
 mod host;

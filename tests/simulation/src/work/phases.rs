@@ -35,6 +35,8 @@ pub enum Phase {
     Witness { doomed: Option<NodeId> },
     /// Removes them.
     Dismiss,
+    /// Ends the schedules of backups.
+    Rest,
     /// Updates a global service many times.
     Churn,
     /// Removes all services and manifests.
@@ -56,6 +58,7 @@ impl Phase {
                 Self::Recover => client.recover(&members, &homes).await,
                 Self::Witness { doomed } => client.create_witnesses(doomed).await,
                 Self::Dismiss => client.remove_witnesses().await,
+                Self::Rest => client.end_schedules().await,
                 Self::Churn => client.churn().await,
                 Self::Clear => client.clear().await,
             };

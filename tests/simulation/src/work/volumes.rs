@@ -7,6 +7,7 @@ use std::time::Duration;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use skep_backend::ControlError;
+use skep_proto::labels::{BACKUP_KEEP_LABEL, BACKUP_LABEL};
 use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupRequest, NewTarget};
 use skep_proto::model::recovery::{Origin, RecoveryRequest};
@@ -48,6 +49,13 @@ impl Client {
         Ok(())
     }
 
+    pub(super) async fn end_schedules(&self) -> Result<(), ControlError> {
+        for record in self.control.state().volumes().iter().filter(|record| !record.protection().schedule.is_empty()) {
+            self.control.protect()?.set_volume(record.name(), [(BACKUP_LABEL.into(), String::new())].into()).await?;
+        }
+        Ok(())
+    }
+
     /// Nobody says that a node is off, so only a lease permits a failover.
     pub(super) async fn protect_volume(&mut self) -> Result<(), ControlError> {
         let (control, volumes) = (Arc::clone(&self.control), self.control.state().volumes());
@@ -69,6 +77,8 @@ impl Client {
                 protect
                     .add_target(NewTarget { name: "far".into(), url: "s3://far".into(), keys, ..NewTarget::default() })
                     .await?;
+                let schedule = [(BACKUP_LABEL, "* * * * *"), (BACKUP_KEEP_LABEL, "last=1")];
+                protect.set_volume(name, schedule.map(|(key, value)| (key.into(), value.into())).into()).await?;
                 protect.back_up_volume(name, BackupRequest::default()).await?;
                 tokio::time::sleep(Duration::from_millis(self.rng.random_range(0..6000))).await;
                 let origin = Some(Origin { volume: name.to_owned(), target: "far".into(), name: String::new() });

@@ -45,13 +45,11 @@ enum Peers {
 type Ports = (Protocol, u16, u16);
 
 impl Pods {
-    /// `None` if the view does not say: the task's service is being removed, and its rules should stay.
+    /// `None` if the view does not say: the task is no pod, or its workload was deleted. Its rules then stay as they are.
     pub fn isolation(&self, view: &NetworkView, task: TaskId) -> Option<Isolation> {
         let service = view.services.get(&view.endpoints.get(&task)?.service?)?;
-        let namespace = self.namespaces.get(namespace_of(&service.name));
-        let Some((namespace, pod)) = namespace.and_then(|found| Some((found, found.pods.get(&task)?))) else {
-            return Some(Isolation::default());
-        };
+        let namespace = self.namespaces.get(namespace_of(&service.name))?;
+        let pod = namespace.pods.get(&task)?;
         let policies = namespace.spec.policies.iter().filter(|policy| policy.pods.matches(namespace.labels(pod)));
         let direction = |rules: fn(&Policy) -> Option<&Vec<PolicyRule>>, server: Option<&Workload>| {
             let mut lists = policies.clone().filter_map(rules).peekable();

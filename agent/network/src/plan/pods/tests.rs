@@ -98,8 +98,10 @@ fn a_pod_whose_service_is_being_removed_keeps_its_rules() {
         whole(view, &Vips::new()).0.isolation(view, TaskId(task)).map(|found| found.is_open())
     };
     assert_eq!([is_open(&view, 2), is_open(&view, 3)], [Some(false), Some(true)]);
+    let mut deleted = view.clone();
+    Arc::make_mut(&mut deleted.namespaces["shop"]).workloads.clear();
     view.services.remove(&ServiceId(0));
-    assert_eq!(is_open(&view, 2), None);
+    assert_eq!([is_open(&view, 2), is_open(&deleted, 2)], [None; 2]);
 }
 
 proptest! {

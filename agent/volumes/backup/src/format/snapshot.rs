@@ -8,6 +8,7 @@ use super::Id;
 use crate::{Error, Save};
 
 const SEQUENCE: &str = "skep.sequence=";
+const LINEAGE: &str = "skep.lineage=";
 /// Followed by a JSON object.
 const LABELS: &str = "skep.labels=";
 
@@ -38,6 +39,7 @@ impl Snapshot {
         let time = i64::try_from(save.at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
         let time = time.ok_or_else(|| Error::invalid("time of the backup", "it is after the year 9999"))?;
         let mut tags = vec![format!("{SEQUENCE}{}", save.sequence)];
+        tags.extend((!save.lineage.is_empty()).then(|| format!("{LINEAGE}{}", save.lineage)));
         if !save.labels.is_empty() {
             tags.push(format!("{LABELS}{}", serde_json::to_string(&save.labels).map_err(Error::worker)?));
         }
@@ -57,6 +59,7 @@ impl Snapshot {
             size: summary.total_bytes_processed,
             added: summary.data_added_packed,
             labels: tag(LABELS).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default(),
+            lineage: tag(LINEAGE).unwrap_or_default().to_owned(),
         })
     }
 }

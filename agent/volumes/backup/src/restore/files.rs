@@ -102,6 +102,9 @@ impl<'a> Files<'a> {
     ) -> Result<(), Error> {
         let Planned { path, attributes, is_small } = &self.files[piece.file];
         let failed = |cause| Error::disk("write", self.root.shown(path), cause);
+        if data.is_some_and(|data| !skep_mirror::has_room(self.root, data.len() as u64)) {
+            return Err(Error::NoRoom { path: self.root.shown(b"") });
+        }
         if *is_small {
             let handle = self.root.create(path, &Shape::File).map_err(failed)?;
             let file = handle.file();

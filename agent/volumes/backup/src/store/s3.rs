@@ -3,14 +3,17 @@
 //! The client always has keys, since it would ask a cloud's metadata service otherwise, and reads no `AWS_*` variable.
 
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use skep_mirror::tree::shown;
+use skep_proto::model::backup::BUCKET_IN_HOST;
 use skep_proto::model::repository::Bucket;
 use tokio::runtime::{self, Runtime};
 
@@ -22,9 +25,17 @@ use crate::format::Id;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For one request. Four packs at once then need 0.3 Mbit/s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The errors that S3 tells clients to repeat. The library does so only in the first seconds of a request.
+const TEMPORARY: [&str; 5] = ["SlowDown", "RequestTimeout", "InternalError", "ServiceUnavailable", "OperationAborted"];
+const REPEATS: u32 = 4;
+/// What Amazon and MinIO answer to an upload without a checksum into a bucket with a default retention.
+const NO_CHECKSUM: [&str; 2] = ["InvalidRequest", "MissingContentMD5"];
 
 pub struct S3 {
     client: AmazonS3,
+    /// A bucket with Object Lock needs a checksum of each upload, which some other servers refuse.
+    with_checksums: AmazonS3,
+    needs_checksums: AtomicBool,
     bucket: String,
     prefix: Path,
     request_timeout: Duration,
@@ -58,14 +69,19 @@ impl S3 {
             // Retries end early enough that their cause is reported, and not the time limit.
             .with_retry(RetryConfig { max_retries: 20, retry_timeout: request_timeout / 4, ..RetryConfig::default() });
         if !bucket.endpoint.is_empty() {
-            builder = builder.with_endpoint(bucket.endpoint.trim_end_matches('/'));
+            builder = builder.with_virtual_hosted_style_request(bucket.endpoint.contains(BUCKET_IN_HOST));
+            builder = builder.with_endpoint(endpoint(bucket));
         }
-        let client = builder.build().map_err(|error| Error::invalid("backup target", root_cause(&error)))?;
+        let build =
+            |builder: AmazonS3Builder| builder.build().map_err(|e| Error::invalid("backup target", root_cause(&e)));
+        let (client, with_checksums) =
+            (build(builder.clone())?, build(builder.with_checksum_algorithm(Checksum::SHA256))?);
         let prefix = Path::parse(format!("{}/{repository}", bucket.prefix))
             .map_err(|_| Error::invalid("prefix of the backup target", shown(bucket.prefix.as_bytes())))?;
         let runtime =
             runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(Error::worker)?;
-        Ok(Self { client, bucket: shown(bucket.name.as_bytes()), prefix, request_timeout, runtime })
+        let (bucket, needs_checksums) = (shown(bucket.name.as_bytes()), AtomicBool::new(false));
+        Ok(Self { client, with_checksums, needs_checksums, bucket, prefix, request_timeout, runtime })
     }
 
     fn path(&self, below: &str) -> Path {
@@ -73,11 +89,23 @@ impl S3 {
     }
 
     /// `None` if the object does not exist.
-    fn wait<T>(&self, kind: Kind, call: impl Future<Output = object_store::Result<T>>) -> Result<Option<T>, Error> {
+    fn wait<T>(&self, kind: Kind, call: impl AsyncFn() -> object_store::Result<T>) -> Result<Option<T>, Error> {
         // Every job reads the configuration first, so a server that is away is noticed soon.
-        let limit =
-            if matches!(kind, Kind::Config | Kind::Probe) { self.request_timeout } else { 2 * TRANSFER_TIMEOUT };
-        match self.runtime.block_on(async { tokio::time::timeout(limit, call).await }) {
+        let (limit, repeats) = match kind {
+            Kind::Config | Kind::Probe => (self.request_timeout, 0),
+            Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => (2 * TRANSFER_TIMEOUT, REPEATS),
+        };
+        let repeated = async {
+            for doublings in 0..repeats {
+                match call().await {
+                    Err(error) if code(&error).is_some_and(|code| TEMPORARY.contains(&&*code)) => {}
+                    ended => return ended,
+                }
+                tokio::time::sleep(Duration::from_secs(1 << doublings)).await;
+            }
+            call().await
+        };
+        match self.runtime.block_on(async { tokio::time::timeout(limit, repeated).await }) {
             Err(_) => Err(Error::Unreachable { cause: format!("no answer came within {} s", limit.as_secs()) }),
             Ok(Ok(value)) => Ok(Some(value)),
             Ok(Err(error)) => self.explain(&error).map_or(Ok(None), Err),
@@ -87,9 +115,7 @@ impl S3 {
     /// Shows only the code of an answer, because its text can repeat the access key and the signature.
     fn explain(&self, error: &object_store::Error) -> Option<Error> {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
-        let text = error.to_string();
-        let between = |start, end| Some(printable(text.split_once(start)?.1.split_once(end)?.0));
-        let code = between("<Code>", "</Code>").or_else(|| between("status code: ", ":"));
+        let code = code(error);
         let refused = |reason: &str| Error::Refused { reason: reason.into() };
         Some(match (code.as_deref(), error) {
             (Some("NoSuchBucket"), _) => Error::NoBucket { bucket: self.bucket.clone() },
@@ -124,28 +150,53 @@ impl S3 {
 impl Store for S3 {
     fn get(&self, name: Name, range: Option<Range<u64>>) -> Result<Option<Bytes>, Error> {
         let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
-        let content = self.wait(name.kind, async {
-            let answer = self.client.get_opts(&self.path(&name.to_string()), options).await?;
+        let content = self.wait(name.kind, async || {
+            let answer = self.client.get_opts(&self.path(&name.to_string()), options.clone()).await?;
             if answer.range.end - answer.range.start > MAX_FILE { Ok(None) } else { answer.bytes().await.map(Some) }
         })?;
         content.map(|content| content.ok_or_else(|| too_large(name))).transpose()
     }
 
     fn put(&self, name: Name, content: Bytes) -> Result<(), Error> {
-        self.found(self.wait(name.kind, self.client.put(&self.path(&name.to_string()), content.into()))?).map(drop)
+        let path = self.path(&name.to_string());
+        let put = async || {
+            if !self.needs_checksums.load(Relaxed) {
+                match self.client.put(&path, content.clone().into()).await {
+                    Err(error) if code(&error).is_some_and(|code| NO_CHECKSUM.contains(&&*code)) => {}
+                    ended => return ended,
+                }
+            }
+            let stored = self.with_checksums.put(&path, content.clone().into()).await;
+            stored.inspect(|_| self.needs_checksums.store(true, Relaxed))
+        };
+        self.found(self.wait(name.kind, put)?).map(drop)
     }
 
     fn list(&self, kind: Kind) -> Result<Vec<(Id, u64)>, Error> {
         let Some(folder) = kind.folder() else { return Ok(Vec::new()) };
-        let files = self.client.list(Some(&self.path(folder))).try_filter_map(|object| async move {
-            Ok(object.location.filename().and_then(Id::parse).map(|id| (id, object.size)))
-        });
-        self.found(self.wait(kind, files.try_collect())?)
+        let files = async || {
+            let objects = self.client.list(Some(&self.path(folder))).try_filter_map(|object| async move {
+                Ok(object.location.filename().and_then(Id::parse).map(|id| (id, object.size)))
+            });
+            objects.try_collect().await
+        };
+        self.found(self.wait(kind, files)?)
     }
 
     fn remove(&self, name: Name) -> Result<(), Error> {
-        self.wait(name.kind, async { self.client.delete(&self.path(&name.to_string())).await }).map(drop)
+        self.wait(name.kind, async || self.client.delete(&self.path(&name.to_string())).await).map(drop)
     }
+}
+
+/// S3's code of an error, or else the status.
+fn code(error: &object_store::Error) -> Option<String> {
+    let text = error.to_string();
+    let between = |start, end| Some(printable(text.split_once(start)?.1.split_once(end)?.0));
+    between("<Code>", "</Code>").or_else(|| between("status code: ", ":"))
+}
+
+fn endpoint(bucket: &Bucket) -> String {
+    bucket.endpoint.trim_end_matches('/').replace(BUCKET_IN_HOST, &format!("{}.", bucket.name))
 }
 
 /// The client panics at a value that does not fit into a URL or a header.
@@ -161,7 +212,7 @@ fn check(bucket: &Bucket) -> Result<(), Error> {
         "the names of its bucket and region may have only letters, digits, dots, hyphens and underscores"
     } else if !is_key(&bucket.access_key) || bucket.secret_key.0.is_empty() {
         "it needs an access key without spaces, and a secret key"
-    } else if !bucket.endpoint.is_empty() && !url::Url::parse(&bucket.endpoint).is_ok_and(is_endpoint) {
+    } else if !bucket.endpoint.is_empty() && !url::Url::parse(&endpoint(bucket)).is_ok_and(is_endpoint) {
         "its endpoint must be a URL like https://s3.example.com, without a user or a query"
     } else {
         return Ok(());

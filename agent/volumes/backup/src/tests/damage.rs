@@ -26,6 +26,19 @@ fn a_changed_byte_in_any_file_is_found() {
 }
 
 #[test]
+fn a_damaged_snapshot_blocks_no_other_backup_and_can_be_removed() {
+    let (world, first) = saved();
+    fs::write(world.files(Kind::Snapshot).remove(0), [0; 100]).unwrap();
+    let second = world.save(2);
+    assert_eq!(world.run(Job::List), Ok(Outcome::Listed(vec![second.clone()])));
+    world.assert_restores(&second);
+    assert!(world.verify().unwrap_err().to_string().contains(&first.id));
+    assert_eq!(world.run(Job::Remove(first.id.clone())), Ok(Outcome::Done));
+    assert_eq!(world.verify(), Ok(Outcome::Done));
+    assert!(matches!(world.run(Job::Remove(first.id)), Err(Error::NoBackup { .. })));
+}
+
+#[test]
 fn a_pack_belongs_to_one_part() {
     let (world, _) = saved();
     let path = world.files(Kind::Pack).remove(0);

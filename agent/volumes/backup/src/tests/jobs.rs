@@ -38,7 +38,7 @@ fn before_each_pack(world: &World, call: impl Fn() -> Result<(), Error> + Send +
 fn a_missing_repository_is_empty_and_stays_missing() {
     let world = World::new().over_socket();
     assert_eq!(world.run(Job::List), Ok(Outcome::Listed(Vec::new())));
-    assert_eq!(world.run(Job::Forget(Retention::default())), Ok(Outcome::Done));
+    assert_eq!(world.run(Job::Forget { keep: Retention::default(), lineage: "own".into() }), Ok(Outcome::Done));
     assert!(matches!(world.verify(), Err(Error::NoRepository { .. })));
     assert!(!world.at("target").join(PATH).exists());
 }
@@ -167,7 +167,10 @@ fn forgotten_data_is_deleted_only_after_the_grace_and_foreign_snapshots_stay() {
     let last = world.save(3);
 
     for _ in 0..2 {
-        assert_eq!(world.run(Job::Forget(Retention { last: 1, ..Retention::default() })), Ok(Outcome::Done));
+        assert_eq!(
+            world.run(Job::Forget { keep: Retention { last: 1, ..Retention::default() }, lineage: "own".into() }),
+            Ok(Outcome::Done)
+        );
         assert!(forgotten.exists());
     }
     assert_eq!(world.run(Job::List), Ok(Outcome::Listed(vec![last.clone()])));

@@ -73,6 +73,7 @@ impl World {
 
     fn request(&self, sequence: u64) -> Save {
         Save {
+            lineage: "own".into(),
             folder: self.at("source"),
             sequence,
             at: Timestamp(1_700_000_000_123 + sequence),

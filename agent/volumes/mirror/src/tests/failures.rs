@@ -85,7 +85,8 @@ fn a_tree_that_does_not_fit_is_refused_before_the_first_write() {
 
     folders.write("second", content(0, 512 << 10));
     let error = pair.pass(Pass::Live).unwrap_err().to_string();
-    assert!(error.ends_with("bytes: 262144 bytes are free, and the copy already holds 786432"), "{error}");
+    // A quarter of the disk, without the reserve of a twentieth.
+    assert!(error.ends_with("bytes: 209716 bytes are free for copies, and the copy already holds 786432"), "{error}");
     assert!(!folders.to.join("second").exists());
 }
 
@@ -101,11 +102,11 @@ fn a_disk_that_fills_during_a_pass_names_the_file_and_the_copy_can_continue() {
     let mut out = AfterScan::new(|| write_at(&file, 0, &content(0, 2 << 20)));
     pair.source.pass(Pass::Live, &mut out, &Progress::default()).unwrap();
     let error = pair.replica.apply(&mut out.stream.as_slice(), &Progress::default()).unwrap_err();
-    let expected = format!("cannot write {:?}: No space left on device (os error 28)", folders.to.join("file"));
+    let expected = format!("cannot write {:?}: the rest of the disk is kept for services", folders.to.join("file"));
     assert_eq!((error.to_string(), error.is_connection()), (expected, false));
 
     rustix::mount::mount_remount(&disk.0, MountFlags::empty(), c"size=3m").unwrap();
-    assert_eq!(folders.copy().sent, 1 << 20);
+    assert_eq!(folders.copy().sent, (2 << 20) - (768 << 10), "three blocks did fit beside the reserve");
 }
 
 #[test]

@@ -28,6 +28,8 @@ pub struct OpenInode {
     current_size: u64,
     is_symlink: bool,
     dirty_bytes: u64,
+    /// Its size when it was opened. Writes below it mostly need no space.
+    first_size: u64,
 }
 
 /// What the kernel reports of an inode that was closed.
@@ -41,17 +43,30 @@ impl OpenInode {
     pub fn create(root: &Root, path: &[u8], shape: &Shape, size: u64) -> Result<Self, Error> {
         let handle = root.create(path, shape).context("create", root, path)?;
         let is_symlink = matches!(shape, Shape::Symlink(_));
-        Ok(Self { path: path.to_vec(), handle, size, current_size: 0, is_symlink, dirty_bytes: 0 })
+        Ok(Self { path: path.to_vec(), handle, size, current_size: 0, is_symlink, dirty_bytes: 0, first_size: 0 })
     }
 
     pub fn change(root: &Root, path: &[u8], size: u64) -> Result<Self, Error> {
         let (handle, status) = root.open_inode(path, OFlags::WRONLY).context("open", root, path)?;
         let (current_size, is_symlink) = (status.stamp().size, status.file_type() == FileType::Symlink);
-        Ok(Self { path: path.to_vec(), handle, size, current_size, is_symlink, dirty_bytes: 0 })
+        Ok(Self {
+            path: path.to_vec(),
+            handle,
+            size,
+            current_size,
+            is_symlink,
+            dirty_bytes: 0,
+            first_size: current_size,
+        })
     }
 
     pub fn write(&mut self, root: &Root, block: u64, content: &[u8]) -> Result<(), Error> {
         let (offset, length) = (block.saturating_mul(BLOCK_BYTES), content.len() as u64);
+        if offset.saturating_add(length) > self.first_size && !super::has_room(root, length) {
+            let full =
+                std::io::Error::new(std::io::ErrorKind::StorageFull, "the rest of the disk is kept for services");
+            return Err(full).context("write", root, &self.path);
+        }
         // A file that grows write by write gets extra space from XFS, which would fill its holes.
         if self.current_size < self.size && offset.saturating_add(length) < self.size {
             self.resize(root, self.size)?;

@@ -7,5 +7,5 @@ mod unsynced;
 
 pub use folder::Writer;
 pub use inode::{OpenInode, Stored};
-pub use space::{check_growth, check_space};
+pub use space::{check_growth, check_space, has_room};
 pub use unsynced::Unsynced;

@@ -2,13 +2,15 @@
 
 use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::{Labels, route};
-use skep_proto::settings::{self, Object};
+use skep_proto::settings::{self, Object, foreign_guards};
 
 use crate::kube::meta::Meta;
 use crate::problem::Problems;
 
 const NGINX: &str = "nginx.ingress.kubernetes.io/";
 const TRAEFIK: &str = "traefik.ingress.kubernetes.io/";
+/// The usual names of Traefik's public entry points, and whether each has TLS. Any other may be a private one.
+const ENTRY_POINTS: [(&str, bool); 4] = [("web", false), ("http", false), ("websecure", true), ("https", true)];
 /// They tune nginx, or name what skep names itself.
 const IGNORED: [&str; 13] = [
     "auth-realm",
@@ -35,6 +37,12 @@ pub struct Options {
     pub redirects_www: bool,
     pub rewrite: Option<String>,
     pub is_regex: bool,
+    /// All its hosts have TLS.
+    pub has_tls: bool,
+    /// Plain requests are redirected even for hosts without TLS.
+    pub forces_https: bool,
+    /// Why a guard has no effect. Earlier releases have accepted it.
+    pub ignored_guard: String,
 }
 
 pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
@@ -42,14 +50,15 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
     let nginx = |name: &str| meta.annotations.get(&format!("{NGINX}{name}")).map_or("", String::as_str);
     for (key, value) in &meta.annotations {
         let refuse = |problems: &mut Problems, why| problems.add(meta.location, format!("the annotation {key} {why}"));
+        let Some(name) = key.strip_prefix(NGINX) else {
+            options.read_foreign((key, value), meta, problems);
+            continue;
+        };
         let mut set = |option: &str, value: &str| drop(options.route.insert(option.to_owned(), value.to_owned()));
-        if key.strip_prefix(TRAEFIK).is_some_and(|name| !["router.entrypoints", "router.tls"].contains(&name)) {
-            refuse(problems, "is not supported by skep");
-        }
-        let Some(name) = key.strip_prefix(NGINX) else { continue };
         match (name, value.to_ascii_lowercase().as_str()) {
             ("backend-protocol", protocol @ ("http" | "https" | "grpc")) => set("protocol", protocol),
             ("ssl-redirect", "false") if nginx("force-ssl-redirect") != "true" => set("redirect-http", "false"),
+            ("force-ssl-redirect", "true") => options.forces_https = true,
             ("proxy-body-size", size) => set("max-body", size),
             ("proxy-read-timeout", seconds) => set("timeout", &format!("{}s", seconds.trim_end_matches('s'))),
             ("whitelist-source-range" | "allowlist-source-range", networks) => set("allow", networks),
@@ -85,10 +94,39 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
 }
 
 impl Options {
+    /// For an annotation that is not of ingress-nginx.
+    fn read_foreign(&mut self, (key, value): (&str, &str), meta: &Meta, problems: &mut Problems) {
+        let why = match key.strip_prefix(TRAEFIK) {
+            Some("router.tls") => return self.has_tls |= value.eq_ignore_ascii_case("true"),
+            Some("router.entrypoints") => {
+                let has_tls =
+                    |name: &str| ENTRY_POINTS.iter().find(|(known, _)| *known == name.trim()).map(|one| one.1);
+                if let Some(all) = value.split(',').map(has_tls).collect::<Option<Vec<_>>>() {
+                    return self.has_tls |= !all.contains(&false);
+                }
+                "names an entry point that skep lacks; all routes are on the public ports"
+            }
+            Some(_) => return problems.add(meta.location, format!("the annotation {key} is not supported by skep")),
+            None if foreign_guards::is_annotation(key) => "is for another controller, and guards nothing here",
+            None => return,
+        };
+        self.ignored_guard = format!("the annotation {key} {why}");
+        let advice = format!("use {NGINX}allowlist-source-range or auth-secret instead");
+        problems.refuse_if_new(meta.location, format!("{}: {advice}", self.ignored_guard));
+    }
+
+    /// Whether nginx would apply a guard to more than the segments below the path.
+    pub fn is_guarded_pattern(&self, path: &str) -> bool {
+        let has_guard = self.users.is_some() || self.route.contains_key("allow");
+        let rest = self.prefix(path).filter(|(prefix, _)| !(prefix.is_empty() || prefix.ends_with('/')));
+        let is_open_ended = rest.is_some_and(|(prefix, _)| ["", "/?(.*)"].contains(&&path[prefix.len()..]));
+        has_guard && (self.is_regex || self.rewrite.is_some()) && is_open_ended
+    }
+
     /// The prefix that a path means, and whether it is stripped. `None` for any other regular expression or rewriting.
     pub fn prefix<'a>(&self, path: &'a str) -> Option<(&'a str, bool)> {
         let endings: &[&str] = match self.rewrite.as_deref() {
-            None if self.is_regex => &["/?(.*)", "/(.*)", "/.*", ""],
+            None if self.is_regex => &["(/|$)(.*)", "/?(.*)", "/(.*)", "/.*", ""],
             None => return Some((path.strip_suffix("/*").unwrap_or(path), false)),
             Some("/$2") => &["(/|$)(.*)"],
             Some("/$1") => &["/?(.*)", "/(.*)"],

@@ -1,168 +1,292 @@
-//! The routes that Ingresses give to a workload.
+//! The routes that Ingresses give to workloads. A rule that lacks something gives none, and keeps its host and path in
+//! its [`IngressRoutes`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::ROUTE_LABEL;
-use skep_proto::model::FileKind;
-use skep_proto::model::{Labels, route};
+use skep_proto::model::route::ingress::{IngressRoutes, IngressRule};
+use skep_proto::model::route::{self, RouteAddress};
+use skep_proto::model::service::Protocol;
+use skep_proto::model::{FileKind, Labels};
 use skep_proto::settings::{Object, normalise};
 
 use super::{Ingress, Rule};
+use crate::kube::build::service_name;
 use crate::kube::object::Objects;
 use crate::kube::pod::Pod;
 use crate::kube::service::{Service, ServicePort, TargetPort};
 use crate::kube::uses::{check_size, declared_file};
-use crate::problem::Problems;
+use crate::problem::{Problems, SourceLocation};
 use crate::stack::DeclaredFile;
 
-/// The routes of one workload so far.
+/// The rules of all Ingresses, with what they refer to.
 pub struct Routes<'a> {
-    pub objects: &'a Objects,
-    pub stack: &'a str,
-    pub labels: Labels,
-    /// The secrets that they use.
-    pub files: Vec<DeclaredFile>,
+    ingresses: Vec<(&'a Ingress, Vec<Entry<'a>>)>,
+    /// The secrets that they use, by name.
+    files: BTreeMap<String, DeclaredFile>,
+}
+
+struct Entry<'a> {
+    rule: &'a Rule,
+    /// Of its route among the labels.
+    name: String,
+    /// Its port on the pods, and the labels that do not depend on them; or what it lacks.
+    resolved: Result<(&'a TargetPort, Labels), String>,
+    is_served: bool,
+}
+
+/// What all rules are resolved against.
+struct Resolver<'a> {
+    objects: &'a Objects,
+    stack: &'a str,
+    /// The Ingress that is no canary, for each host and path.
+    mains: BTreeMap<&'a RouteAddress, &'a Ingress>,
+    /// Routes and ports of the gateway that a service of other objects has, with its name.
+    taken: BTreeMap<&'a str, &'a str>,
+    taken_port: Option<(u16, &'a str)>,
+    files: BTreeMap<String, DeclaredFile>,
 }
 
 pub fn key(name: &str, option: &str) -> String {
     format!("{ROUTE_LABEL}.{name}.{option}")
 }
 
-/// Reports rules that lead nowhere, or to a host and path that another rule has.
-pub fn check(objects: &Objects, problems: &mut Problems) {
-    let mut owners = BTreeMap::new();
-    for ingress in &objects.ingresses {
-        for rule in &ingress.rules {
-            let is_named = |service: &&Service| {
-                service.meta.namespace == ingress.meta.namespace && service.meta.name == rule.service
+impl<'a> Routes<'a> {
+    /// Reports rules that lead nowhere, or to a host and path that another rule has.
+    pub fn resolve(objects: &'a Objects, stack: &'a str, problems: &mut Problems) -> Self {
+        let mut resolver = Resolver::new(objects, stack, problems);
+        let served = objects.ingresses.iter().filter(|ingress| !ingress.is_foreign).flat_map(|ingress| &ingress.rules);
+        let hosts = BTreeSet::from_iter(served.clone().map(|rule| rule.host.as_str()));
+        let addresses = BTreeSet::from_iter(served.map(|rule| &rule.address));
+        let would_fall_through = |rule: &Rule| {
+            let wildcard = rule.host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
+            [&*rule.host, &wildcard, ""].iter().any(|host| hosts.contains(host)) && !addresses.contains(&rule.address)
+        };
+        let mut entries = |ingress: &'a Ingress| {
+            let entry = |(at, rule): (usize, &'a Rule)| {
+                let number = rule.redirects.as_ref().map_or(at, |(position, _)| *position) + 1;
+                let suffix = if rule.redirects.is_some() { "_www" } else { "" };
+                let name = format!("{}_{number}{suffix}", ingress.meta.name.replace('.', "_"));
+                Entry { resolved: resolver.resolve(ingress, rule, &name, problems), rule, name, is_served: false }
             };
-            if objects.services.iter().find(is_named).and_then(|service| rule.port_of(service)).is_none() {
-                problems
-                    .add_missing(rule.location, format!("the files have no Service {} with this port", rule.service));
-            }
-            let address = (&rule.host, rule.path.trim_end_matches(|c| c == '/' && !rule.is_exact), rule.is_exact);
-            let is_canary = ingress.options.route.contains_key("weight");
-            if let Some(owner) = owners.insert((address, is_canary), &ingress.meta.name) {
-                problems.add(rule.location, format!("the Ingress {owner} has a rule for this host and path already"));
-            }
-        }
+            let rules = ingress.rules.iter().enumerate();
+            (ingress, rules.filter(|(_, rule)| !ingress.is_foreign || would_fall_through(rule)).map(entry).collect())
+        };
+        let ingresses = objects.ingresses.iter().map(&mut entries).collect();
+        Self { ingresses, files: resolver.files }
     }
-}
 
-impl Routes<'_> {
-    /// `services` are those that select the workload's pods.
-    pub fn add_all(&mut self, services: &[&Service], pod: &Pod, problems: &mut Problems) {
-        let objects = self.objects;
-        for ingress in &objects.ingresses {
-            for (at, rule) in ingress.rules.iter().enumerate() {
-                let is_named = |service: &&&Service| {
-                    service.meta.namespace == ingress.meta.namespace && service.meta.name == rule.service
-                };
-                let port = services.iter().find(is_named).and_then(|service| match &rule.port_of(service)?.target {
+    /// The labels of a workload, and the secrets that they name. `services` are those that select its pods.
+    pub fn of_workload(&mut self, services: &[&Service], pod: &Pod) -> (Labels, Vec<DeclaredFile>) {
+        let (mut labels, mut addresses) = (Labels::new(), BTreeSet::new());
+        for (ingress, entries) in &mut self.ingresses {
+            for entry in entries {
+                let Ok((target, own)) = &entry.resolved else { continue };
+                let port = match target {
                     TargetPort::Number(number) => Some(*number),
                     TargetPort::Name(name) => pod.ports.iter().find(|own| own.name == *name).map(|own| own.number),
-                });
-                let Some(port) = port else { continue };
-                let name = format!("{}_{}", ingress.meta.name.replace('.', "_"), at + 1);
-                self.add(ingress, rule, &name, ingress.route(rule, &name, port), problems);
-                let is_first = ingress.rules.iter().position(|other| other.host == rule.host) == Some(at);
-                if ingress.options.redirects_www && is_first && !rule.host.is_empty() {
-                    self.add_redirect(ingress, rule, &format!("{name}_www"), problems);
+                };
+                let is_behind = services.iter().any(|service| entry.rule.names(ingress, service));
+                let Some(port) = port.filter(|_| is_behind) else { continue };
+                if addresses.len() >= route::MAX_ROUTES {
+                    entry.resolved = Err(format!("its workload has {} routes already", route::MAX_ROUTES));
+                    continue;
+                }
+                entry.is_served = true;
+                if addresses.insert(&entry.rule.address) {
+                    labels.extend(ingress.route(entry.rule, &entry.name, port).into_iter().chain(own.clone()));
                 }
             }
         }
+        let files = BTreeSet::from_iter(route::secrets(&labels)).into_iter().filter_map(|name| self.files.get(name));
+        let files = files.cloned().collect();
+        (labels, files)
     }
 
-    fn add_redirect(&mut self, ingress: &Ingress, rule: &Rule, name: &str, problems: &mut Problems) {
-        let host = rule.host.strip_prefix("www.").map_or_else(|| format!("www.{}", rule.host), str::to_owned);
-        let scheme = if ingress.secret_for(&rule.host).is_some() { "https" } else { "http" };
-        let labels = [
-            (format!("{ROUTE_LABEL}.{name}"), host.clone()),
-            (key(name, "redirect-to"), format!("{scheme}://{}", rule.host)),
-        ];
-        let other = Rule { host, path: String::new(), service: String::new(), port: rule.port.clone(), ..*rule };
-        self.add(ingress, &other, name, labels.into(), problems);
-    }
-
-    /// Adds what depends on Secrets. A route that is not valid then is left out, so that its workload is not affected.
-    fn add(
-        &mut self,
-        ingress: &Ingress,
-        rule: &Rule,
-        name: &str,
-        mut own: Labels,
-        problems: &mut Problems,
-    ) -> Option<()> {
-        let (namespace, mut files) = (&ingress.meta.namespace, Vec::new());
-        own.insert(key(name, "group"), format!("{}/{namespace}", self.stack));
-        let mut secret = |object: &str, entry: &str, problems: &mut Problems| {
-            let data = self.objects.data(FileKind::Secret, namespace, object)?;
-            let (content, location) = data.values.get(entry).filter(|(content, _)| !content.0.is_empty())?;
-            check_size(FileKind::Secret, content, (object, entry), *location, problems).then_some(())?;
-            let file = declared_file(
-                (FileKind::Secret, self.stack),
-                (namespace, object, entry),
-                data.names.get(entry).cloned(),
-                *location,
-            );
-            files.push(DeclaredFile { content: Some((**content).clone()), ..file });
-            files.last().map(|file| file.name.clone())
+    /// For each Ingress, after all workloads.
+    pub fn into_stored(self) -> Vec<(SourceLocation, IngressRoutes)> {
+        let rule = |Entry { rule, resolved, is_served, .. }| {
+            let no_pods = || format!("the Service {} selects no pod with its target port", rule.service);
+            let problem = resolved.err().or_else(|| (!is_served).then(no_pods)).unwrap_or_default();
+            IngressRule { address: rule.address.clone(), problem }
         };
-        let pair = |object: &str, problems: &mut Problems| {
-            secret(object, "tls.crt", problems).zip(secret(object, "tls.key", problems))
+        let stored = |(ingress, entries): (&Ingress, Vec<Entry<'a>>)| {
+            let ignored_guard = ingress.options.ignored_guard.clone();
+            (ingress.meta.location, IngressRoutes { rules: entries.into_iter().map(rule).collect(), ignored_guard })
         };
-        match ingress.secret_for(&rule.host).map(|object| { pair }(object, problems)) {
-            Some(Some((chain, private))) => own.extend([(key(name, "tls"), chain), (key(name, "tls-key"), private)]),
-            // As cert-manager would fill the Secret.
-            Some(None) => {}
-            None => drop(own.entry(key(name, "tls")).or_insert_with(|| "none".into())),
-        }
-        if let Some(object) = &ingress.options.users {
-            let Some(users) = secret(object, "auth", problems) else {
-                problems
-                    .add_missing(ingress.meta.location, format!("the files have no Secret {object} with the key auth"));
-                return None;
-            };
-            own.insert(key(name, "basic-auth"), users);
-        }
-        let read = route::read(&own).map_err(|why| problems.add_missing(rule.location, why)).ok()?;
-        let is_new =
-            route::of(&self.labels).iter().all(|known| read.iter().all(|new| new.address() != known.address()));
-        is_new.then(|| {
-            self.labels.extend(own);
-            self.files.extend(files);
-        })
+        self.ingresses.into_iter().map(stored).collect()
     }
 }
 
+impl<'a> Resolver<'a> {
+    fn new(objects: &'a Objects, stack: &'a str, problems: &mut Problems) -> Self {
+        let (mut mains, mut canaries) = (BTreeMap::new(), BTreeMap::new());
+        for ingress in objects.ingresses.iter().filter(|ingress| !ingress.is_foreign) {
+            let owners = if ingress.is_canary() { &mut canaries } else { &mut mains };
+            for rule in ingress.rules.iter().filter(|rule| rule.redirects.is_none()) {
+                if let Some(owner) = owners.insert(&rule.address, ingress) {
+                    let text = format!("the Ingress {} has a rule for this host and path already", owner.meta.name);
+                    problems.add(rule.location, text);
+                }
+            }
+        }
+        let own = BTreeSet::from_iter(objects.workloads.iter().map(|workload| service_name(stack, &workload.meta)));
+        let known = &objects.known;
+        let taken = known.routes.iter().filter(|(_, service)| !own.contains(service));
+        let taken = taken.map(|(address, service)| (address.as_str(), service.as_str())).collect();
+        let holder = |port: &u16| Some((*port, known.ports.get(&(Protocol::Tcp, *port))?.as_str()));
+        let taken_port = known.gateway.0.iter().filter_map(holder).find(|(_, service)| !own.contains(*service));
+        Self { objects, stack, mains, taken, taken_port, files: BTreeMap::new() }
+    }
+
+    fn resolve(
+        &mut self,
+        ingress: &'a Ingress,
+        rule: &Rule,
+        name: &str,
+        problems: &mut Problems,
+    ) -> Result<(&'a TargetPort, Labels), String> {
+        if ingress.is_foreign {
+            return Err(ingress.fault.clone().unwrap_or_default());
+        }
+        // The store would refuse the workload's service for these.
+        let rival = self.taken.get(&*rule.address.to_string());
+        let conflict = rival.map(|service| format!("the route {} belongs to service {service}", rule.address));
+        let port = |(port, service)| format!("the gateway needs port {port}, which service {service} publishes");
+        if let Some(conflict) = conflict.or(self.taken_port.map(port)) {
+            problems.refuse_if_new(rule.location, conflict.clone());
+            return Err(conflict);
+        }
+        let main = match self.mains.get(&rule.address) {
+            Some(main) if ingress.is_canary() => main,
+            None if ingress.is_canary() && rule.redirects.is_none() => {
+                let text = "a canary needs another Ingress with this host and path";
+                problems.warn_missing(rule.location, text);
+                return Err(text.into());
+            }
+            Some(_) | None => ingress,
+        };
+        if let Some(fault) = ingress.fault.as_ref().or(main.fault.as_ref()) {
+            return Err(fault.clone());
+        }
+        let service = self.objects.services.iter().find(|service| rule.names(ingress, service));
+        let Some(port) = service.and_then(|service| rule.port_of(service)) else {
+            return Err(lacks(rule.location, &format!("Service {} with this port", rule.service), problems));
+        };
+        let labels = self.labels((ingress, main), rule, name, problems)?;
+        let whole = ingress.route(rule, name, 80).into_iter().chain(labels.clone()).collect();
+        route::read(&whole).inspect_err(|why| problems.add_missing(rule.location, why))?;
+        Ok((&port.target, labels))
+    }
+
+    /// Those that depend on other objects. A canary has the guards of its main Ingress, as in ingress-nginx.
+    fn labels(
+        &mut self,
+        (ingress, main): (&Ingress, &Ingress),
+        rule: &Rule,
+        name: &str,
+        problems: &mut Problems,
+    ) -> Result<Labels, String> {
+        let namespace = &ingress.meta.namespace;
+        let mut labels = Labels::from([(key(name, "group"), format!("{}/{namespace}", self.stack))]);
+        labels.extend(main.options.route.get("allow").map(|networks| (key(name, "allow"), networks.clone())));
+        normalise(&mut labels, Object::Service);
+        let with_tls = if ingress.secret_for(&rule.host).is_some() { ingress } else { main };
+        if let Some(object) = with_tls.secret_for(&rule.host) {
+            // Without the Secret the certificate is ordered, as cert-manager would fill it.
+            let [chain, private] = ["tls.crt", "tls.key"].map(|entry| self.secret(namespace, object, entry, problems));
+            let pair =
+                chain.zip(private).map(|(chain, private)| [(key(name, "tls"), chain), (key(name, "tls-key"), private)]);
+            labels.extend(pair.into_iter().flatten());
+        } else if !ingress.options.route.contains_key("tls") || rule.redirects.is_some() {
+            // ingress-nginx redirects to a certificate of its own.
+            let is_forced = main.options.forces_https && !rule.host.is_empty();
+            labels.insert(key(name, "tls"), if is_forced { "internal" } else { "none" }.into());
+        }
+        if let Some(written) = main.options.users.as_ref().or(ingress.options.users.as_ref()) {
+            let object = written.strip_prefix(&format!("{namespace}/")).unwrap_or(written);
+            let users = self.secret(namespace, object, "auth", problems);
+            let lacking = || lacks(main.meta.location, &format!("Secret {object} with the key auth"), problems);
+            labels.insert(key(name, "basic-auth"), users.ok_or_else(lacking)?);
+        }
+        Ok(labels)
+    }
+
+    /// The declared name of a key of a Secret.
+    fn secret(&mut self, namespace: &str, object: &str, entry: &str, problems: &mut Problems) -> Option<String> {
+        let data = self.objects.data(FileKind::Secret, namespace, object)?;
+        let (content, location) = data.values.get(entry).filter(|(content, _)| !content.0.is_empty())?;
+        check_size(FileKind::Secret, content, (object, entry), *location, problems).then_some(())?;
+        let own_name = data.names.get(entry).cloned();
+        let file = declared_file((FileKind::Secret, self.stack), (namespace, object, entry), own_name, *location);
+        let name = file.name.clone();
+        self.files.entry(name.clone()).or_insert_with(|| DeclaredFile { content: Some((**content).clone()), ..file });
+        Some(name)
+    }
+}
+
+/// Reports a missing object, and returns the problem of the rule.
+fn lacks(location: SourceLocation, object: &str, problems: &mut Problems) -> String {
+    problems.add_missing(location, format!("the files have no {object}"));
+    format!("there is no {object}")
+}
+
 impl Ingress {
-    pub(super) fn route(&self, rule: &Rule, name: &str, port: u16) -> Labels {
-        let host = if rule.host.is_empty() { "*" } else { &rule.host };
-        let flags =
-            [("exact", rule.is_exact), ("strip-path", rule.strips_path)].into_iter().filter(|(_, is_set)| *is_set);
-        let options = self.options.route.iter().map(|(option, value)| (option.as_str(), value.clone()));
-        let options = flags
-            .map(|(option, _)| (option, "true".to_owned()))
-            .chain(options)
-            .map(|(option, value)| (key(name, option), value));
-        let route = (format!("{ROUTE_LABEL}.{name}"), format!("{host}{} -> {port}", rule.path));
-        let mut labels = options.chain([route]).collect();
+    fn route(&self, rule: &Rule, name: &str, port: u16) -> Labels {
+        if let Some((_, to)) = &rule.redirects {
+            let scheme = if self.secret_for(to).is_some() { "https" } else { "http" };
+            let route = (format!("{ROUTE_LABEL}.{name}"), rule.host.clone());
+            return [route, (key(name, "redirect-to"), format!("{scheme}://{to}"))].into();
+        }
+        let mut labels = rule.labels(name, port);
+        labels.extend(self.options.route.iter().map(|(option, value)| (key(name, option), value.clone())));
         normalise(&mut labels, Object::Service);
         labels
     }
 
+    /// The address of a rule, which only needs a valid host and path.
+    pub(super) fn address_of(&self, rule: &Rule) -> Result<RouteAddress, String> {
+        let (mut labels, name) = (rule.labels("trial", 80), "trial");
+        labels.extend(self.options.route.get("exact").map(|flag| (key(name, "exact"), flag.clone())));
+        read_trial(labels)
+    }
+
+    /// Checks the options of a rule.
+    pub(super) fn check(&self, rule: &Rule) -> Result<(), String> {
+        read_trial(self.route(rule, "trial", 80)).map(drop)
+    }
+
+    fn is_canary(&self) -> bool {
+        self.options.route.contains_key("weight")
+    }
+
     /// The name of the Secret for a host that has TLS. An entry without hosts is for all of them.
     fn secret_for(&self, host: &str) -> Option<&str> {
-        let covers = |named: &String| {
-            named == host || host.split_once('.').is_some_and(|(_, rest)| named.strip_prefix("*.") == Some(rest))
-        };
-        let found =
-            self.tls.iter().find(|(hosts, _)| !host.is_empty() && (hosts.is_empty() || hosts.iter().any(covers)));
-        found.map(|(_, secret)| secret.as_str())
+        let wildcard = host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
+        let entries = [host, &wildcard, ""].into_iter().filter_map(|name| self.tls.get(name));
+        entries.min().filter(|_| !host.is_empty()).map(|(_, secret)| secret.as_str())
     }
 }
 
+fn read_trial(mut labels: Labels) -> Result<RouteAddress, String> {
+    labels.extend([(key("trial", "group"), "trial".into()), (key("trial", "tls"), "none".into())]);
+    normalise(&mut labels, Object::Service);
+    let routes = route::read(&labels).map_err(|why| why.replace("the label skep.route.trial", "the rule"))?;
+    Ok(routes.into_iter().next().map(RouteAddress::from).unwrap_or_default())
+}
+
 impl Rule {
+    fn labels(&self, name: &str, port: u16) -> Labels {
+        let host = if self.host.is_empty() { "*" } else { &self.host };
+        let flags = [("exact", self.is_exact), ("strip-path", self.strips_path)].into_iter();
+        let flags = flags.filter(|(_, is_set)| *is_set).map(|(option, _)| (key(name, option), "true".to_owned()));
+        flags.chain([(format!("{ROUTE_LABEL}.{name}"), format!("{host}{} -> {port}", self.path))]).collect()
+    }
+
+    fn names(&self, ingress: &Ingress, service: &Service) -> bool {
+        service.meta.namespace == ingress.meta.namespace && service.meta.name == self.service
+    }
+
     fn port_of<'a>(&self, service: &'a Service) -> Option<&'a ServicePort> {
         service.ports.iter().find(|port| match &self.port {
             TargetPort::Number(number) => port.port == *number,

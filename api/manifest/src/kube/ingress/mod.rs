@@ -5,7 +5,10 @@ pub mod labels;
 #[cfg(test)]
 mod tests;
 
-use skep_proto::model::route;
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::model::route::RouteAddress;
+use skep_proto::settings::foreign_guards;
 
 use self::annotations::Options;
 use super::meta::Meta;
@@ -22,12 +25,16 @@ const CLASSES: [&str; 4] = ["", "skep", "nginx", "traefik"];
 pub struct Ingress {
     pub meta: Meta,
     rules: Vec<Rule>,
-    /// Hosts, and the Secret with their certificate, which may be empty.
-    tls: Vec<(Vec<String>, String)>,
+    /// By host, which is empty for all: the position of its entry, and the Secret with its certificate, if any.
+    tls: BTreeMap<String, (usize, String)>,
     options: Options,
+    /// A mistake in a stored one, whose rules then stay closed.
+    fault: Option<String>,
+    /// It has a guard, and a class that the gateway does not serve.
+    is_foreign: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Rule {
     host: String,
     path: String,
@@ -37,27 +44,52 @@ struct Rule {
     service: String,
     port: TargetPort,
     location: SourceLocation,
+    address: RouteAddress,
+    /// For `from-to-www-redirect`: the position and the host of the rule to which it redirects.
+    redirects: Option<(usize, String)>,
 }
 
-/// `None` for one that has a mistake or is for another controller.
+/// Whether the gateway serves an Ingress of this class.
+pub fn is_served_class(class: &str) -> bool {
+    CLASSES.contains(&class)
+}
+
+/// `None` for one that is for another controller, unless it has a guard: its paths must not fall to an open route.
 pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Option<Ingress> {
-    let (before, Some(spec)) = (problems.count(), node.get("spec")) else {
+    let Some(spec) = node.get("spec") else {
         problems.add(meta.location, "the Ingress has no spec");
         return None;
     };
     let class = spec.get("ingressClassName").and_then(|class| class.as_text());
     let class = class.or(meta.annotations.get("kubernetes.io/ingress.class").map(String::as_str)).unwrap_or_default();
-    if !CLASSES.contains(&class) {
-        problems
-            .warn(meta.location, format!("the Ingress has no effect: its class {class} is not skep, nginx or traefik"));
-        return None;
+    if is_served_class(class) {
+        return Some(read_spec(spec, meta, problems));
     }
-    let mut ingress = Ingress { options: annotations::read(&meta, problems), meta, rules: Vec::new(), tls: Vec::new() };
+    let fault = format!("its class {class} is not skep, nginx or traefik");
+    problems.warn(meta.location, format!("the Ingress has no effect: {fault}"));
+    let has_foreign_guard = meta.annotations.keys().any(|key| foreign_guards::is_annotation(key));
+    let mut ingress = read_spec(spec, meta, &mut Problems::new());
+    ingress.options.ignored_guard.clear();
+    let is_guarded = has_foreign_guard || ingress.options.route.contains_key("allow");
+    is_guarded.then_some(Ingress { fault: Some(fault), is_foreign: true, ..ingress })
+}
+
+fn read_spec(spec: &Node, meta: Meta, problems: &mut Problems) -> Ingress {
+    let before = problems.all().len();
+    let options = annotations::read(&meta, problems);
+    let (rules, tls) = Default::default();
+    let mut ingress = Ingress { options, meta, rules, tls, fault: None, is_foreign: false };
     check_keys(spec, "an Ingress", &["ingressClassName", "defaultBackend", "tls", "rules"], problems);
-    for one in list(spec, "tls", problems) {
+    for (position, one) in list(spec, "tls", problems).iter().enumerate() {
         check_keys(one, "tls of an Ingress", &["hosts", "secretName"], problems);
         let hosts = one.get("hosts").map(|hosts| texts(hosts, "hosts", problems)).unwrap_or_default();
-        ingress.tls.push((hosts, word(one, "secretName", problems)));
+        let secret = word(one, "secretName", problems);
+        for host in if hosts.is_empty() { vec![String::new()] } else { hosts } {
+            ingress.tls.entry(host).or_insert_with(|| (position, secret.clone()));
+        }
+    }
+    if ingress.options.has_tls {
+        ingress.tls.entry(String::new()).or_insert((usize::MAX, String::new()));
     }
     for rule in list(spec, "rules", problems) {
         check_keys(rule, "a rule of an Ingress", &["host", "http"], problems);
@@ -67,17 +99,33 @@ pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Option<Ingress>
         }
     }
     ingress.rules.extend(spec.get("defaultBackend").and_then(|backend| read_backend(backend, problems)));
-    for rule in &ingress.rules {
-        let mut trial = ingress.route(rule, "trial", 80);
-        trial.insert(labels::key("trial", "group"), "trial".into());
-        trial.insert(labels::key("trial", "tls"), "none".into());
-        _ = route::read(&trial)
-            .map_err(|why| problems.add(rule.location, why.replace("the label skep.route.trial", "the rule")));
+    ingress.add_redirects();
+    for rule in std::mem::take(&mut ingress.rules) {
+        let address = ingress.address_of(&rule);
+        _ = address.clone().and_then(|_| ingress.check(&rule)).map_err(|why| problems.add(rule.location, why));
+        ingress.rules.extend(address.map(|address| Rule { address, ..rule }));
     }
-    (problems.count() == before).then_some(ingress)
+    ingress.fault = problems.all().get(before).map(|problem| problem.message.clone());
+    ingress
 }
 
 impl Ingress {
+    /// Adds a rule for the other form of each host, unless the Ingress serves that too.
+    fn add_redirects(&mut self) {
+        let own = self.rules.iter().filter(|rule| rule.path.trim_end_matches('/').is_empty() && !rule.is_exact);
+        let mut hosts = BTreeSet::from_iter(own.map(|rule| rule.host.clone()));
+        let named =
+            self.rules.iter().enumerate().filter(|(_, rule)| self.options.redirects_www && !rule.host.is_empty());
+        let redirect = |(position, rule): (usize, &Rule)| {
+            let host = rule.host.strip_prefix("www.").map_or_else(|| format!("www.{}", rule.host), str::to_owned);
+            let (path, is_exact, strips_path) = Default::default();
+            let redirects = Some((position, rule.host.clone()));
+            hosts.insert(host.clone()).then(|| Rule { host, path, is_exact, strips_path, redirects, ..rule.clone() })
+        };
+        let redirects = Vec::from_iter(named.filter_map(redirect));
+        self.rules.extend(redirects);
+    }
+
     fn read_path(&mut self, host: &str, node: &Node, problems: &mut Problems) {
         check_keys(node, "a path of an Ingress", &["path", "pathType", "backend"], problems);
         let (written, kind) = (word(node, "path", problems), word(node, "pathType", problems));
@@ -90,6 +138,12 @@ impl Ingress {
                 "skep matches paths that begin with / and have no pattern, and rewrite-target can only strip a prefix";
             return problems.add(node.location, format!("the path {written:?} is not supported: {text}"));
         };
+        if self.options.is_guarded_pattern(&written) {
+            let text =
+                format!("the guard of the pattern {written} would miss paths like {path}x: end it with (/|$)(.*)");
+            problems.refuse_if_new(node.location, text.clone());
+            self.options.ignored_guard = text;
+        }
         let Some(backend) = node.get("backend") else { return problems.add(node.location, "the path has no backend") };
         let (host, path, is_exact) = (host.to_owned(), path.to_owned(), kind == "Exact");
         self.rules.extend(read_backend(backend, problems).map(|rule| Rule {
@@ -113,7 +167,7 @@ fn read_backend(node: &Node, problems: &mut Problems) -> Option<Rule> {
         problems.add(node.location, "a backend needs service.name, and service.port with a number or a name");
         return None;
     };
-    let (host, path, is_exact, strips_path) = Default::default();
+    let (host, path, is_exact, strips_path, address, redirects) = Default::default();
     Some(Rule {
         host,
         path,
@@ -122,6 +176,8 @@ fn read_backend(node: &Node, problems: &mut Problems) -> Option<Rule> {
         service: word(service, "name", problems),
         port,
         location: node.location,
+        address,
+        redirects,
     })
 }
 

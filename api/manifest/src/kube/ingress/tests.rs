@@ -74,11 +74,30 @@ fn annotations_of_ingress_nginx_are_followed_or_refused() {
         ("auth-secret: users", "/", "no Secret users"),
         ("use-regex: 'true'", "/v[0-9]", "is not supported"),
         ("rewrite-target: /other", "/a", "can only strip a prefix"),
+        ("use-regex: 'true', nginx.ingress.kubernetes.io/allowlist-source-range: '::1'", "/js", "paths like /jsx"),
+        ("auth-realm: x, ingress.kubernetes.io/auth-type: basic", "/", "guards nothing here"),
+        ("auth-realm: x, traefik.ingress.kubernetes.io/router.entrypoints: 'websecure,vpn'", "/", "entry point"),
         ("whitelist-source-range: office", "/", "a list like"),
     ] {
         let error = routes(&[annotation], path, "").unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn annotations_that_ask_for_https_get_it() {
+    let tls = |annotation| routes(&[annotation], "/", "").unwrap().remove(0).tls;
+    assert_eq!(tls("force-ssl-redirect: 'true'"), Tls::Internal);
+    assert_eq!(tls("auth-realm: x, traefik.ingress.kubernetes.io/router.tls: 'true'"), Tls::Acme);
+    assert_eq!(tls("auth-realm: x, traefik.ingress.kubernetes.io/router.entrypoints: websecure"), Tls::Acme);
+    assert_eq!(tls("auth-realm: x, traefik.ingress.kubernetes.io/router.entrypoints: 'web,websecure'"), Tls::None);
+}
+
+#[test]
+fn the_other_form_of_a_host_is_redirected() {
+    let all = routes(&["from-to-www-redirect: 'true'"], "/", "").unwrap();
+    let found = Vec::from_iter(all.iter().map(|route| (&*route.host, &*route.redirect_to)));
+    assert_eq!(found, [("a.example.com", ""), ("www.a.example.com", "http://a.example.com")]);
 }
 
 #[test]
@@ -110,6 +129,10 @@ fn a_compose_file_says_the_same_in_short() {
     assert_eq!(found, [("shop.example.com".into(), 80, 0), ("a.test/api".into(), 3000, 2)]);
     assert_eq!(Autoscale::of(&spec).map(|bounds| (bounds.min, bounds.max)), Some((0, 5)));
     assert_eq!(skep_proto::model::canary::CanaryRules::of(&spec).unwrap().steps, [10, 50]);
+    let guarded = read("    x-route: [a.test, b.test]\n    deploy: {labels: {skep.route.allow: '::1'}}").unwrap();
+    assert!(route::of(&guarded.annotations.labels).iter().all(Route::has_guard));
+    let error = read("    x-route: a.test\n    labels: {traefik.http.routers.a.middlewares: authelia}").unwrap_err();
+    assert!(error.contains("is for another proxy, and leaves the service open"), "{error}");
     let error = read("    x-route: {host: a.test, stiky: true}").unwrap_err();
     assert!(error.contains("compose.yml:4") && error.contains("sticky"), "{error}");
 }

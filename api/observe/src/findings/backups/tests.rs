@@ -15,6 +15,7 @@ fn cluster(age: u64, change: impl FnOnce(&mut BackupHistory)) -> Overview {
     let mut history = BackupHistory { scheduled_since, last, ..BackupHistory::default() };
     change(&mut history);
     let mut overview = world.overview();
+    overview.backup_targets.insert("far".into(), None);
     let record = volume("data", &world.nodes[0], &[("skep.backup", "0 3 * * *")]);
     overview.volumes.push(ClusterVolume { backups: Some(history), ..record }.into());
     overview

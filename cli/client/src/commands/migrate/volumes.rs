@@ -74,7 +74,7 @@ async fn is_complete(client: &Client, name: &str) -> anyhow::Result<bool> {
     Ok(folder.join(COMPLETE).exists() || !is_empty && !folder.join(INCOMPLETE).exists())
 }
 
-/// Without those for backups and standbys, which count only on the mount of a service, and would be refused.
+/// Without those that count only on the mount of a service, and would be refused.
 fn labels_of(volume: &Value) -> Value {
     let mut labels = volume["Labels"].clone();
     let is_refused = |key: &str| skep_proto::settings::mistakes::of_plain_volume("", key).is_some();

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
+use http::Method;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{BackupList, BackupRequest, BackupStatus};
@@ -48,6 +49,18 @@ enum Action {
         #[arg(long)]
         format: Option<String>,
     },
+    /// Remove backups of a volume
+    #[command(alias = "remove")]
+    Rm {
+        /// The volume
+        volume: String,
+        /// Their ids
+        #[arg(required = true)]
+        ids: Vec<String>,
+        /// The target [default: the volume's, or the only one]
+        #[arg(long)]
+        target: Option<String>,
+    },
     /// Read all backups of a volume, and check them
     Verify {
         /// The volume
@@ -62,6 +75,10 @@ pub async fn run(args: BackupArgs, client: &Client) -> anyhow::Result<()> {
     match args.action {
         Some(Action::Ls { volume, target, format }) => {
             print(list(client, &volume, target.as_deref()).await?, format.as_deref())
+        }
+        Some(Action::Rm { volume, ids, target }) => {
+            let all = list(client, &volume, target.as_deref()).await?;
+            remove(client, &format!("/skep/volumes/{}/backups", encode(&volume)), &all, &ids).await
         }
         Some(Action::Verify { volume, target }) => {
             request(client, &volume, BackupRequest { target: target.unwrap_or_default(), verify: true, cancel: false })
@@ -102,8 +119,23 @@ pub async fn list(client: &Client, volume: &str, target: Option<&str>) -> anyhow
     client.get(&format!("/skep/volumes/{}/backups?target={}", encode(volume), encode(target.unwrap_or_default()))).await
 }
 
+/// Removes nothing unless each id names a backup of `all`, whose route is `path`. A damaged one is not listed, and is
+/// named by its whole id.
+pub async fn remove(client: &Client, path: &str, all: &BackupList, ids: &[String]) -> anyhow::Result<()> {
+    let whole = |id: &String| {
+        let listed = choose(&all.backups, Some(id), None)?.map(|backup| backup.id.clone());
+        let found = listed.or_else(|| (is_id(id) && id.len() == 64).then(|| id.clone()));
+        found.with_context(|| format!("{} has no backup {}; nothing was removed", all.target, printable(id)))
+    };
+    for id in ids.iter().map(whole).collect::<anyhow::Result<std::collections::BTreeSet<_>>>()? {
+        client.call(Method::DELETE, &format!("{path}/{id}?target={}", encode(&all.target)), None).await?;
+        println!("{}", short(&id));
+    }
+    Ok(())
+}
+
 pub fn print(list: BackupList, format: Option<&str>) -> anyhow::Result<()> {
-    let mut table = Table::new(&["ID", "TIME", "FILES", "SIZE", "ADDED"]);
+    let mut table = Table::new(&["ID", "TIME", "FILES", "SIZE", "ADDED", "LINEAGE"]);
     for backup in &list.backups {
         table.row([
             short(&backup.id),
@@ -111,6 +143,7 @@ pub fn print(list: BackupList, format: Option<&str>) -> anyhow::Result<()> {
             backup.files.to_string(),
             bytes(backup.size),
             bytes(backup.added),
+            lineage(&list.backups, backup),
         ]);
     }
     table.print_as(format.map(Format::parse).transpose()?.as_ref())?;
@@ -120,6 +153,22 @@ pub fn print(list: BackupList, format: Option<&str>) -> anyhow::Result<()> {
         eprintln!("\nWithout skep{}, with the recovery password: {}", printable(&place), printable(&command));
     }
     Ok(())
+}
+
+/// Lineages are numbered by their first backups.
+fn lineage(all: &[Backup], backup: &Backup) -> String {
+    let mut seen = std::collections::BTreeSet::new();
+    let mut firsts = all.iter().filter(|other| !other.lineage.is_empty() && seen.insert(&other.lineage));
+    firsts.position(|first| first.lineage == backup.lineage).map_or("-".into(), |at| (at + 1).to_string())
+}
+
+/// The last backup from before the lineage of `chosen` began, if it is larger: the volume may have started empty
+/// in between.
+pub fn larger_before<'a>(all: &'a [Backup], chosen: &Backup) -> Option<&'a Backup> {
+    let mut earlier = all.iter().rev().skip_while(|other| other.id != chosen.id).skip(1);
+    earlier
+        .find(|other| other.lineage != chosen.lineage || other.lineage.is_empty())
+        .filter(|other| other.size > chosen.size)
 }
 
 /// The backup whose id begins with `id`, or else the latest one, which must not be later than `at`.

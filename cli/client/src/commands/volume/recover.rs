@@ -44,6 +44,9 @@ pub struct FailoverArgs {
     /// Take a copy that is older than the volume's label skep.failover.max-loss allows
     #[arg(long)]
     accept_loss: bool,
+    /// End the finding about the last automatic failover instead
+    #[arg(long, conflicts_with_all = ["accept_loss", "cancel", "node_is_off"])]
+    acknowledge: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -62,7 +65,8 @@ struct Common {
 }
 
 pub async fn failover(args: FailoverArgs, client: &Client) -> anyhow::Result<()> {
-    let request = RecoveryRequest { accept_loss: args.accept_loss, ..RecoveryRequest::default() };
+    let request =
+        RecoveryRequest { accept_loss: args.accept_loss, acknowledge: args.acknowledge, ..RecoveryRequest::default() };
     recover(client, &args.volume, request, &args.common).await
 }
 
@@ -121,6 +125,15 @@ async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRe
     let found = backup::choose(&list.backups, args.from.as_deref(), args.at.as_deref())?;
     let found =
         found.with_context(|| format!("{} has no such backup: see `skep volume backup ls {volume}`", list.target))?;
+    if let Some(other) = backup::larger_before(&list.backups, found).filter(|_| args.from.is_none()) {
+        let (id, sizes) = (backup::short(&other.id), [other.size, found.size].map(skep_proto::quantity::bytes));
+        eprintln!(
+            "The earlier backup {id} of {} has {}, and this one {}. If the volume has started empty since, add --from {id}.",
+            time(other.at),
+            sizes[0],
+            sizes[1]
+        );
+    }
     let what = format!("the backup {} of {}", backup::short(&found.id), time(found.at));
     Ok((request(Origin { volume, target: list.target.clone(), name: found.id.clone() }, node), what))
 }
@@ -128,7 +141,7 @@ async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRe
 async fn recover(client: &Client, volume: &str, request: RecoveryRequest, flags: &Common) -> anyhow::Result<()> {
     let request = RecoveryRequest { node_is_off: flags.node_is_off, cancel: flags.cancel, ..request };
     client.post(&format!("/skep/volumes/{}/recover", encode(volume)), &request).await?;
-    if !(flags.cancel || flags.detach) {
+    if !(flags.cancel || flags.detach || request.acknowledge) {
         let copy = status::wait(
             client,
             volume,

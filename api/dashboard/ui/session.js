@@ -1,0 +1,38 @@
+// Adds the proof of the session to each request. Browsers send a cookie to every port of its host, but keep
+// localStorage for one origin: so the cookie alone opens nothing.
+'use strict'
+
+/** @type {(url: string) => string} */
+function withProof(url) {
+  const address = new URL(url, location.href)
+  address.searchParams.set('_', localStorage.getItem('proof') ?? 'none')
+  return address.href
+}
+
+{
+  const { proof, resume } = document.documentElement.dataset
+  const shown = new URL(location.href)
+  if (proof) {
+    localStorage.setItem('proof', proof)
+    location.replace(withProof('/'))
+  } else if (resume !== undefined) {
+    location.replace(withProof(location.href))
+  } else if (shown.searchParams.has('_')) {
+    shown.searchParams.delete('_')
+    history.replaceState(null, '', shown)
+  }
+
+  // A plain click saves the detour through the page that resumes the session.
+  addEventListener('click', event => {
+    const link = event.target instanceof Element ? event.target.closest('a') : null
+    const isPlain = !(event.defaultPrevented || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey)
+    if (isPlain && link?.origin === location.origin && !link.getAttribute('href')?.startsWith('#')) {
+      event.preventDefault()
+      location.assign(withProof(link.href))
+    }
+  })
+  addEventListener('submit', ({ target: form }) => {
+    // A field may have the name `action`, which hides the property.
+    if (form instanceof HTMLFormElement) form.setAttribute('action', withProof(form.getAttribute('action') ?? ''))
+  })
+}

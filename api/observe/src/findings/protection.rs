@@ -1,0 +1,158 @@
+//! Findings about volumes that are less protected than their labels suggest, before anything has failed.
+
+use skep_proto::command_line::quote;
+use skep_proto::labels::BACKUP_TARGET_LABEL;
+use skep_proto::model::ClusterVolume;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::volume::Failover;
+
+use super::{VOLUME_TOPIC, volume_topic};
+use crate::overview::Overview;
+
+pub fn find(overview: &Overview) -> Vec<Finding> {
+    let of_record = |record: &ClusterVolume| {
+        let all =
+            [("target", target(overview, record)), ("lease", lease(overview, record)), ("failover", failover(record))];
+        all.map(|(what, found)| Some(Finding { topic: volume_topic(record, what), ..found? }))
+    };
+    let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten();
+    paused(overview).into_iter().chain(unrecorded(overview)).chain(of_records).collect()
+}
+
+fn paused(overview: &Overview) -> Option<Finding> {
+    let since = overview.restored_at.filter(|_| !overview.backup_targets.is_empty())?;
+    Some(Finding {
+        outcome: Outcome::Failed,
+        topic: "state-restored".into(),
+        problem: "No backups are made: the cluster was restored from a backup".into(),
+        cause: "It may be a drill, so it writes to no target until a former worker is back.".into(),
+        advice: vec![Advice::command("If it has replaced the old cluster", "skep backup-target resume")],
+        since,
+        ..Finding::default()
+    })
+}
+
+/// A failed backup has a finding of its own.
+fn target(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let history =
+        record.backups.as_ref().filter(|history| history.scheduled_since.0 > 0 && history.failure.is_none())?;
+    let (name, named, all) = (record.name(), record.protection().target, &overview.backup_targets);
+    let last = history.usual_target().and_then(|target| all.get_key_value(target));
+    let only = all.iter().next().filter(|_| all.len() == 1);
+    let set = format!("skep volume set {} {BACKUP_TARGET_LABEL}=TARGET", quote(name));
+    let (outcome, problem) = match if named.is_empty() { last.or(only) } else { all.get_key_value(&named) } {
+        Some((target, node)) if *node == Some(record.owner) => {
+            (Outcome::Warning, format!("The backups of the volume {name} are on its own node, in the target {target}"))
+        }
+        Some(_) => return None,
+        None if all.is_empty() => {
+            (Outcome::Failed, format!("The volume {name} has a schedule, but the cluster has no backup target"))
+        }
+        None if named.is_empty() => {
+            (Outcome::Failed, format!("The volume {name} has a schedule, but names none of the backup targets"))
+        }
+        None => (Outcome::Failed, format!("The backup target {named} of the volume {name} does not exist")),
+    };
+    let advice = vec![Advice::command("Add a target", "skep backup-target add"), Advice::command("Name a target", set)];
+    Some(Finding { outcome, problem, advice, since: history.scheduled_since, ..Finding::default() })
+}
+
+/// A lease comes from the leader, or from all standbys.
+fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let managers = Vec::from_iter(overview.nodes.iter().filter(|node| record.is_leased && node.is_manager()));
+    let is_involved = |node| node == record.owner || record.standbys.iter().any(|standby| standby.node == node);
+    let vital = managers.iter().find(|manager| managers.len() < 3 && is_involved(manager.node.id))?;
+    let (name, node) = (record.name(), vital.name());
+    let problem = match vital.node.id == record.owner {
+        true => format!("The volume {name} cannot fail over: without its node {node} the managers have no leader"),
+        false => {
+            format!("The service of the volume {name} would freeze without {node}, which is its standby and a manager")
+        }
+    };
+    let advice = vec![Advice::command("Have three managers", "docker node promote NODE")];
+    Some(Finding { outcome: Outcome::Warning, problem, advice, since: record.meta.updated_at, ..Finding::default() })
+}
+
+fn failover(record: &ClusterVolume) -> Option<Finding> {
+    let (Failover { at, from }, name) = (record.failover.as_ref()?, record.name());
+    Some(Finding {
+        outcome: Outcome::Warning,
+        problem: format!("The volume {name} has failed over from {from}, and may lack its last writes"),
+        cause: format!("When {from} is back, its data becomes the snapshot diverged-…, which has them."),
+        advice: vec![
+            Advice::command("Find the snapshot diverged-…, which has them", "skep volume snapshot ls"),
+            Advice::command("End this finding", format!("skep volume failover {} --acknowledge", quote(name))),
+        ],
+        since: *at,
+        ..Finding::default()
+    })
+}
+
+/// Volumes with labels of their own whose name another node has too. Backups are found by that name.
+fn unrecorded(overview: &Overview) -> impl Iterator<Item = Finding> {
+    let labelled = overview
+        .nodes
+        .iter()
+        .flat_map(|node| node.node.description.volume_labels.iter().map(move |one| (node, &one.name)));
+    labelled.filter_map(|(node, name)| {
+        let first = overview.volumes.partition_point(|record| record.name() < name.as_str());
+        let mut records = overview.volumes[first..].iter().take_while(|record| record.name() == name);
+        let is_unrelated =
+            records.all(|record| record.has_own_labels && record.epoch == 0 && record.owner != node.node.id);
+        let mut others = overview.nodes.iter().filter(|other| is_unrelated && other.node.id != node.node.id);
+        let other = others.find(|other| other.node.description.has_volume(name))?;
+        Some(Finding {
+            outcome: Outcome::Failed,
+            topic: format!("{VOLUME_TOPIC}{name}:labels-{}", node.node.id),
+            problem: format!(
+                "The labels of the volume {name} on {} protect nothing: {} has a volume of that name too",
+                node.name(),
+                other.name()
+            ),
+            advice: vec![Advice::text("Give each of them a name of its own")],
+            since: node.node.meta.updated_at,
+            ..Finding::default()
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_proto::model::Timestamp;
+    use skep_proto::model::backup::BackupHistory;
+
+    use super::*;
+    use crate::overview::testing::{Observed, World, volume};
+
+    fn problems(labels: &[(&str, &str)], change: impl FnOnce(&mut ClusterVolume, &mut Overview)) -> Vec<String> {
+        let world = World::new(&["m1", "w1"]);
+        let (mut overview, mut record) = (world.overview(), volume("data", &world.nodes[0], labels));
+        change(&mut record, &mut overview);
+        overview.volumes = vec![Arc::new(record)];
+        find(&overview).into_iter().map(|finding| finding.problem).collect()
+    }
+
+    #[test]
+    fn a_target_that_cannot_help_is_named_before_the_first_backup() {
+        let with = |target| {
+            problems(&[(BACKUP_TARGET_LABEL, target)], |record, overview| {
+                record.backups = Some(BackupHistory { scheduled_since: Timestamp(1), ..BackupHistory::default() });
+                overview.backup_targets = [("offsite".into(), None), ("here".into(), Some(record.owner))].into();
+            })
+        };
+        assert_eq!(with("offsite"), [""; 0]);
+        assert_eq!(with("ofsite"), ["The backup target ofsite of the volume data does not exist"]);
+        assert_eq!(with("here"), ["The backups of the volume data are on its own node, in the target here"]);
+    }
+
+    #[test]
+    fn a_failover_and_a_lease_that_needs_one_machine_are_findings() {
+        let failed_over =
+            problems(&[], |record, _| record.failover = Some(Failover { at: Timestamp(1), from: "w1".into() }));
+        assert_eq!(failed_over, ["The volume data has failed over from w1, and may lack its last writes"]);
+        assert!(problems(&[], |record, _| record.is_leased = true)[0].contains("cannot fail over"));
+    }
+}

@@ -1,0 +1,52 @@
+//! The secrets that routes use.
+
+use std::collections::BTreeMap;
+
+use skep_proto::model::route::{Route, Tls};
+use skep_proto::model::users::Users;
+
+use super::pem;
+use crate::store::State;
+
+/// Bytes of a secret that a route uses.
+pub const MAX_SECRET: usize = 200 << 10;
+
+/// Checks each secret once, however many routes use it.
+pub struct Secrets<'a> {
+    state: &'a State,
+    certificates: BTreeMap<Tls, Result<(), String>>,
+    users: BTreeMap<String, Result<(), String>>,
+}
+
+impl<'a> Secrets<'a> {
+    pub fn new(state: &'a State) -> Self {
+        Self { state, certificates: BTreeMap::new(), users: BTreeMap::new() }
+    }
+
+    pub fn check_certificate(&mut self, tls: &Tls) -> Result<(), String> {
+        let (Tls::Secret { chain, key }, state) = (tls, self.state) else { return Ok(()) };
+        let check = || pem::check_pair(&read(state, chain)?, &read(state, key)?).map_err(|why| unusable(chain, why));
+        self.certificates.entry(tls.clone()).or_insert_with(check).clone()
+    }
+
+    pub fn check_users(&mut self, route: &Route) -> Result<(), String> {
+        let (name, state) = (&route.basic_auth, self.state);
+        if name.is_empty() {
+            return Ok(());
+        }
+        let check = || Users::read(&read(state, name)?).map(drop).map_err(|why| unusable(name, &why));
+        self.users.entry(name.clone()).or_insert_with(check).clone()
+    }
+}
+
+pub fn read(state: &State, name: &str) -> Result<String, String> {
+    let data = &state.secrets().named(name).ok_or_else(|| format!("secret not found: {name}"))?.spec.data.0;
+    if data.len() > MAX_SECRET {
+        return Err(format!("the secret {name} has more than {MAX_SECRET} bytes, the limit for a route"));
+    }
+    Ok(String::from_utf8_lossy(data).into())
+}
+
+fn unusable(name: &str, why: &str) -> String {
+    format!("the secret {name} is unusable: {why}")
+}

@@ -1,0 +1,68 @@
+//! What clients see of routes and their certificates. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::model::ServiceId;
+use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
+use skep_proto::model::route::Tls;
+use skep_proto::model::route::ingress::{IngressRoutes, IngressRule};
+use skep_proto::model::traffic::RouteTraffic;
+
+use super::secrets::{self, Secrets};
+use super::{pem, renewal, source};
+use crate::store::State;
+
+/// The routes of services, and the rules of Ingresses that lack something; by host and path.
+pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTraffic>) -> Vec<RouteStatus> {
+    let (mut certificates, mut secrets, mut all) = (BTreeMap::new(), Secrets::new(state), Vec::new());
+    for (route, service) in state.routes().filter(|_| state.has_routes()) {
+        let running = state.services().reference(service.id).map_or(0, |reference| state.count(reference).running);
+        let status = || certificate(state, &route.host, &mut secrets);
+        all.push(RouteStatus {
+            route: route.address(),
+            service: service.spec.annotations.name.clone(),
+            ingress: String::new(),
+            port: route.port,
+            tasks: running.into(),
+            certificate: certificates.entry(&route.host).or_insert_with(status).clone(),
+            problem: secrets.check_users(route).err().unwrap_or_default(),
+            traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
+        });
+    }
+    let served = BTreeSet::from_iter(all.iter().map(|status| status.route.clone()));
+    for document in state.ingress_routes() {
+        let rules = document.read().map(|routes: IngressRoutes| routes.rules).unwrap_or_default();
+        for IngressRule { address, problem } in rules {
+            let (route, ingress) = (address.to_string(), format!("{}/{}", document.namespace(), document.name()));
+            if !(problem.is_empty() && served.contains(&route)) {
+                all.push(RouteStatus { route, ingress, problem, ..RouteStatus::default() });
+            }
+        }
+    }
+    all.sort_by(|a, b| (&a.route, &a.service).cmp(&(&b.route, &b.service)));
+    all
+}
+
+/// `None` for a host without TLS.
+fn certificate(state: &State, host: &str, secrets: &mut Secrets<'_>) -> Option<CertificateStatus> {
+    let managed = || match renewal::record(state, host).map(Option::unwrap_or_default) {
+        Ok(record) => {
+            let error = record.failure.map(|failure| failure.explain(host));
+            ((!record.pem.0.is_empty()).then_some(record.expires), error)
+        }
+        Err(unreadable) => (None, Some(unreadable.to_string())),
+    };
+    let tls = source(state, host);
+    let (source, (expires, error)) = match &tls {
+        Tls::None => return None,
+        Tls::Internal => ("internal", managed()),
+        Tls::Acme => ("acme", managed()),
+        Tls::Secret { chain, .. } => {
+            let text = secrets::read(state, chain).unwrap_or_default();
+            let is_foreign = || (!pem::covers(&text, host)).then(|| format!("the secret {chain} is for another host"));
+            let error = secrets.check_certificate(&tls).err().or_else(is_foreign);
+            ("secret", (pem::validity(&text).map(|(_, end)| end), error))
+        }
+    };
+    Some(CertificateStatus { host: host.to_owned(), source: source.into(), expires, error: error.unwrap_or_default() })
+}

@@ -1,0 +1,68 @@
+//! Protection by the labels with which a volume was created: by `docker volume create`, by Compose, or by a restore.
+
+use rand::RngCore;
+use skep_proto::model::backup::BackupHistory;
+use skep_proto::model::volume::VolumeLabels;
+use skep_proto::model::{ClusterVolume, Node, NodeState, VolumeId};
+
+use super::{ROUND, Round};
+use crate::store::{Change, Group};
+use crate::volumes::choice::mounted;
+use crate::volumes::recorder::new_record;
+
+/// Records the labels that nodes report for volumes whose protection nobody has ever set.
+pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn RngCore) {
+    let state = round.state;
+    for node in state.nodes().values().filter(|node| node.state == NodeState::Ready) {
+        let mut of_services = None;
+        for VolumeLabels { name, labels } in &node.description.volume_labels {
+            if round.plan.groups.len() >= ROUND || !node.description.has_volume(name) {
+                continue;
+            }
+            let set = |record: &mut ClusterVolume| (record.labels, record.has_own_labels) = (labels.clone(), true);
+            if let Some(record) = state.volume_on(name, node.id) {
+                is_unset(record).then(|| round.change(vec![record], set));
+                continue;
+            }
+            let is_elsewhere = |other: &Node| other.id != node.id && other.description.has_volume(name);
+            // That of a service is recorded when its task runs.
+            if state.volumes_named(name).is_empty()
+                && !of_services.get_or_insert_with(|| mounted(state, node)).contains(name)
+                && !state.nodes().values().any(|other| is_elsewhere(other))
+            {
+                let mut record = new_record(VolumeId::random(rng), name, node);
+                set(&mut record);
+                round.plan.groups.push(Group::of(Change::create(&record)));
+            }
+        }
+    }
+}
+
+/// A volume keeps the labels of the service that has created it. A history or an epoch shows that they had their effect,
+/// and were removed since.
+fn is_unset(record: &ClusterVolume) -> bool {
+    record.labels.is_empty()
+        && record.settings.is_empty()
+        && record.backups.as_ref().is_none_or(is_only_target)
+        && !record.is_busy()
+        && (record.epoch == 0 || record.users.is_empty())
+}
+
+/// As a restore leaves it.
+fn is_only_target(history: &BackupHistory) -> bool {
+    *history == BackupHistory { target: history.target.clone(), ..BackupHistory::default() }
+}
+
+/// A node reports the removal of a volume before its list changes, so the record may have been created again.
+pub(super) fn forget_removed(round: &mut Round<'_>, record: &ClusterVolume) -> Option<()> {
+    let is_unused = record.has_own_labels
+        && record.users.is_empty()
+        && record.standbys.is_empty()
+        && !record.is_busy()
+        && record.backups.as_ref().is_none_or(|history| history.last.is_none());
+    let owner = round.state.nodes().get(record.owner).filter(|owner| is_unused && owner.state == NodeState::Ready)?;
+    owner.description.lacks_volume(record.name()).then(|| {
+        round.changed.insert(record.id);
+        round.plan.groups.push(Group::of(Change::delete(record)));
+    })
+}
