@@ -72,6 +72,12 @@ impl<'a> Holds<'a> {
             }
             (Some(why), Some(_)) if is_same_spec || why == MustMove::Lost => desire(handle, row, TaskState::Shutdown),
             (None, Some((standby, next))) if is_same_spec => remove(standby, next),
+            // Its replacement has failed, and then the node has returned.
+            (None, None) => slot
+                .newest()
+                .filter(|(_, next)| next.is_dead() && next.desired <= TaskState::Running)
+                .filter(|(_, next)| next.spec_version == row.spec_version)
+                .and_then(|(failed, next)| remove(failed, next)),
             (Some(_) | None, _) => None,
         };
         end.map_or(Hold::None, Hold::End)

@@ -109,3 +109,17 @@ fn a_task_on_a_host_that_answers_is_stopped_only_when_a_replacement_runs() {
     world.pass(std::time::Duration::from_secs(10));
     assert_eq!(desired(&world), TaskState::Shutdown);
 }
+
+#[test]
+fn a_replacement_that_has_failed_is_dropped_when_the_node_returns() {
+    let (mut world, id) = settled(2, 1, |_| {});
+    let old = world.running(id).remove(0);
+    world.agents_run = false;
+    world.update_node(old.node.unwrap(), |node| node.description.health.get_or_insert_default().host_answers = true);
+    set_state(&mut world, &[old.node.unwrap()], NodeState::Down);
+    let next = world.tasks(id).into_iter().find(|task| task.id != old.id).unwrap();
+    world.end(&next, TaskState::Failed, "no space left");
+    set_state(&mut world, &[old.node.unwrap()], NodeState::Ready);
+    let wanted = world.tasks(id).into_iter().filter(|task| task.desired <= TaskState::Running);
+    assert_eq!(Vec::from_iter(wanted.map(|task| task.id)), [old.id]);
+}
