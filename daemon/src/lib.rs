@@ -119,7 +119,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let router = api::timed(router, backend.requests.clone());
     let stop = CancellationToken::new();
     let mut servers = JoinSet::new();
-    servers.spawn(serve_kubernetes(&config, backend, (swarm.clone(), services.clone()), stop.clone()));
+    servers.spawn(serve_kubernetes(&config, commit, backend, (swarm.clone(), services.clone()), stop.clone()));
     let engine = (services.engine.clone(), stop.clone());
     servers.spawn(async move {
         engine.0.run(engine.1).await;
@@ -178,18 +178,21 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
 /// Serves the Kubernetes API once it is turned on.
 fn serve_kubernetes(
     config: &Config,
+    commit: &str,
     backend: Backend,
     (swarm, services): (Arc<NodeSwarm>, Arc<NodeServices>),
     stop: CancellationToken,
 ) -> impl Future<Output = std::io::Result<()>> + use<> {
-    let api = kubernetes::Api::new(backend, env!("CARGO_PKG_VERSION"));
+    let api = kubernetes::Api::new(backend, env!("CARGO_PKG_VERSION"), commit);
     let cluster: Arc<dyn Swarm> = swarm.clone();
+    let for_host = api::ClusterCertificate::new(cluster.clone(), Vec::new());
     let for_pods = api::ClusterCertificate::with_names(cluster.clone(), move || {
         cluster.control().map(|control| kubernetes::access::names_for_pods(control.state())).unwrap_or_default()
     });
     let settings = kubernetes::Settings {
         listen: config.kubernetes,
-        tls: Arc::new(move || swarm.user_tls()),
+        manager_tls: Arc::new(move || swarm.user_tls()),
+        host_tls: Arc::new(move || for_host.current().ok()),
         mesh: Arc::new(move || services.network.layer().mesh_address()),
         pod_tls: Arc::new(move || for_pods.current().ok()),
     };

@@ -23,5 +23,12 @@ impl PinImages for ImagePins {
 }
 
 pub fn parts(images: Arc<dyn PinImages>) -> StackParts {
-    StackParts { planners: vec![Arc::new(skep_stack::Applies), Arc::new(skep_kubernetes::Manifests)], images }
+    StackParts {
+        planners: vec![
+            Arc::new(skep_stack::Applies),
+            Arc::new(skep_kubernetes::Manifests),
+            Arc::new(skep_kubernetes::Collector::default()),
+        ],
+        images,
+    }
 }

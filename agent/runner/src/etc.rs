@@ -117,7 +117,8 @@ fn push_extra(text: &mut String, extra: &[String]) {
     for line in extra {
         let words: Vec<&str> = line.split_whitespace().collect();
         if let [address, names @ ..] = &words[..] {
-            text.push_str(&format!("{address}\t{}\n", names.join(" ")));
+            let separator = if line.contains('\t') { "\t" } else { " " };
+            text.push_str(&format!("{address}\t{}\n", names.join(separator)));
         }
     }
 }

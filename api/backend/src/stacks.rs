@@ -22,10 +22,11 @@ use crate::state::ClusterState;
 /// Since this cluster version, every manager carries out stored applies while it leads.
 pub const APPLIES_VERSION: u32 = 5;
 
-/// Decides without I/O, a clock or randomness, and keeps nothing between calls.
+/// Decides without I/O, a clock or randomness. Nothing that it keeps between calls affects a result.
 pub trait StackPlanner: Send + Sync + 'static {
     /// The stacks that have documents of this planner, each with a number that changes whenever its plan may change.
-    /// Only documents, services and networks are watched for that.
+    /// Only documents, services, networks and the cluster's record are watched for that, and tasks while a pod has a
+    /// record.
     fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64>;
 
     /// How long the documents of a stack must be unchanged before it is planned.
@@ -98,6 +99,7 @@ pub enum Step {
         /// It is a one-off that had completed, and does not run again.
         has_completed: bool,
     },
+    /// The document that the service was made from stays.
     RemoveService(ServiceId),
     RemoveNetwork(NetworkId),
     RemoveSecret(SecretId),

@@ -25,6 +25,10 @@ pub trait ClusterState: Send + Sync + 'static {
     fn services(&self) -> Vec<Arc<Service>>;
     fn service(&self, id: ServiceId) -> Option<Arc<Service>>;
     fn service_named(&self, name: &str) -> Option<Arc<Service>>;
+    /// The removed services whose tasks have not all ended.
+    fn services_being_removed(&self) -> Vec<Arc<Service>> {
+        Vec::new()
+    }
     /// The number of nodes that would get a task of a global service now; 0 if that is not known.
     fn nodes_for(&self, _: &Service) -> u64 {
         0
@@ -72,6 +76,26 @@ pub trait ClusterState: Send + Sync + 'static {
     }
     /// Documents whose path starts with `prefix` (`pods/shop/`), sorted by path.
     fn documents(&self, prefix: &str) -> Vec<Arc<Document>>;
+    /// Each change of a Kubernetes object after the version `index`, oldest first; `None` if they are no longer all known.
+    fn document_changes(&self, _index: u64) -> Option<Vec<DocumentChange>> {
+        None
+    }
+}
+
+/// One write or removal of a document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DocumentChange {
+    /// Changes of one Raft entry have the same.
+    pub version: u64,
+    pub before: Option<Arc<Document>>,
+    pub after: Option<Arc<Document>>,
+}
+
+impl DocumentChange {
+    /// The later of the two versions that exists.
+    pub fn document(&self) -> Option<&Arc<Document>> {
+        self.after.as_ref().or(self.before.as_ref())
+    }
 }
 
 /// Services that have to run on one node, with the specs that they are about to get.

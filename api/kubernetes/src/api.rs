@@ -9,22 +9,25 @@ use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_operations::access::{Credential, Token, find_token, is_token};
-use skep_proto::model::kube::token::{Claims, ISSUER};
+use skep_proto::model::Timestamp;
+use skep_proto::model::kube::token::ISSUER;
 use skep_proto::model::role::Role;
 use skep_proto::platform::host_architecture;
 
+use crate::custom::Definitions;
+use crate::kinds::{Kind, known};
 use crate::list::{List, Parts};
 use crate::options::{ReadOptions, Wanted, WatchOptions};
-use crate::rbac::Account;
+use crate::rbac::{Access, Account};
 use crate::refusal::{self, Refusal};
 use crate::request::{Call, Form, Target, Verb};
 use crate::schema::openapi;
-use crate::view::hidden::hide;
+use crate::token::{self, Binding};
 use crate::view::node::VERSION;
 use crate::view::{Key, World};
 use crate::watch::{self, Feeds, History, Shared, computed};
 use crate::write::{self, Answer};
-use crate::{access, autoscale_v1, discovery, metrics, review, stream, table};
+use crate::{access, autoscale_v1, discovery, metrics, proxy, review, stream, table};
 
 /// Maximum number of warnings in an answer, for the object and for parameters.
 const MAX_WARNINGS: usize = 20;
@@ -40,24 +43,28 @@ pub struct Api {
     history: Arc<History>,
     feeds: Feeds,
     parts: Arc<Parts>,
+    definitions: Arc<Definitions>,
     /// Version of the daemon.
     version: Arc<str>,
+    commit: Arc<str>,
 }
 
 impl Api {
-    pub fn new(backend: Backend, version: &str) -> Self {
+    pub fn new(backend: Backend, version: &str, commit: &str) -> Self {
         Self {
             backend,
             history: Arc::default(),
             feeds: Feeds::default(),
             parts: Arc::default(),
+            definitions: Arc::default(),
             version: version.into(),
+            commit: commit.into(),
         }
     }
 
     /// The same without what it knows of an earlier manager's versions.
     pub(crate) fn renewed(&self) -> Self {
-        Self::new(self.backend.clone(), &self.version)
+        Self::new(self.backend.clone(), &self.version, &self.commit)
     }
 
     pub async fn respond(&self, request: Request<Body>) -> Response<Body> {
@@ -94,13 +101,24 @@ impl Api {
             return Err(unauthorized());
         }
         let (control, now) = (self.backend.control()?, (self.backend.clock)());
-        let find = |state: &dyn ClusterState| {
+        let find = |world: World| {
+            let state = &*world.0;
             if !is_token(token) {
-                let (account, claims, task) = Account::of_token(state, token, now)?;
+                let (account, claims, binding) = token::verify(&world, token, now)?;
                 let user =
                     Token { name: account.user(), role: Role::Admin, created: now, expires: None, stacks: Vec::new() };
-                let credential = Credential::new(&self.backend, state, &[&access::setting_path()], None);
-                let credential = credential.and(&self.backend, move |state| Account::of_task(state, task).is_some());
+                let credential = match binding {
+                    // The node renews the token of a pod, whose streams continue.
+                    Binding::Task(task) => Credential::new(&self.backend, state, &[&access::setting_path()], None)
+                        .and(&self.backend, move |state| Account::of_task(state, task).is_some()),
+                    Binding::Account(..) => {
+                        let stored = world.document(known("ServiceAccount"), &account.namespace, &account.name);
+                        let setting = access::setting_path();
+                        let paths =
+                            Vec::from_iter(stored.iter().map(|document| document.path.as_str()).chain([&*setting]));
+                        Credential::new(&self.backend, state, &paths, Some(Timestamp(claims.exp.saturating_mul(1000))))
+                    }
+                };
                 return claims.aud.iter().any(|one| one == ISSUER).then_some((user, Some(account), credential));
             }
             let user = find_token(state, token, now)?;
@@ -108,46 +126,46 @@ impl Api {
                 Credential::new(&self.backend, state, &[&user.path(), &access::setting_path()], user.expires);
             Some((user, None, credential))
         };
-        if let Some(found) = find(&*control.state()) {
+        if let Some(found) = find(World(control.state())) {
             return Ok(found);
         }
-        let is_signed =
-            || control.state().cluster().is_some_and(|cluster| Claims::verify(token, &cluster, now).is_some());
-        if !is_token(token) && !is_signed() {
+        if !is_token(token) && token::signed(&World(control.state()), token, now).is_none() {
             return Err(unauthorized());
         }
-        // Another manager may have just created the token, or the task.
-        find(&*control.current_state().await?).ok_or_else(unauthorized)
+        // Another manager may have just created the token, the task or the account.
+        find(World(control.current_state().await?)).ok_or_else(unauthorized)
+    }
+
+    async fn current(&self) -> Result<World, Refusal> {
+        Ok(World(self.backend.control()?.current_state().await?))
     }
 
     async fn answer(&self, call: &mut Call, credential: &Credential) -> Result<Response<Body>, Refusal> {
-        call.impersonate()?;
+        if let Some(other) = call.impersonated()? {
+            if let Some(account) = &call.account {
+                let (name, namespace) = (&other.name, &other.namespace);
+                account.authorize(
+                    &self.current().await?,
+                    &Access { verb: "impersonate", group: "", resource: "serviceaccounts", name, namespace },
+                )?;
+            }
+            call.account = Some(other);
+        }
         let path = call.path.clone();
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-        let aggregated = call
-            .header(header::ACCEPT)
-            .split(',')
-            .any(|one| one.contains("v=v2;") && one.contains("APIGroupDiscoveryList"));
-        let known = |found: Option<Value>| found.ok_or_else(Refusal::no_path);
         let document = match parts.as_slice() {
-            ["api"] => return Ok(discovered(discovery::root(true, aggregated), aggregated)),
-            ["apis"] => return Ok(discovered(discovery::root(false, aggregated), aggregated)),
-            ["api", version] => known(discovery::list("", version))?,
-            ["apis", group] => known(discovery::group(group))?,
-            ["apis", group, version] => known(discovery::list(group, version))?,
-            ["openapi", "v2"] => return Ok(empty_openapi_v2()),
-            ["openapi", "v3"] => openapi::index(),
-            ["openapi", "v3", rest @ ..] => {
-                // The index puts it into addresses, for caches.
+            ["api"] | ["api", _] | ["apis"] | ["apis", _] | ["apis", _, _] | ["openapi", ..] => {
+                // The index of OpenAPI puts it into addresses, for caches.
                 call.query.all("hash");
-                match rest {
-                    ["api", version] => known(openapi::document("", version))?,
-                    ["apis", group, version] => known(openapi::document(group, version))?,
-                    _ => return Err(Refusal::no_path()),
-                }
+                let (world, definitions) = (World(self.backend.control()?.state()), Arc::clone(&self.definitions));
+                let accept = call.header(header::ACCEPT).to_owned();
+                return computed(move || describe(&world, &definitions.all(&world), &path, &accept)).await?;
             }
             ["apis", "authentication.k8s.io" | "authorization.k8s.io", _, plural] => {
-                let (world, review) = (World(self.backend.control()?.current_state().await?), call.object().await?);
+                if call.header(header::ACCEPT).split(',').all(|one| one.contains("as=Table")) {
+                    return Err(Refusal::new(406, "NotAcceptable", format!("{plural} cannot be shown as a table")));
+                }
+                let (world, review) = (self.current().await?, call.object().await?);
                 let review = review::answer(&world, plural, call, review, (self.backend.clock)())?;
                 return Ok(json_response(StatusCode::CREATED, &review));
             }
@@ -161,18 +179,23 @@ impl Api {
             }
             _ => {
                 let earlier_spec = autoscale_v1::upgrade(call).await?;
-                let target = Target::read(&call.path).ok_or_else(Refusal::no_path)?;
+                let target = self.target(&call.path).await?;
                 let verb = target.verb(&call.method)?;
                 if let Some(account) = call.account.clone() {
-                    let (world, resource) = (World(self.backend.control()?.current_state().await?), target.resource());
+                    let (world, resource) = (self.current().await?, target.resource());
                     // Reading a parameter consumes it.
                     let mut query = call.query.clone();
-                    let (watches, only) = (verb == Verb::Get && query.is_true("watch"), query.text("fieldSelector"));
+                    let (watches, only) = (
+                        verb == Verb::Get && target.sub != "proxy" && query.is_true("watch"),
+                        query.text("fieldSelector"),
+                    );
                     account.authorize(&world, &review::of_objects(verb, &target, &resource, (watches, &only)))?;
                 } else {
                     review::authorize(&call.user, verb, &target)?;
                 }
-                let response = self.of_objects(call, verb, &target, credential).await?;
+                let mut response = self.of_objects(call, verb, &target, credential).await?;
+                let deprecation = target.kind.custom().and_then(|custom| custom.version().warning.as_ref());
+                deprecation.inspect(|warning| refusal::warn(&mut response, warning));
                 let Some(spec) = earlier_spec else { return Ok(response) };
                 return Ok(autoscale_v1::downgrade(response, spec).await);
             }
@@ -180,11 +203,23 @@ impl Api {
         Ok(json_response(StatusCode::OK, &document))
     }
 
+    async fn target(&self, path: &str) -> Result<Target, Refusal> {
+        if let Some(builtin) = Target::read(path) {
+            return Ok(builtin);
+        }
+        let read = |world: World| Target::read_with(path, |name| self.definitions.find(&world, name));
+        // A definition that another manager has just stored may not be here yet.
+        match read(World(self.backend.control()?.state())) {
+            Some(custom) => Ok(custom),
+            None => read(self.current().await?).ok_or_else(Refusal::no_path),
+        }
+    }
+
     fn version(&self) -> Value {
         let (major, minor) = VERSION;
         // The Python client refuses an answer that lacks one of these.
         json!({"major": major, "minor": minor, "gitVersion": format!("v{major}.{minor}.0+skep-{}", self.version),
-            "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z", "goVersion": "none",
+            "gitCommit": &*self.commit, "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z", "goVersion": "none",
             "compiler": "rustc", "platform": format!("linux/{}", host_architecture())})
     }
 
@@ -201,6 +236,11 @@ impl Api {
             (_, "log" | "exec" | "attach" | "portforward") => {
                 stream::answer(&backend, call, target, credential.clone()).await
             }
+            (_, "proxy") => proxy::answer(&backend, call, target, credential.clone()).await,
+            (_, "token") => {
+                let token = token::issue(&self.current().await?, target, &call.object().await?, (backend.clock)())?;
+                Ok(json_response(StatusCode::CREATED, &token))
+            }
             (Verb::Get, "scale") => {
                 let scale = write::get_scale(&World(control.current_state().await?), target)?;
                 Ok(json_response(StatusCode::OK, &scale))
@@ -208,16 +248,23 @@ impl Api {
             (Verb::Get, _) if call.query.is_true("watch") => {
                 let (history, clock) = (Arc::clone(&self.history), Arc::clone(&self.backend.clock));
                 let shared = Shared { history, feeds: self.feeds.clone(), clock };
-                let options = WatchOptions::read(&mut call.query, target.kind)?;
+                let options = WatchOptions::read(&mut call.query, &target.kind)?;
+                review::check_selector(&call.user, &target.kind, &options.selector)?;
                 watch::watch(&*control, shared, target, options, call.form()?).await
             }
             (Verb::Get, _) => {
-                let options = ReadOptions::read(&mut call.query, target.kind)?;
+                let options = ReadOptions::read(&mut call.query, &target.kind)?;
+                review::check_selector(&call.user, &target.kind, &options.selector)?;
                 self.read(&*control, options, call.form()?, target).await
             }
             (Verb::Create | Verb::Update | Verb::Patch | Verb::Delete, _) => {
+                // The client may watch from the version that it is about to get.
+                self.history.keep_for(&target.kind, &control.state());
                 let cluster = write::Managers { backend, control };
-                let Answer { object, is_new, warnings } = write::answer(&cluster, call, verb, target).await?;
+                let Answer { mut object, is_new, warnings } = write::answer(&cluster, call, verb, target).await?;
+                if call.wants_metadata() && object["kind"] == target.kind.name() {
+                    object = table::metadata_of(&object);
+                }
                 let mut response = json_response(if is_new { StatusCode::CREATED } else { StatusCode::OK }, &object);
                 warnings.iter().take(MAX_WARNINGS).for_each(|warning| refusal::warn(&mut response, warning));
                 Ok(response)
@@ -229,34 +276,30 @@ impl Api {
         &self,
         control: &dyn ControlPlane,
         ReadOptions { selector, version, limit, after }: ReadOptions,
-        Form { table, role }: Form,
+        form: Form,
         target: &Target,
     ) -> Result<Response<Body>, Refusal> {
-        let kind = target.kind;
+        let (kind, now) = (&target.kind, (self.backend.clock)());
         let (state, after) = match after.as_str() {
             "" => (self.state(control, version).await?, None),
             place => self.continued(place)?,
         };
-        self.history.keep(&state);
-        let (world, version) = (World(Arc::clone(&state)), state.index().to_string());
-        let (now, hides) = ((self.backend.clock)(), role < Role::Admin);
+        let world = World(Arc::clone(&state));
         if let Some(name) = &target.name {
+            self.history.keep_for(kind, &state);
             let found = world.get(kind, target.namespace(), name);
-            let mut object = found.ok_or_else(|| Refusal::not_found(kind, name))?;
-            if hides {
-                hide(kind, &mut object);
-            }
-            let shown = match table {
-                Some(include) => table::table(kind, &object, include, &version, now),
+            let object = form.reduce(kind, found.ok_or_else(|| Refusal::not_found(kind, name))?);
+            let shown = match form.table {
+                Some(include) => table::table(kind, &object, include, &state.index().to_string(), now),
                 None => object,
             };
             return Ok(json_response(StatusCode::OK, &shown));
         }
+        self.history.keep(&state);
         let (namespace, limit) = (target.namespace.clone(), limit.unwrap_or(usize::MAX));
-        let list = List { kind, namespace, selector, after, limit, hides };
-        let parts = Arc::clone(&self.parts);
-        let table = table.map(|include| (include, now));
-        computed(move || text_response(StatusCode::OK, list.show(&world, &parts, table))).await
+        let (list, parts) =
+            (List { kind: kind.clone(), namespace, selector, after, limit, form }, Arc::clone(&self.parts));
+        computed(move || text_response(StatusCode::OK, list.show(&world, &parts, now))).await
     }
 
     async fn state(&self, control: &dyn ControlPlane, wanted: Wanted) -> Result<Arc<dyn ClusterState>, Refusal> {
@@ -282,23 +325,39 @@ impl Api {
     }
 }
 
-/// kubectl asks for this document, as protobuf, before it sends a `List`. Without definitions it leaves the validation to
-/// the server.
-fn empty_openapi_v2() -> Response<Body> {
-    let mut response = Response::new(Body::from(&b"\x0a\x032.0"[..]));
-    let kind = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
-}
-
-/// The aggregated form has a media type of its own.
-fn discovered(document: Value, aggregated: bool) -> Response<Body> {
-    let mut response = json_response(StatusCode::OK, &document);
-    if aggregated {
-        let kind = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    }
-    response
+/// Answers a request for discovery or OpenAPI.
+fn describe(world: &World, custom: &[Kind], path: &str, accept: &str) -> Result<Response<Body>, Refusal> {
+    let with_type = |body: Body, media_type: &'static str| {
+        let mut response = Response::new(body);
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+        response
+    };
+    let aggregated = accept.split(',').any(|one| one.contains("v=v2;") && one.contains("APIGroupDiscoveryList"));
+    let document = match path.trim_matches('/').split('/').collect::<Vec<_>>().as_slice() {
+        [root @ ("api" | "apis")] if aggregated => {
+            let document = discovery::root(custom, *root == "api", true).to_string();
+            return Ok(with_type(
+                document.into(),
+                "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
+            ));
+        }
+        [root @ ("api" | "apis")] => Some(discovery::root(custom, *root == "api", false)),
+        ["api", version] => discovery::list(custom, "", version),
+        ["apis", group] => discovery::group(custom, group),
+        ["apis", group, version] => discovery::list(custom, group, version),
+        ["openapi", "v2"] if accept.contains("protobuf") => {
+            return Ok(with_type(
+                openapi::v2::encode(&openapi::v2::document(world, custom)).into(),
+                openapi::v2::PROTOBUF,
+            ));
+        }
+        ["openapi", "v2"] => Some(openapi::v2::document(world, custom)),
+        ["openapi", "v3"] => Some(openapi::index(custom)),
+        ["openapi", "v3", "api", version] => openapi::document(world, custom, "", version),
+        ["openapi", "v3", "apis", group, version] => openapi::document(world, custom, group, version),
+        _ => None,
+    };
+    document.map(|document| json_response(StatusCode::OK, &document)).ok_or_else(Refusal::no_path)
 }
 
 pub fn json_response(status: StatusCode, value: &Value) -> Response<Body> {

@@ -1,10 +1,11 @@
 //! API discovery: `/api`, `/apis` and each group's resource list (apimachinery `meta/v1`; `apidiscovery.k8s.io/v2`).
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::kinds::{ANSWERED, KINDS, api_version};
+use crate::kinds::{ANSWERED, KINDS, Kind, api_version};
 
 const ALL: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 /// Kinds that `kubectl get all` shows.
@@ -21,12 +22,16 @@ const CATEGORY_ALL: &[&str] = &[
 ];
 
 /// Resources of a group and version as in an `APIResourceList`. Both forms of discovery are made from it.
-fn resources(group: &str, version: &str) -> Vec<Value> {
+///
+/// Here and below, `custom` are the served versions of the custom kinds.
+fn resources(custom: &[Kind], group: &str, version: &str) -> Vec<Value> {
     let mut found = Vec::new();
-    for kind in KINDS.iter().filter(|kind| (kind.group, kind.version) == (group, version)) {
-        let mut whole = json!({"name": kind.plural, "singularName": kind.kind.to_lowercase(),
-            "namespaced": kind.namespaced, "kind": kind.kind, "verbs": ALL, "shortNames": kind.short});
-        if CATEGORY_ALL.contains(&kind.plural) {
+    for kind in KINDS.iter().chain(custom).filter(|kind| (kind.group(), kind.version()) == (group, version)) {
+        let mut whole = json!({"name": kind.plural(), "singularName": kind.name().to_lowercase(),
+            "namespaced": kind.namespaced, "kind": kind.name(), "verbs": ALL, "shortNames": kind.short_names()});
+        if let Some(names) = kind.custom().map(|custom| &custom.definition().names) {
+            (whole["singularName"], whole["categories"]) = (json!(names.singular), json!(names.categories));
+        } else if CATEGORY_ALL.contains(&kind.plural()) {
             whole["categories"] = json!(["all"]);
         }
         found.push(whole);
@@ -39,9 +44,14 @@ fn resources(group: &str, version: &str) -> Vec<Value> {
                 "attach" => (("", "v1", "PodAttachOptions"), &["create", "get"]),
                 "portforward" => (("", "v1", "PodPortForwardOptions"), &["create", "get"]),
                 "log" => (("", "v1", "Pod"), &["get"]),
-                _ => ((group, version, kind.kind), &["get", "patch", "update"]),
+                "token" => (("authentication.k8s.io", "v1", "TokenRequest"), &["create"]),
+                "proxy" => {
+                    let options = if kind.kind == "Pod" { "PodProxyOptions" } else { "ServiceProxyOptions" };
+                    (("", "v1", options), &["create", "delete", "get", "patch", "update"])
+                }
+                _ => ((group, version, kind.name()), &["get", "patch", "update"]),
             };
-            found.push(json!({"name": format!("{}/{sub}", kind.plural), "singularName": "",
+            found.push(json!({"name": format!("{}/{sub}", kind.plural()), "singularName": "",
                 "namespaced": kind.namespaced, "group": of.0, "version": of.1, "kind": of.2, "verbs": verbs}));
         }
     }
@@ -52,32 +62,57 @@ fn resources(group: &str, version: &str) -> Vec<Value> {
     found
 }
 
-fn groups() -> BTreeMap<&'static str, &'static str> {
-    let kinds = KINDS.iter().map(|kind| (kind.group, kind.version));
-    kinds.chain(ANSWERED.iter().map(|answered| (answered.group, answered.version))).collect()
+/// Each group with its versions, the preferred one first. Built-in groups come first: kubectl takes the first group that
+/// has a name.
+pub fn groups(custom: &[Kind]) -> Vec<(&str, Vec<&str>)> {
+    let mut all: BTreeMap<(bool, &str), BTreeSet<&str>> = BTreeMap::new();
+    let kinds = KINDS.iter().chain(custom).map(|kind| (kind.custom().is_some(), kind.group(), kind.version()));
+    for (is_custom, group, version) in kinds.chain(ANSWERED.iter().map(|kind| (false, kind.group, kind.version))) {
+        all.entry((is_custom, group)).or_default().insert(version);
+    }
+    let sorted = |((_, group), versions)| {
+        let mut versions = Vec::from_iter(versions);
+        versions.sort_by_key(|version: &&str| Reverse(priority(version)));
+        (group, versions)
+    };
+    all.into_iter().map(sorted).collect()
+}
+
+/// Stable versions before beta and alpha, and higher numbers first. `None` for any other name.
+fn priority(version: &str) -> Option<(u8, u32, u32)> {
+    let numbers = version.strip_prefix('v')?;
+    let staged =
+        [(1, "beta"), (0, "alpha")].into_iter().find_map(|(stage, word)| Some((stage, numbers.split_once(word)?)));
+    let (stage, (major, minor)) = staged.unwrap_or((2, (numbers, "0")));
+    Some((stage, major.parse().ok()?, minor.parse().ok()?))
 }
 
 /// `/api` or `/apis`. Clients since 1.26 get everything in one document, others ask for each group.
-pub fn root(is_core: bool, aggregated: bool) -> Value {
-    let groups: Vec<_> = groups().into_iter().filter(|(group, _)| group.is_empty() == is_core).collect();
+pub fn root(custom: &[Kind], is_core: bool, aggregated: bool) -> Value {
+    let groups = groups(custom).into_iter().filter(|(group, _)| group.is_empty() == is_core);
     if aggregated {
-        let items: Vec<Value> = groups.iter().map(|(group, version)| aggregate(group, version)).collect();
+        let item = |(group, versions): (&str, Vec<&str>)| {
+            let versions = Vec::from_iter(versions.iter().map(|version| aggregate(custom, group, version)));
+            json!({"metadata": {"name": group}, "versions": versions})
+        };
         return json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {},
-            "items": items});
+            "items": Vec::from_iter(groups.map(item))});
     }
     if is_core {
         return json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": []});
     }
-    let groups = groups.iter().map(|(group, version)| {
-        let version = json!({"groupVersion": api_version(group, version), "version": version});
-        json!({"name": group, "versions": [version], "preferredVersion": version})
-    });
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups.collect::<Vec<_>>()})
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": Vec::from_iter(groups.map(describe))})
 }
 
-fn aggregate(group: &str, version: &str) -> Value {
+fn describe((group, versions): (&str, Vec<&str>)) -> Value {
+    let versions =
+        Vec::from_iter(versions.iter().map(|one| json!({"groupVersion": api_version(group, one), "version": one})));
+    json!({"name": group, "preferredVersion": versions.first(), "versions": versions})
+}
+
+fn aggregate(custom: &[Kind], group: &str, version: &str) -> Value {
     let mut whole: Vec<Value> = Vec::new();
-    for resource in resources(group, version) {
+    for resource in resources(custom, group, version) {
         let name = resource["name"].as_str().unwrap_or_default();
         let of = |key: &str, other: &str| resource.get(key).cloned().unwrap_or_else(|| json!(other));
         let kind = json!({"group": of("group", group), "version": of("version", version), "kind": resource["kind"]});
@@ -94,21 +129,19 @@ fn aggregate(group: &str, version: &str) -> Value {
             }
         }
     }
-    json!({"metadata": {"name": group}, "versions": [{"version": version, "freshness": "Current", "resources": whole}]})
+    json!({"version": version, "freshness": "Current", "resources": whole})
 }
 
 /// `/apis/GROUP`.
-pub fn group(name: &str) -> Option<Value> {
-    let version = groups().get(name).filter(|_| !name.is_empty()).copied()?;
-    let version = json!({"groupVersion": api_version(name, version), "version": version});
-    Some(
-        json!({"kind": "APIGroup", "apiVersion": "v1", "name": name, "versions": [version], "preferredVersion": version}),
-    )
+pub fn group(custom: &[Kind], name: &str) -> Option<Value> {
+    let mut group = describe(groups(custom).into_iter().find(|(group, _)| *group == name && !name.is_empty())?);
+    (group["kind"], group["apiVersion"]) = (json!("APIGroup"), json!("v1"));
+    Some(group)
 }
 
 /// `/api/v1`, `/apis/GROUP/VERSION`.
-pub fn list(group: &str, version: &str) -> Option<Value> {
-    let resources = resources(group, version);
+pub fn list(custom: &[Kind], group: &str, version: &str) -> Option<Value> {
+    let resources = resources(custom, group, version);
     let list = json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(group, version),
         "resources": resources});
     (!resources.is_empty()).then_some(list)
@@ -122,9 +155,9 @@ pub fn rules(is_admin: bool) -> Value {
     let shown = KINDS.iter().filter(|kind| crate::view::hidden::is_visible(kind));
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for kind in shown {
-        let resources = groups.entry(kind.group).or_default();
-        resources.push(kind.plural.to_owned());
-        resources.extend(kind.sub.iter().filter(|sub| **sub == "log").map(|sub| format!("{}/{sub}", kind.plural)));
+        let resources = groups.entry(kind.group()).or_default();
+        resources.push(kind.plural().to_owned());
+        resources.extend(kind.sub.iter().filter(|sub| **sub == "log").map(|sub| format!("{}/{sub}", kind.plural())));
     }
     let rule =
         |(group, resources)| json!({"verbs": ["get", "list", "watch"], "apiGroups": [group], "resources": resources});
@@ -137,7 +170,7 @@ mod tests {
 
     #[test]
     fn drain_finds_out_about_evictions() {
-        let list = list("", "v1").expect("the core group");
+        let list = list(&[], "", "v1").expect("the core group");
         let eviction = list["resources"].as_array().unwrap().iter().find(|r| r["name"] == "pods/eviction").unwrap();
         assert_eq!(
             (&eviction["group"], &eviction["version"], &eviction["kind"]),
@@ -145,10 +178,17 @@ mod tests {
         );
     }
 
+    /// The example of "Versions in CustomResourceDefinitions".
+    #[test]
+    fn versions_are_sorted_by_priority() {
+        let sorted = ["v10", "v2", "v1", "v11beta2", "v10beta3", "v3beta1", "v12alpha1", "v11alpha2", "foo1", "foo10"];
+        assert!(sorted.is_sorted_by_key(|version| Reverse(priority(version))));
+    }
+
     #[test]
     fn both_forms_of_discovery_have_all_groups() {
-        let one = root(false, true)["items"].as_array().unwrap().len();
-        assert_eq!(one, root(false, false)["groups"].as_array().unwrap().len());
-        assert!(group("apps").is_some() && group("").is_none() && group("x").is_none());
+        let one = root(&[], false, true)["items"].as_array().unwrap().len();
+        assert_eq!(one, root(&[], false, false)["groups"].as_array().unwrap().len());
+        assert!(group(&[], "apps").is_some() && group(&[], "").is_none() && group(&[], "x").is_none());
     }
 }

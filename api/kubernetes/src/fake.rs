@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use skep_backend::stacks::Draft;
-use skep_backend::state::{ClusterState, TaskCounts};
-use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_backend::state::{ClusterState, DocumentChange, TaskCounts};
+
 use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::network::{IpamConfig, NetworkSpec};
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::service::{Endpoint, VirtualIp};
+use skep_proto::model::service::{Endpoint, PortConfig, Protocol, PublishMode, VirtualIp};
 use skep_proto::model::status::PodPhase;
 use skep_proto::model::task::PodRestart;
 use skep_proto::model::{
@@ -18,6 +18,7 @@ use skep_proto::model::{
     SecretId, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId, TaskState, TaskStatus, Timestamp, Version,
 };
 
+use crate::Collector;
 use crate::kinds::known;
 use crate::planner::{Inputs, Step, plan};
 use crate::view::World;
@@ -33,6 +34,7 @@ pub struct Fake {
     networks: Vec<Arc<Network>>,
     secrets: Vec<Arc<Secret>>,
     configs: Vec<Arc<Config>>,
+    log: Vec<DocumentChange>,
 }
 
 impl Fake {
@@ -66,12 +68,24 @@ impl Fake {
         object["metadata"]["namespace"] = "shop".into();
         object["metadata"]["generation"] = self.index.into();
         let content = SecretData(object.to_string().into());
-        self.documents.insert(path.clone(), Arc::new(Document { id, meta, path, content }));
+        self.write(path.clone(), Some(Document { id, meta, path, content }));
+    }
+
+    /// Makes the last two writes one step, with one version.
+    pub fn join_writes(&mut self) {
+        let at = self.log.len() - 2;
+        self.log[at].version = self.index;
     }
 
     pub fn remove(&mut self, kind: &str, name: &str) {
         self.index += 1;
-        self.documents.remove(&Document::path(&known(kind).resource(), "shop", name));
+        self.write(Document::path(&known(kind).resource(), "shop", name), None);
+    }
+
+    fn write(&mut self, path: String, document: Option<Document>) {
+        let (before, after) = (self.documents.remove(&path), document.map(Arc::new));
+        self.documents.extend(after.clone().map(|after| (path, after)));
+        self.log.push(DocumentChange { version: self.index, before, after });
     }
 
     pub fn service(&self, name: &str) -> Option<&Arc<Service>> {
@@ -86,12 +100,20 @@ impl Fake {
         self.services.insert(name.to_owned(), Arc::new(service));
     }
 
+    /// Gives a service a published port, as the allocator would.
+    pub fn publish(&mut self, name: &str, target: u16, published: u16) {
+        let (protocol, mode, published) = (Protocol::Tcp, PublishMode::Ingress, Some(published));
+        let port = PortConfig { name: String::new(), protocol, target, published, mode, address: None };
+        Arc::make_mut(self.services.get_mut(name).expect("it exists")).endpoint.ports.push(port);
+    }
+
     /// Plans and executes until the plan is empty; returns the number of steps.
     pub fn settle(&mut self) -> usize {
         let mut count = 0;
         for _ in 0..20 {
             let world = self.world();
-            let steps = plan(&Inputs::of(&world, "shop")).steps;
+            let collected = Vec::from_iter(Collector::default().collect(&world, self.now()).steps.into_values());
+            let steps = if collected.is_empty() { plan(&Inputs::of(&world, "shop")).steps } else { collected };
             if steps.is_empty() {
                 return count;
             }
@@ -108,9 +130,11 @@ impl Fake {
             Step::Put(Draft { replaces, path, content }) => {
                 // Names of events have the first digits of an id, so those must differ.
                 let id = replaces.map_or(DocumentId(number.reverse_bits()), |(id, _)| id);
-                self.documents.insert(path.clone(), Arc::new(Document { id, meta, path, content }));
+                self.write(path.clone(), Some(Document { id, meta, path, content }));
             }
-            Step::RemoveDocument(id, _) => self.documents.retain(|_, document| document.id != id),
+            Step::RemoveDocument(id, _) => {
+                self.document_with(id).into_iter().for_each(|gone| self.write(gone.path.clone(), None))
+            }
             Step::CreateNetwork(spec) => {
                 let id = NetworkId(number);
                 let network = Network { id, meta, spec, vni: None, subnets: Vec::new(), pending_delete: false };
@@ -128,9 +152,6 @@ impl Fake {
                 self.put_service(id, meta, spec);
             }
             Step::RemoveService(id) => {
-                let gone = self.services.values().find(|service| service.id == id).cloned();
-                let document = gone.and_then(|gone| gone.spec.annotations.labels.get(DOCUMENT_LABEL)?.parse().ok());
-                self.documents.retain(|_, known| Some(known.id) != document);
                 self.services.retain(|_, service| service.id != id);
                 self.tasks.retain(|_, task| task.service != Some(id));
             }
@@ -286,6 +307,9 @@ impl ClusterState for Fake {
     }
     fn document(&self, path: &str) -> Option<Arc<Document>> {
         self.documents.get(path).cloned()
+    }
+    fn document_changes(&self, index: u64) -> Option<Vec<DocumentChange>> {
+        Some(self.log.iter().filter(|change| change.version > index).cloned().collect())
     }
     fn documents(&self, prefix: &str) -> Vec<Arc<Document>> {
         self.documents

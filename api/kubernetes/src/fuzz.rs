@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use crate::kinds::known;
-use crate::patch::{self, Rules};
-use crate::schema::{check, protobuf};
+use crate::patch::{self, FieldManager, Layout, Rules};
+use crate::schema::rules::{self, Causes};
+use crate::schema::{Path, check, complete, protobuf};
 use crate::selector::Selector;
 use crate::view::hidden::hide;
 use crate::{request, stream};
@@ -18,6 +19,8 @@ pub fn protobuf(bytes: &[u8]) {
 pub fn body(bytes: &[u8]) {
     let Ok(mut object) = request::parse(bytes, "application/yaml") else { return };
     if check::check("apps/v1.Deployment", &mut object).wrong.is_empty() {
+        complete("apps/v1.Deployment", &mut object);
+        rules::validate("apps/v1.Deployment", &object, &Path::Root, &mut Causes::default());
         hide(known("Deployment"), &mut object);
     }
 }
@@ -26,13 +29,21 @@ pub fn body(bytes: &[u8]) {
 pub fn patch(bytes: &[u8]) {
     let Ok((object, body)) = serde_json::from_slice::<(Value, Value)>(bytes) else { return };
     let _ = patch::json(&mut object.clone(), &body);
-    let _ = patch::strategic(&mut object.clone(), &body, Rules::Patch);
+    let (layout, named) = (Layout::of(known("Deployment")), |name| FieldManager { name, subresource: "" });
+    let _ = patch::strategic(layout, &mut object.clone(), &body, Rules::Patch);
     let mut merged = object.clone();
     patch::merge(&mut merged, &body);
-    if let Ok(Ok(applied)) = patch::apply(Some(&object), &body, "one", true) {
-        let _ = patch::track(&applied, &mut merged, "other");
-        let _ = patch::apply(Some(&merged), &object, "one", false);
+    if let Ok(Ok(applied)) = patch::apply(layout, Some(&object), &body, named("one"), true) {
+        let _ = patch::track(layout, &applied, &mut merged, named("other"));
+        let _ = patch::apply(layout, Some(&merged), &object, named("one"), false);
     }
+}
+
+/// Checks a schema, and an object against it; the bytes are `[SCHEMA, OBJECT, PATH OF A COLUMN]` in JSON.
+pub fn custom_resource(bytes: &[u8]) {
+    let Ok((schema, object, path)) = serde_json::from_slice::<(Value, Value, String)>(bytes) else { return };
+    let _ = crate::custom::json_path::first(&object, &path);
+    crate::custom::exercise(&schema, object);
 }
 
 /// Reads the text as a label selector and as a field selector.

@@ -1,4 +1,8 @@
-//! The kinds advertised to clients: one table that drives discovery, OpenAPI and routing.
+//! The kinds advertised to clients. One table has the built-in ones; [`crate::custom`] adds others at run time.
+
+use skep_proto::model::Document;
+
+use crate::custom::CustomKind;
 
 /// How objects of a kind are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,34 +15,113 @@ pub enum Class {
     Computed,
     /// Stored without an effect. The text says why.
     Kept(&'static str),
+    /// Stored for the controller of a CustomResourceDefinition.
+    Custom,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Kind {
-    pub group: &'static str,
-    pub version: &'static str,
-    pub plural: &'static str,
+    group: &'static str,
+    version: &'static str,
+    plural: &'static str,
+    /// The name of a built-in kind. It is empty for a custom one, which may be called `Service` too: see [`Self::name`].
     pub kind: &'static str,
     pub namespaced: bool,
     pub class: Class,
-    pub short: &'static [&'static str],
+    short: &'static [&'static str],
     /// Sub-resources. Those that are missing here do not exist for kubectl.
     pub sub: &'static [&'static str],
+    custom: Option<CustomKind>,
+}
+
+impl From<CustomKind> for Kind {
+    fn from(custom: CustomKind) -> Self {
+        let sub: &[&str] = match (custom.version().has_status, custom.version().scale.is_some()) {
+            (true, true) => &["status", "scale"],
+            (true, false) => &["status"],
+            (false, true) => &["scale"],
+            (false, false) => &[],
+        };
+        let namespaced = custom.definition().is_namespaced;
+        Self { custom: Some(custom), ..row("", "", "", "", namespaced, Class::Custom, &[], sub) }
+    }
 }
 
 impl Kind {
-    /// `deployments.apps`, also the first part of a document's path.
+    pub fn custom(&self) -> Option<&CustomKind> {
+        self.custom.as_ref()
+    }
+
+    pub fn group(&self) -> &str {
+        self.custom().map_or(self.group, |custom| &custom.definition().group)
+    }
+
+    pub fn version(&self) -> &str {
+        self.custom().map_or(self.version, |custom| &custom.version().name)
+    }
+
+    pub fn plural(&self) -> &str {
+        self.custom().map_or(self.plural, |custom| &custom.definition().names.plural)
+    }
+
+    /// As manifests have it.
+    pub fn name(&self) -> &str {
+        self.custom().map_or(self.kind, |custom| &custom.definition().names.kind)
+    }
+
+    pub fn list_name(&self) -> String {
+        self.custom().map_or_else(|| format!("{}List", self.kind), |custom| custom.definition().names.list_kind.clone())
+    }
+
+    pub fn short_names(&self) -> Vec<&str> {
+        let custom = self.custom().into_iter().flat_map(|custom| &custom.definition().names.short_names);
+        custom.map(String::as_str).chain(self.short.iter().copied()).collect()
+    }
+
+    /// `deployments.apps`.
     pub fn resource(&self) -> String {
-        if self.group.is_empty() { self.plural.to_owned() } else { format!("{}.{}", self.plural, self.group) }
+        if self.group().is_empty() { self.plural.to_owned() } else { format!("{}.{}", self.plural(), self.group()) }
+    }
+
+    /// The first part of its documents' paths. The Events of both groups are the same objects.
+    pub fn stored_as(&self) -> String {
+        if self.kind == "Event" { self.plural.to_owned() } else { self.resource() }
     }
 
     pub fn api_version(&self) -> String {
-        api_version(self.group, self.version)
+        api_version(self.group(), self.version())
     }
 
-    /// Key of its schema.
-    pub fn schema(&self) -> String {
-        format!("{}.{}", self.api_version(), self.kind)
+    /// Key of its message in the table of fields; empty for a custom kind.
+    pub fn schema(&self) -> &'static str {
+        crate::schema::key(&format!("{}.{}", api_version(self.group, self.version), self.kind))
+    }
+
+    /// Whether each object is a function of its document alone.
+    pub fn is_plain(&self) -> bool {
+        matches!(self.class, Class::Kept(_) | Class::Custom)
+            || self.group == crate::rbac::GROUP
+            || matches!(
+                self.kind,
+                "ConfigMap" | "Secret" | "Lease" | "NetworkPolicy" | "ControllerRevision" | "PodTemplate" | DEFINITION
+            )
+    }
+
+    /// Whether clients write a status that is stored. Those of other kinds are computed.
+    pub fn stores_status(&self) -> bool {
+        self.sub.contains(&"status") && (self.is_plain() || matches!(self.kind, "Ingress" | "Pod"))
+    }
+
+    /// Every document has a generation, but clients see it only where Kubernetes has one.
+    pub fn shows_generation(&self) -> bool {
+        matches!(self.class, Class::Workload | Class::Custom)
+            || self.group == "networking.k8s.io"
+            || matches!(self.kind, "PodDisruptionBudget" | "PodTemplate" | "PriorityClass" | DEFINITION)
+    }
+
+    /// Whether the plan of a namespace depends on its objects.
+    pub fn is_planned(&self) -> bool {
+        self.is_read() || matches!(self.kind, "PodDisruptionBudget" | "ControllerRevision")
     }
 
     /// Whether the planner makes services of its objects.
@@ -62,6 +145,8 @@ impl Kind {
     }
 }
 
+pub const DEFINITION: &str = "CustomResourceDefinition";
+
 const NAMESPACED: bool = true;
 const GLOBAL: bool = false;
 
@@ -76,7 +161,7 @@ const fn row(
     short: &'static [&'static str],
     sub: &'static [&'static str],
 ) -> Kind {
-    Kind { group, version, plural, kind, namespaced, class, short, sub }
+    Kind { group, version, plural, kind, namespaced, class, short, sub, custom: None }
 }
 
 /// Sorted by group, as discovery shows them.
@@ -91,9 +176,9 @@ pub static KINDS: &[Kind] = &[
         NAMESPACED,
         Class::Workload,
         &["po"],
-        &["status", "log", "exec", "attach", "portforward", "eviction", "ephemeralcontainers"],
+        &["status", "log", "exec", "attach", "portforward", "eviction", "ephemeralcontainers", "proxy"],
     ),
-    row("", "v1", "services", "Service", NAMESPACED, Class::Stored, &["svc"], &["status"]),
+    row("", "v1", "services", "Service", NAMESPACED, Class::Stored, &["svc"], &["status", "proxy"]),
     row("", "v1", "configmaps", "ConfigMap", NAMESPACED, Class::Stored, &["cm"], &[]),
     row("", "v1", "secrets", "Secret", NAMESPACED, Class::Stored, &[], &[]),
     row("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim", NAMESPACED, Class::Stored, &["pvc"], &["status"]),
@@ -107,9 +192,10 @@ pub static KINDS: &[Kind] = &[
         &["rc"],
         &["status", "scale"],
     ),
-    row("", "v1", "events", "Event", NAMESPACED, Class::Computed, &["ev"], &[]),
-    row("", "v1", "endpoints", "Endpoints", NAMESPACED, Class::Computed, &["ep"], &[]),
-    row("", "v1", "serviceaccounts", "ServiceAccount", NAMESPACED, Class::Stored, &["sa"], &[]),
+    row("", "v1", "events", "Event", NAMESPACED, Class::Stored, &["ev"], &[]),
+    row("", "v1", "endpoints", "Endpoints", NAMESPACED, Class::Stored, &["ep"], &[]),
+    row("", "v1", "podtemplates", "PodTemplate", NAMESPACED, Class::Stored, &[], &[]),
+    row("", "v1", "serviceaccounts", "ServiceAccount", NAMESPACED, Class::Stored, &["sa"], &["token"]),
     row(
         "",
         "v1",
@@ -131,6 +217,16 @@ pub static KINDS: &[Kind] = &[
         &[],
     ),
     row("", "v1", "persistentvolumes", "PersistentVolume", GLOBAL, Class::Stored, &["pv"], &["status"]),
+    row(
+        "apiextensions.k8s.io",
+        "v1",
+        "customresourcedefinitions",
+        DEFINITION,
+        GLOBAL,
+        Class::Stored,
+        &["crd", "crds"],
+        &["status"],
+    ),
     row("apps", "v1", "deployments", "Deployment", NAMESPACED, Class::Workload, &["deploy"], &["status", "scale"]),
     row("apps", "v1", "replicasets", "ReplicaSet", NAMESPACED, Class::Workload, &["rs"], &["status", "scale"]),
     row("apps", "v1", "statefulsets", "StatefulSet", NAMESPACED, Class::Workload, &["sts"], &["status", "scale"]),
@@ -150,6 +246,7 @@ pub static KINDS: &[Kind] = &[
     row("batch", "v1", "cronjobs", "CronJob", NAMESPACED, Class::Workload, &["cj"], &["status"]),
     row("coordination.k8s.io", "v1", "leases", "Lease", NAMESPACED, Class::Stored, &[], &[]),
     row("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", NAMESPACED, Class::Computed, &[], &[]),
+    row("events.k8s.io", "v1", "events", "Event", NAMESPACED, Class::Stored, &["ev"], &[]),
     row("networking.k8s.io", "v1", "ingresses", "Ingress", NAMESPACED, Class::Stored, &["ing"], &["status"]),
     row(
         "networking.k8s.io",
@@ -162,6 +259,7 @@ pub static KINDS: &[Kind] = &[
         &[],
     ),
     row("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy", NAMESPACED, Class::Stored, &["netpol"], &[]),
+    row("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", GLOBAL, Class::Kept("there is one runtime"), &[], &[]),
     row(
         "policy",
         "v1",
@@ -237,6 +335,12 @@ pub const ANSWERED: &[Answered] = &[
 
 pub fn find(group: &str, plural: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.group == group && kind.plural == plural)
+}
+
+/// The built-in kind of a document.
+pub fn of(document: &Document) -> Option<&'static Kind> {
+    let (plural, group) = document.resource().split_once('.').unwrap_or((document.resource(), ""));
+    find(group, plural)
 }
 
 /// By the name in manifests.

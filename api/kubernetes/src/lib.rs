@@ -5,21 +5,27 @@
 //!                                     -> write/  writes: documents in the store
 //!                                     -> stream/ logs, exec, port-forward
 //!                                        planner/ documents -> services; the leader runs it
+//!                                        collector/ finishes deletions; the leader runs it too
 //! ```
 
 pub mod access;
 mod api;
 mod autoscale_v1;
+mod collector;
+mod custom;
 mod discovery;
 #[cfg(test)]
 mod fake;
 pub mod fuzz;
 mod kinds;
 mod list;
+mod metadata;
 mod metrics;
+mod names;
 mod options;
 mod patch;
 mod planner;
+mod proxy;
 mod rbac;
 mod refusal;
 mod request;
@@ -29,10 +35,12 @@ mod selector;
 mod serve;
 mod stream;
 mod table;
+mod token;
 mod view;
 mod watch;
 mod write;
 
 pub use api::Api;
+pub use collector::Collector;
 pub use planner::Manifests;
 pub use serve::{Settings, TlsSettings};

@@ -5,24 +5,23 @@ use std::fmt::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::{Value, json};
-use skep_proto::model::Timestamp;
+use skep_proto::model::{Document, Timestamp};
 
 use crate::kinds::Kind;
+use crate::request::Form;
 use crate::selector::Selector;
-use crate::table::{self, Include};
-use crate::view::hidden::hide;
+use crate::table;
 use crate::view::pod::PodNames;
-use crate::view::{Key, World, finished, key};
+use crate::view::{Key, LEASES, World, finished, key};
 
 pub struct List {
-    pub kind: &'static Kind,
+    pub kind: Kind,
     pub namespace: Option<String>,
     pub selector: Selector,
     /// The last object of the previous page.
     pub after: Option<Key>,
     pub limit: usize,
-    /// Whether to show only the fields for viewers.
-    pub hides: bool,
+    pub form: Form,
 }
 
 /// Caches the pod names of the latest list, so that the next page starts where the previous one ended.
@@ -51,25 +50,32 @@ impl Parts {
 
 impl List {
     /// The answer as JSON: a table, or the objects themselves.
-    pub fn show(&self, world: &World, parts: &Parts, table: Option<(Include, Timestamp)>) -> String {
-        let (kind, after) = (self.kind, self.after.as_ref());
-        let is_of_pods = kind.kind == "Pod" && self.selector.name().is_none();
+    pub fn show(&self, world: &World, parts: &Parts, now: Timestamp) -> String {
+        let (kind, after, namespace) = (&self.kind, self.after.as_ref(), self.namespace.as_deref());
+        let is_of_all = self.selector.name().is_none();
+        let is_of_pods = kind.kind == "Pod" && is_of_all;
         let names = if is_of_pods { parts.names(world, self.namespace.as_ref()) } else { Arc::default() };
         let mut objects: Box<dyn Iterator<Item = Value> + '_> = if is_of_pods {
             let pods = world.each_pod(&names, after).map(|pod| finished(kind, pod));
             Box::new(pods.filter(|pod| self.selector.matches(pod)))
+        } else if is_of_all && kind.is_plain() && namespace != Some(LEASES) {
+            // In the order of their paths, which differs from that of keys where a namespace's name begins with another's.
+            let last = after.map(|(namespace, name)| Document::path(&kind.stored_as(), namespace, name));
+            let later = world
+                .documents(kind, namespace)
+                .into_iter()
+                .filter(move |document| last.as_ref().is_none_or(|last| document.path > *last));
+            Box::new(later.map(|document| world.show(kind, &document)).filter(|object| self.selector.matches(object)))
         } else {
-            let objects = world.matching(kind, self.namespace.as_deref(), &self.selector).into_iter();
+            let objects = world.matching(kind, namespace, &self.selector).into_iter();
             Box::new(objects.filter(|object| after.is_none_or(|after| key(object) > *after)))
         };
         let (mut text, mut last) = (String::new(), None);
-        for mut object in objects.by_ref().take(self.limit) {
+        for object in objects.by_ref().take(self.limit) {
             last = Some(key(&object));
-            if self.hides {
-                hide(kind, &mut object);
-            }
-            let shown = match table {
-                Some((include, now)) => table::row(kind, &object, include, now),
+            let object = self.form.reduce(kind, object);
+            let shown = match self.form.table {
+                Some(include) => table::row(kind, &object, include, now),
                 None => object,
             };
             let comma = if text.is_empty() { "" } else { "," };
@@ -80,14 +86,17 @@ impl List {
         if let Some((namespace, name)) = last.filter(|_| objects.next().is_some()) {
             metadata["continue"] = json!(format!("{version}/{namespace}/{name}"));
         }
-        match table {
+        match self.form.table {
+            None if self.form.is_metadata => format!(
+                r#"{{"kind":"PartialObjectMetadataList","apiVersion":"meta.k8s.io/v1","metadata":{metadata},"items":[{text}]}}"#
+            ),
             Some(_) => format!(
                 r#"{{"kind":"Table","apiVersion":"meta.k8s.io/v1","metadata":{metadata},"columnDefinitions":{},"rows":[{text}]}}"#,
                 table::titles(kind)
             ),
             None => format!(
-                r#"{{"kind":"{}List","apiVersion":"{}","metadata":{metadata},"items":[{text}]}}"#,
-                kind.kind,
+                r#"{{"kind":"{}","apiVersion":"{}","metadata":{metadata},"items":[{text}]}}"#,
+                kind.list_name(),
                 kind.api_version()
             ),
         }
@@ -111,14 +120,14 @@ mod tests {
         let (mut found, mut after, parts) = (Vec::new(), None, Parts::default());
         loop {
             let list = List {
-                kind: known("Pod"),
+                kind: known("Pod").clone(),
                 namespace: None,
                 selector: Selector::default(),
                 after,
                 limit: 2,
-                hides: false,
+                form: Form { table: None, is_metadata: false, role: skep_proto::model::role::Role::Admin },
             };
-            let part: Value = serde_json::from_str(&list.show(&fake.world(), &parts, None)).unwrap();
+            let part: Value = serde_json::from_str(&list.show(&fake.world(), &parts, Timestamp(0))).unwrap();
             found.extend(part["items"].as_array().unwrap().iter().map(key));
             let Some(place) = part["metadata"]["continue"].as_str() else { break };
             let (namespace, name) = place.split_once('/').unwrap().1.split_once('/').unwrap();

@@ -215,7 +215,8 @@ pub struct DeleteOptions {
     /// Preconditions.
     pub uid: Option<String>,
     pub version: Option<u64>,
-    pub propagation: Propagation,
+    /// `None` leaves it to the finalizers that the object has.
+    pub propagation: Option<Propagation>,
     pub role: Role,
 }
 
@@ -310,7 +311,7 @@ impl DeleteOptions {
             grace_seconds: query.parsed("gracePeriodSeconds")?.or(grace_period_seconds),
             uid,
             version: version.map_err(|_| Refusal::bad("preconditions.resourceVersion is no version of this server"))?,
-            propagation: policy.unwrap_or(if orphans { Propagation::Orphan } else { Propagation::Background }),
+            propagation: policy.or(orphans.then_some(Propagation::Orphan)),
             role,
         };
         Ok((options, DryRun::read(query, &dry_run.unwrap_or_default())?))

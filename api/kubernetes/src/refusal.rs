@@ -53,12 +53,12 @@ impl Refusal {
     }
 
     pub fn not_found(kind: &Kind, name: &str) -> Self {
-        let details = json!({"name": name, "group": kind.group, "kind": kind.plural});
+        let details = json!({"name": name, "group": kind.group(), "kind": kind.plural()});
         Self { details, ..Self::new(404, "NotFound", format!("{} \"{name}\" not found", kind.resource())) }
     }
 
     pub fn exists(kind: &Kind, name: &str) -> Self {
-        let details = json!({"name": name, "group": kind.group, "kind": kind.plural});
+        let details = json!({"name": name, "group": kind.group(), "kind": kind.plural()});
         Self { details, ..Self::new(409, "AlreadyExists", format!("{} \"{name}\" already exists", kind.resource())) }
     }
 
@@ -68,8 +68,23 @@ impl Refusal {
              the latest version and try again",
             kind.resource()
         );
-        let details = json!({"name": name, "group": kind.group, "kind": kind.plural});
+        let details = json!({"name": name, "group": kind.group(), "kind": kind.plural()});
         Self { details, ..Self::new(409, "Conflict", text) }
+    }
+
+    /// Clients recognise the cause, and give up without an error of their own.
+    pub fn namespace_ends(kind: &Kind, namespace: &str, name: &str) -> Self {
+        let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
+        let causes = json!([{"reason": "NamespaceTerminating", "message": why, "field": "metadata.namespace"}]);
+        Self {
+            details: json!({"causes": causes}),
+            ..Self::forbidden(format!("{} \"{name}\" is forbidden: {why}", kind.resource()))
+        }
+    }
+
+    /// For what an earlier release would not understand while it leads.
+    pub fn needs_upgrade(what: &str) -> Self {
+        Self::forbidden(format!("{what} needs release 0.4.0 on all managers: upgrade them first"))
     }
 
     /// An invalid object, with each invalid field and the reason.
@@ -81,14 +96,12 @@ impl Refusal {
             [only] => only.clone(),
             several => format!("[{}]", several.join(", ")),
         };
-        // kubectl prints causes in place of the message.
-        let shown: Vec<Value> = causes
-            .iter()
-            .filter(|(field, _)| !field.is_empty())
-            .map(|(field, text)| json!({"reason": "FieldValueInvalid", "message": text, "field": field}))
-            .collect();
-        let details = json!({"name": name, "group": kind.group, "kind": kind.kind, "causes": shown});
-        let whole = if kind.group.is_empty() { kind.kind.to_owned() } else { format!("{}.{}", kind.kind, kind.group) };
+        // kubectl prints causes in place of the message. `<nil>` is Kubernetes' name for the whole object.
+        let cause = |(field, text): &(String, String)| json!({"reason": cause_type(text), "message": text, "field": if field.is_empty() { "<nil>" } else { field }});
+        let shown = Vec::from_iter(causes.iter().map(cause));
+        let details = json!({"name": name, "group": kind.group(), "kind": kind.name(), "causes": shown});
+        let whole =
+            if kind.group().is_empty() { kind.name().to_owned() } else { format!("{}.{}", kind.name(), kind.group()) };
         Self { details, ..Self::new(422, "Invalid", format!("{whole} \"{name}\" is invalid: {message}")) }
     }
 
@@ -107,6 +120,17 @@ impl Refusal {
         *response.status_mut() = StatusCode::from_u16(self.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         response
+    }
+}
+
+/// Kubernetes begins the message of each type of cause with the same words.
+fn cause_type(message: &str) -> &'static str {
+    match message.split(':').next().unwrap_or_default() {
+        "Required value" => "FieldValueRequired",
+        "Duplicate value" => "FieldValueDuplicate",
+        "Unsupported value" => "FieldValueNotSupported",
+        "Forbidden" => "FieldValueForbidden",
+        _ => "FieldValueInvalid",
     }
 }
 

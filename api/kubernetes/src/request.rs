@@ -11,7 +11,8 @@ use crate::options::{self, Query};
 use crate::rbac::Account;
 use crate::refusal::Refusal;
 use crate::schema::protobuf;
-use crate::table::Include;
+use crate::table::{self, Include};
+use crate::view::hidden::hide;
 
 /// Maximum body size in bytes, the same as in the Kubernetes API server.
 const MAX_BODY: usize = 3 << 20;
@@ -41,9 +42,9 @@ impl Verb {
 }
 
 /// The object or objects that a path names.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub struct Target {
-    pub kind: &'static Kind,
+    pub kind: Kind,
     /// `None` for all namespaces, and for kinds without one.
     pub namespace: Option<String>,
     /// `None` for all objects.
@@ -53,8 +54,15 @@ pub struct Target {
 }
 
 impl Target {
-    /// Reads `/api/v1/…` and `/apis/GROUP/VERSION/…`.
+    /// Reads `/api/v1/…` and `/apis/GROUP/VERSION/…` for a built-in kind.
     pub fn read(path: &str) -> Option<Self> {
+        Self::read_with(path, |(group, version, plural)| {
+            kinds::find(group, plural).filter(|kind| kind.version() == version).cloned()
+        })
+    }
+
+    /// `find` gets group, version and plural.
+    pub fn read_with(path: &str, find: impl FnOnce((&str, &str, &str)) -> Option<Kind>) -> Option<Self> {
         let parts: Vec<String> = path.trim_matches('/').split('/').map(decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let (group, version, rest) = match parts.as_slice() {
@@ -69,9 +77,11 @@ impl Target {
             rest => (None, rest),
         };
         let (plural, rest) = rest.split_first()?;
-        let kind = kinds::find(group, plural).filter(|kind| kind.version == version)?;
+        let kind = find((group, version, plural))?;
         let (name, sub) = match rest {
             [] => (None, String::new()),
+            // The rest is the path in the pod.
+            [name, "proxy", ..] => (Some((*name).to_owned()), "proxy".to_owned()),
             [name, sub @ ..] => (Some((*name).to_owned()), sub.join("/")),
         };
         if (kind.namespaced && namespace.is_none() && name.is_some()) || (!kind.namespaced && namespace.is_some()) {
@@ -86,9 +96,6 @@ impl Target {
     /// For each pair of method and sub-resource that is not listed.
     pub fn verb(&self, method: &Method) -> Result<Verb, Refusal> {
         let sub = match self.sub.as_str() {
-            "token" => {
-                return Err(Refusal::forbidden("only pods have tokens of service accounts: use skep kubeconfig"));
-            }
             sub if sub.is_empty() || self.kind.sub.contains(&sub) => sub,
             _ => return Err(Refusal::no_path()),
         };
@@ -96,10 +103,12 @@ impl Target {
             ("GET", "" | "status" | "scale" | "ephemeralcontainers" | "log" | "exec" | "attach" | "portforward", _) => {
                 Verb::Get
             }
-            ("POST", "", false) | ("POST", "eviction" | "exec" | "attach" | "portforward", true) => Verb::Create,
-            ("PUT", "" | "status" | "scale" | "finalize" | "ephemeralcontainers", true) => Verb::Update,
-            ("PATCH", "" | "status" | "scale" | "ephemeralcontainers", true) => Verb::Patch,
-            ("DELETE", "", _) => Verb::Delete,
+            ("POST", "", false)
+            | ("POST", "eviction" | "exec" | "attach" | "portforward" | "token" | "proxy", true) => Verb::Create,
+            ("GET" | "HEAD" | "OPTIONS", "proxy", _) => Verb::Get,
+            ("PUT", "" | "status" | "scale" | "finalize" | "ephemeralcontainers" | "proxy", true) => Verb::Update,
+            ("PATCH", "" | "status" | "scale" | "ephemeralcontainers" | "proxy", true) => Verb::Patch,
+            ("DELETE", "" | "proxy", _) => Verb::Delete,
             _ => return Err(Refusal::no_method(format!("{method} is not possible here"))),
         })
     }
@@ -111,7 +120,7 @@ impl Target {
 
     /// As Roles name it: `pods/log`.
     pub fn resource(&self) -> String {
-        if self.sub.is_empty() { self.kind.plural.to_owned() } else { format!("{}/{}", self.kind.plural, self.sub) }
+        if self.sub.is_empty() { self.kind.plural().to_owned() } else { format!("{}/{}", self.kind.plural(), self.sub) }
     }
 
     pub fn name(&self) -> &str {
@@ -145,28 +154,35 @@ impl Call {
         self.request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
-    /// Follows `kubectl --as`.
+    /// The account that `kubectl --as` names.
     ///
     /// # Errors
-    /// Unless an admin names a service account: the request must not run with other rights than it asks for.
-    pub fn impersonate(&mut self) -> Result<(), Refusal> {
+    /// For any other user, and for groups: the request must not run with other rights than it asks for.
+    pub fn impersonated(&self) -> Result<Option<Account>, Refusal> {
         let headers = self.request.headers();
         let count = headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).count();
         if count == 0 {
-            return Ok(());
+            return Ok(None);
         }
-        let is_allowed = count == 1 && self.user.role == Role::Admin && self.account.is_none();
+        let is_allowed = count == 1 && self.user.role == Role::Admin;
         let user = headers.get("impersonate-user").and_then(|name| name.to_str().ok()).filter(|_| is_allowed);
-        let refusal =
-            || Refusal::forbidden("only an admin can impersonate, and only system:serviceaccount:NAMESPACE:NAME");
-        self.account = Some(user.and_then(Account::parse).ok_or_else(refusal)?);
-        Ok(())
+        let refusal = || {
+            Refusal::forbidden(
+                "only system:serviceaccount:NAMESPACE:NAME can be impersonated, without groups, by an admin or an account",
+            )
+        };
+        user.and_then(Account::parse).ok_or_else(refusal).map(Some)
     }
 
     /// The form in which the client sees objects.
     pub fn form(&mut self) -> Result<Form, Refusal> {
         let include = options::include(&mut self.query)?;
-        Ok(Form { table: self.header(header::ACCEPT).contains("as=Table").then_some(include), role: self.user.role })
+        let table = self.header(header::ACCEPT).contains("as=Table").then_some(include);
+        Ok(Form { table, is_metadata: self.wants_metadata(), role: self.user.role })
+    }
+
+    pub fn wants_metadata(&self) -> bool {
+        self.header(header::ACCEPT).contains("as=PartialObjectMetadata")
     }
 
     /// Without parameters.
@@ -200,7 +216,24 @@ impl Call {
 pub struct Form {
     /// What to include in each row besides its cells, if the client requests a `Table`.
     pub table: Option<Include>,
+    /// The client wants no more than the metadata.
+    pub is_metadata: bool,
     pub role: Role,
+}
+
+impl Form {
+    /// Whether objects are sent as they are.
+    pub fn is_whole(self) -> bool {
+        self.table.is_none() && !self.is_metadata && self.role == Role::Admin
+    }
+
+    /// An object, without what the client may not or does not want to see. A table is made from the result.
+    pub fn reduce(self, kind: &Kind, mut object: Value) -> Value {
+        if self.role < Role::Admin {
+            hide(kind, &mut object);
+        }
+        if self.is_metadata && self.table.is_none() { table::metadata_of(&object) } else { object }
+    }
 }
 
 /// At least the number of values in a JSON text, counted without decoding it.

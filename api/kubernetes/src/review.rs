@@ -7,24 +7,26 @@ use skep_proto::model::kube::token::ISSUER;
 use skep_proto::model::role::Role;
 
 use crate::discovery;
-use crate::kinds::ANSWERED;
-use crate::kinds::KINDS;
+use crate::kinds::{ANSWERED, DEFINITION, KINDS, Kind, known};
+use crate::names::is_subdomain;
 use crate::rbac::{Access, Account};
 use crate::refusal::Refusal;
 use crate::request::Call;
 use crate::request::{Target, Verb};
+use crate::selector::Selector;
+use crate::token;
 use crate::view::World;
 use crate::view::hidden;
-use crate::view::meta::is_subdomain;
 
 /// # Errors
 /// 403 when the user's role does not allow the request.
 pub fn authorize(user: &Token, verb: Verb, target: &Target) -> Result<(), Refusal> {
     let (verb, resource, sub) = (verb.as_str(), target.kind.resource(), &target.sub);
-    if is_allowed(user.role, verb, target.kind.plural, sub) {
+    let plural = target.kind.custom().is_none().then(|| target.kind.plural());
+    if is_allowed(user.role, verb, plural, sub) {
         return Ok(());
     }
-    let needed = if is_allowed(Role::Operator, verb, target.kind.plural, sub) { Role::Operator } else { Role::Admin };
+    let needed = if is_allowed(Role::Operator, verb, plural, sub) { Role::Operator } else { Role::Admin };
     let of = if sub.is_empty() { String::new() } else { format!("/{sub}") };
     Err(Refusal::forbidden(format!(
         "{resource}{of} is forbidden: \"{}\" has the role {}, which cannot {verb} it: use a kubeconfig of \
@@ -33,9 +35,12 @@ pub fn authorize(user: &Token, verb: Verb, target: &Target) -> Result<(), Refusa
     )))
 }
 
-/// What is not listed here needs the role admin.
-fn is_allowed(role: Role, verb: &str, plural: &str, sub: &str) -> bool {
-    let is_visible = || KINDS.iter().any(|kind| kind.plural == plural && hidden::is_visible(kind));
+/// What is not listed here needs the role admin. `plural` is `None` for a custom kind.
+fn is_allowed(role: Role, verb: &str, plural: Option<&str>, sub: &str) -> bool {
+    let Some(plural) = plural else {
+        return role == Role::Admin || matches!((verb, sub), ("get" | "list" | "watch", ""));
+    };
+    let is_visible = || KINDS.iter().any(|kind| kind.plural() == plural && hidden::is_visible(kind));
     let needed = match (verb, plural, sub) {
         ("get" | "list" | "watch", _, "" | "status" | "scale" | "log") if is_visible() => Role::Viewer,
         // Which objects and fields an operator may change is checked later, on the object.
@@ -46,6 +51,15 @@ fn is_allowed(role: Role, verb: &str, plural: &str, sub: &str) -> bool {
         _ => Role::Admin,
     };
     role >= needed
+}
+
+/// # Errors
+/// 403 for a selector that would reveal the fields of a custom resource to a user who sees only its metadata.
+pub fn check_selector(user: &Token, kind: &Kind, selector: &Selector) -> Result<(), Refusal> {
+    match user.role == Role::Admin || kind.custom().is_none() || selector.reads_metadata_only() {
+        true => Ok(()),
+        false => Err(Refusal::forbidden(format!("selecting {} by their fields needs the role admin", kind.resource()))),
+    }
 }
 
 /// What a request about objects asks of an account. `fields` is its field selector.
@@ -68,7 +82,7 @@ pub fn of_objects<'a>(
     let name = target.name.as_deref().or(only).unwrap_or_default();
     // A namespace is in itself.
     let namespace = if target.kind.kind == "Namespace" { target.name() } else { target.namespace() };
-    Access { verb, group: target.kind.group, resource, name, namespace }
+    Access { verb, group: target.kind.group(), resource, name, namespace }
 }
 
 /// The same for a path below `/apis/metrics.k8s.io/VERSION`.
@@ -104,7 +118,10 @@ pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: 
             let asked = &spec["resourceAttributes"];
             let text = |key: &str| asked[key].as_str().unwrap_or_default();
             // Paths such as /version are for everyone.
-            let allowed = asked.is_null() || is_allowed(user.role, text("verb"), text("resource"), text("subresource"));
+            let is_custom =
+                world.document(known(DEFINITION), "", &format!("{}.{}", text("resource"), text("group"))).is_some();
+            let plural = (!is_custom).then(|| text("resource"));
+            let allowed = asked.is_null() || is_allowed(user.role, text("verb"), plural, text("subresource"));
             json!({"allowed": allowed})
         }
         ("selfsubjectrulesreviews", _) => {
@@ -121,7 +138,7 @@ pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: 
         ("tokenreviews", _) => {
             let asked = spec["audiences"].as_array().filter(|all| !all.is_empty());
             let is_wanted = |own: &String| asked.map_or(own == ISSUER, |all| all.iter().any(|one| one == own));
-            match Account::of_token(&*world.0, spec["token"].as_str().unwrap_or_default(), now) {
+            match token::verify(world, spec["token"].as_str().unwrap_or_default(), now) {
                 Some((other, claims, _)) if claims.aud.iter().any(is_wanted) => {
                     json!({"authenticated": true, "user": info(&other), "audiences": claims.aud})
                 }
@@ -168,7 +185,7 @@ mod tests {
             ("delete", "deployments", "", Role::Admin),
         ] {
             for role in Role::ALL {
-                assert_eq!(is_allowed(role, verb, kind, sub), role >= lowest, "{role} {verb} {kind}/{sub}");
+                assert_eq!(is_allowed(role, verb, Some(kind), sub), role >= lowest, "{role} {verb} {kind}/{sub}");
             }
         }
     }

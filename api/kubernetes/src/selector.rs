@@ -5,15 +5,24 @@ use serde_json::Value;
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector as LabelSelector};
 
 use crate::kinds::Kind;
+use crate::names::{is_label_value, is_qualified};
 
 /// Which objects of a list a client wants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selector {
     labels: LabelSelector,
-    fields: Vec<(Field, Requirement)>,
+    fields: Vec<Term>,
 }
 
-/// A field that can be selected: its name in selectors, its path in objects, and its text where it is absent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Term {
+    path: String,
+    absent: &'static str,
+    test: Requirement,
+}
+
+/// A field that can be selected: its name in selectors, its paths in objects (the first with a value counts), and its
+/// text where it is absent.
 type Field = (&'static str, &'static str, &'static str);
 
 const fn plain(name: &'static str) -> Field {
@@ -42,7 +51,7 @@ const FIELDS: &[(&str, Field)] = &[
     ("Event", plain("involvedObject.fieldPath")),
     ("Event", plain("reason")),
     ("Event", plain("reportingComponent")),
-    ("Event", ("source", "source.component", "")),
+    ("Event", ("source", "source.component|reportingComponent", "")),
     ("Event", plain("type")),
     ("Secret", plain("type")),
     ("Service", plain("spec.clusterIP")),
@@ -81,37 +90,47 @@ impl Selector {
 
     /// Selects only the object of this name.
     pub fn only(&mut self, name: &str) {
-        self.fields.insert(0, (NAME, requirement(NAME.0, Operator::In, vec![name.to_owned()])));
+        self.fields.insert(
+            0,
+            Term {
+                path: NAME.1.to_owned(),
+                absent: "",
+                test: requirement(NAME.0, Operator::In, vec![name.to_owned()]),
+            },
+        );
     }
 
     pub fn matches(&self, object: &Value) -> bool {
-        let text = |(_, path, default): &Field| match path.split('.').fold(object, |at, key| &at[key]) {
-            Value::Null => (*default).to_owned(),
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
+        let find = |path: &str| Some(path.split('.').fold(object, |at, key| &at[key])).filter(|found| !found.is_null());
+        let text = |term: &Term| match term.path.split('|').find_map(find) {
+            None => term.absent.to_owned(),
+            Some(Value::String(text)) => text.clone(),
+            Some(other) => other.to_string(),
         };
         matches_labels(&self.labels, &object["metadata"]["labels"])
-            && self.fields.iter().all(|(field, test)| test.holds(Some(&text(field))))
+            && self.fields.iter().all(|term| term.test.holds(Some(&text(term))))
     }
 
     /// The only name that can match, if there is one.
     pub fn name(&self) -> Option<&str> {
-        self.fields.iter().find_map(|term| match term {
-            (NAME, Requirement { operator: Operator::In, values, .. }) => values.first().map(String::as_str),
-            _ => None,
-        })
+        let of_name = self.fields.iter().find(|term| term.path == NAME.1 && term.test.operator == Operator::In);
+        of_name?.test.values.first().map(String::as_str)
+    }
+
+    pub fn reads_metadata_only(&self) -> bool {
+        self.fields.iter().all(|term| term.path.starts_with("metadata."))
     }
 }
 
 fn label(term: &str) -> Option<Requirement> {
     let term = term.trim();
     if let Some(key) = term.strip_prefix('!').map(str::trim) {
-        return is_key(key).then(|| requirement(key, Operator::Absent, Vec::new()));
+        return is_qualified(key).then(|| requirement(key, Operator::Absent, Vec::new()));
     }
     let (key, rest) =
         term.split_at(term.find(|c: char| c.is_whitespace() || "=!<>(".contains(c)).unwrap_or(term.len()));
     let rest = rest.trim_start();
-    let value = |text: &str| Some(text.trim().to_owned()).filter(|value| value.is_empty() || is_name(value));
+    let value = |text: &str| Some(text.trim().to_owned()).filter(|value| is_label_value(value));
     let set =
         |list: &str| list.trim().strip_prefix('(')?.strip_suffix(')')?.split(',').map(value).collect::<Option<_>>();
     let operator = ["==", "!=", "=", ">", "<", "in", "notin", ""].into_iter().find(|word| rest.starts_with(word))?;
@@ -126,30 +145,14 @@ fn label(term: &str) -> Option<Requirement> {
         ("notin", list) => (Operator::NotIn, set(list)?),
         _ => return None,
     };
-    is_key(key).then(|| requirement(key, operator, values))
+    is_qualified(key).then(|| requirement(key, operator, values))
 }
 
 fn requirement(key: &str, operator: Operator, values: Vec<String>) -> Requirement {
     Requirement { key: key.to_owned(), operator, values }
 }
 
-fn is_key(key: &str) -> bool {
-    match key.split_once('/') {
-        Some((prefix, name)) => crate::view::meta::is_subdomain(prefix) && is_name(name),
-        None => is_name(key),
-    }
-}
-
-/// The name in a label's key, or a value that is not empty.
-fn is_name(text: &str) -> bool {
-    let is_edge = |c: char| c.is_ascii_alphanumeric();
-    text.len() <= 63
-        && text.starts_with(is_edge)
-        && text.ends_with(is_edge)
-        && text.chars().all(|c| is_edge(c) || "-_.".contains(c))
-}
-
-fn field(kind: Option<&Kind>, term: &str) -> Result<(Field, Requirement), String> {
+fn field(kind: Option<&Kind>, term: &str) -> Result<Term, String> {
     let invalid = || format!("invalid field selector: can't understand {term:?}");
     let (name, written) = term.split_once('=').ok_or_else(invalid)?;
     let (name, is_negated) = name.strip_suffix('!').map_or((name, false), |name| (name, true));
@@ -162,10 +165,25 @@ fn field(kind: Option<&Kind>, term: &str) -> Result<(Field, Requirement), String
             c => c,
         });
     }
-    let of_kind = FIELDS.iter().filter(|(of, _)| kind.is_some_and(|kind| kind.kind == *of)).map(|(_, field)| *field);
-    let mut fields = [NAME, plain("metadata.namespace")].into_iter().chain(of_kind);
-    let field = fields.find(|field| field.0 == name).ok_or_else(|| format!("field label not supported: {name}"))?;
-    Ok((field, requirement(name, if is_negated { Operator::NotIn } else { Operator::In }, vec![value])))
+    let of_kind = FIELDS.iter().filter(|(of, _)| kind.is_some_and(|kind| *of == kind.kind)).map(|(_, field)| *field);
+    let custom = kind.and_then(Kind::custom).into_iter().flat_map(|custom| &custom.version().selectable);
+    let is_renamed = kind.is_some_and(|kind| kind.group() == "events.k8s.io");
+    let rename = |text: &str| match is_renamed {
+        true => text.replace("involvedObject", "regarding").replace("reportingComponent", "reportingController"),
+        false => text.to_owned(),
+    };
+    let of_kind = of_kind.filter(|(name, ..)| !is_renamed || *name != "source");
+    let builtin = [NAME, plain("metadata.namespace")].into_iter().chain(of_kind);
+    let mut fields = builtin
+        .map(|(name, path, absent)| (rename(name), rename(path), absent))
+        .chain(custom.map(|path| (path.clone(), path.clone(), "")));
+    let (_, path, absent) =
+        fields.find(|field| field.0 == name).ok_or_else(|| format!("field label not supported: {name}"))?;
+    Ok(Term {
+        path,
+        absent,
+        test: requirement(name, if is_negated { Operator::NotIn } else { Operator::In }, vec![value]),
+    })
 }
 
 /// Reads a `LabelSelector` of meta/v1. `None` for null and for an invalid one, which select nothing; an empty one

@@ -19,7 +19,7 @@ use skep_backend::state::Followed;
 use skep_proto::model::kube::namespace::API_PORT;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::access;
@@ -40,7 +40,10 @@ pub type TlsSettings = Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
 #[derive(Clone)]
 pub struct Settings {
     pub listen: SocketAddr,
-    pub tls: TlsSettings,
+    /// For clients that ask for the name of managers, as those with a kubeconfig of skep do.
+    pub manager_tls: TlsSettings,
+    /// For other clients: with a certificate for the names and addresses of the host.
+    pub host_tls: TlsSettings,
     /// The node's address on the routing mesh, where pods reach the API; `None` until it has one.
     pub mesh: Arc<dyn Fn() -> Option<Ipv4Addr> + Send + Sync>,
     /// TLS with a certificate for the names and the address that pods use.
@@ -117,23 +120,31 @@ impl Api {
             };
             let local = accepted.as_ref().ok().and_then(|(stream, _)| stream.local_addr().ok());
             let is_pod = local.zip((settings.mesh)()).is_some_and(|(local, mesh)| local.ip().to_canonical() == mesh);
-            let tls = if is_pod { &settings.pod_tls } else { &settings.tls };
-            let (Ok((stream, _)), Some(config)) = (accepted, tls()) else {
+            let Ok((stream, _)) = accepted else {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
             if open.make_room(MAX_CONNECTIONS) {
                 let has_token = Arc::new(AtomicBool::new(false));
-                let task = connections.spawn(self.clone().serve(stream, config, Arc::clone(&has_token)));
+                let task =
+                    connections.spawn(self.clone().serve(stream, (settings.clone(), is_pod), Arc::clone(&has_token)));
                 open.0.push_back((task, has_token));
             }
         }
     }
 
-    async fn serve(self, stream: TcpStream, config: Arc<ServerConfig>, has_token: Arc<AtomicBool>) {
+    async fn serve(self, stream: TcpStream, (settings, is_pod): (Settings, bool), has_token: Arc<AtomicBool>) {
         let _ = stream.set_nodelay(true);
-        let accepted = tokio::time::timeout(TIMEOUT, TlsAcceptor::from(config).accept(stream)).await;
-        let Ok(Ok(stream)) = accepted else { return };
+        let handshake = async {
+            let started = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await.ok()?;
+            let tls = match started.client_hello().server_name() {
+                _ if is_pod => &settings.pod_tls,
+                Some(access::SERVER_NAME) => &settings.manager_tls,
+                _ => &settings.host_tls,
+            };
+            started.into_stream(tls()?).await.ok()
+        };
+        let Ok(Some(stream)) = tokio::time::timeout(TIMEOUT, handshake).await else { return };
         let service = service_fn(move |request: http::Request<Incoming>| {
             let (api, has_token) = (self.clone(), Arc::clone(&has_token));
             async move {

@@ -1,5 +1,6 @@
 //! What `kubectl get` prints: the server chooses columns and texts (`meta/v1`, `Table`).
 
+mod custom;
 mod gateway;
 mod workload;
 
@@ -140,6 +141,9 @@ pub fn titles(kind: &Kind) -> Value {
         let format = if name == "Name" { "name" } else { "" };
         json!({"name": name, "type": "string", "format": format, "description": "", "priority": i32::from(is_wide)})
     };
+    if let Some(columns) = custom::columns(kind) {
+        return [column("Name", false)].into_iter().chain(columns.iter().map(custom::title)).collect();
+    }
     // Event names are not meaningful.
     match kind.kind {
         "Event" => {
@@ -150,16 +154,20 @@ pub fn titles(kind: &Kind) -> Value {
 }
 
 pub fn row(kind: &Kind, object: &Value, include: Include, now: Timestamp) -> Value {
-    let mut cells = cells(kind.kind, object, now);
+    let of_custom = |columns: &[_]| columns.iter().map(|column| custom::cell(column, object, now)).collect();
+    let mut cells = custom::columns(kind).map_or_else(|| cells(kind.kind, object, now), of_custom);
     if kind.kind != "Event" {
         cells.insert(0, object["metadata"]["name"].clone());
     }
     match include {
         Include::Nothing => json!({"cells": cells}),
         Include::Object => json!({"cells": cells, "object": object}),
-        Include::Metadata => json!({"cells": cells, "object": {"kind": "PartialObjectMetadata",
-            "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"]}}),
+        Include::Metadata => json!({"cells": cells, "object": metadata_of(object)}),
     }
+}
+
+pub fn metadata_of(object: &Value) -> Value {
+    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"]})
 }
 
 fn cells(kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -196,10 +204,19 @@ fn cells(kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
             ]
         }
         "Event" => {
-            let of = &object["involvedObject"];
+            let mut event = object.clone();
+            crate::view::event::convert(crate::kinds::known("Event"), &mut event);
+            let of = &event["involvedObject"];
             let name = format!("{}/{}", text(&of["kind"]).to_lowercase(), text(&of["name"]));
-            let seen = moment(&object["lastTimestamp"]).map_or_else(String::new, |at| span(now.since(at).as_secs()));
-            vec![json!(seen), object["type"].clone(), object["reason"].clone(), json!(name), object["message"].clone()]
+            let times = [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
+            let seen = times.into_iter().find_map(moment).map_or(age, |at| json!(span(now.since(at).as_secs())));
+            vec![
+                seen,
+                json!(text(&event["type"])),
+                json!(text(&event["reason"])),
+                json!(name),
+                json!(text(&event["message"])),
+            ]
         }
         _ => vec![age],
     }
@@ -214,12 +231,13 @@ fn node(object: &Value, age: Value) -> Vec<Value> {
     if spec["unschedulable"] == true {
         state.push_str(",SchedulingDisabled");
     }
-    let is_manager = object["metadata"]["labels"].get("node-role.kubernetes.io/control-plane").is_some();
+    let labels = object["metadata"]["labels"].as_object().into_iter().flat_map(|labels| labels.keys());
+    let roles = Vec::from_iter(labels.filter_map(|key| key.strip_prefix("node-role.kubernetes.io/"))).join(",");
     let address = status["addresses"].as_array().into_iter().flatten().find(|a| a["type"] == "InternalIP");
     let address = address.map_or_else(|| "<none>".to_owned(), |address| text(&address["address"]));
     vec![
         json!(state),
-        json!(if is_manager { "control-plane" } else { "<none>" }),
+        json!(if roles.is_empty() { "<none>" } else { &roles }),
         age,
         status["nodeInfo"]["kubeletVersion"].clone(),
         json!(address),

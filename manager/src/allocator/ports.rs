@@ -1,9 +1,9 @@
 //! Published ports of the routing mesh: the requested ones, and free ones for the others.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
+use skep_proto::model::Service;
 use skep_proto::model::service::{EndpointSpec, PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Service, ServiceId};
 
 use crate::store::State;
 
@@ -15,17 +15,17 @@ pub(super) fn none_free() -> String {
     format!("no published port is free between {} and {}: choose one", DYNAMIC.start(), DYNAMIC.end())
 }
 
-/// The service that has each port.
-pub(super) struct Ports(BTreeMap<(Protocol, u16), ServiceId>);
+/// The ports that services have, or that Services of Kubernetes reserve.
+pub(super) struct Ports(BTreeSet<(Protocol, u16)>);
 
 impl Ports {
     pub(super) fn of(state: &State) -> Self {
         let services = state.services().values().filter(|s| !s.pending_delete);
         let held = services.flat_map(|s| {
             let asked = s.spec.endpoint.iter().flat_map(|e| &e.ports);
-            s.endpoint.ports.iter().chain(asked).filter_map(|p| Some(((p.protocol, p.published?), s.id)))
+            s.endpoint.ports.iter().chain(asked).filter_map(|p| Some((p.protocol, p.published?)))
         });
-        Self(held.collect())
+        Self(held.chain(crate::pods::namespaces(state).flat_map(|namespace| namespace.node_ports)).collect())
     }
 
     /// The ports of a service with their numbers; `None` if no number is free.
@@ -53,8 +53,8 @@ impl Ports {
         if let Some(number) = before.filter_map(|p| p.published).find(|n| DYNAMIC.contains(n) && is_new(n)) {
             return Some(number);
         }
-        let number = DYNAMIC.clone().find(|number| !self.0.contains_key(&(port.protocol, *number)))?;
-        self.0.insert((port.protocol, number), service.id);
+        let number = DYNAMIC.clone().find(|number| !self.0.contains(&(port.protocol, *number)))?;
+        self.0.insert((port.protocol, number));
         Some(number)
     }
 }

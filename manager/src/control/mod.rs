@@ -36,6 +36,7 @@ mod steps;
 mod tasks;
 mod usage;
 mod volumes;
+mod workloads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

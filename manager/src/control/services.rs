@@ -13,7 +13,7 @@ use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, Se
 use skep_proto::settings::{self, mistakes};
 use skep_wire::convert::encode;
 
-use super::{Control, files, lookup, names, networks, pods, single_host};
+use super::{Control, files, lookup, names, networks, pods, single_host, workloads};
 use crate::cron;
 use crate::orchestrator::rebalance;
 use crate::orchestrator::release::{self, Cause};
@@ -67,6 +67,7 @@ impl Control {
             store_order_for_all(&mut spec, state);
             resolve_networks(&mut spec, state)?;
             single_host::check(&spec, None, state)?;
+            workloads::check_ports(&spec, None, state)?;
             files::check(&spec, state)?;
             check_stored_by_all(&spec, state)?;
             crate::gateway::check(&spec, state).map_err(ControlError::InvalidArgument)?;
@@ -130,14 +131,24 @@ impl Control {
         .await
     }
 
+    /// For a planner, which decides about the service's document itself.
+    pub(super) async fn remove_service_alone(&self, id: skep_proto::model::ServiceId) -> Result<(), ControlError> {
+        self.change_latest_together(|state| {
+            let service = Service { pending_delete: true, ..(*find(state, &id.to_string())?).clone() };
+            Ok(Some(Group::of(Change::update(&service))))
+        })
+        .await
+    }
+
     pub(super) async fn remove_service(&self, reference: &str) -> Result<(), ControlError> {
         self.change_latest_together(|state| {
             let mut service = (*find(state, reference)?).clone();
             service.pending_delete = true;
             // The document that the service was made from would make it again.
             let document = service.spec.annotations.labels.get(DOCUMENT_LABEL).and_then(|id| id.parse().ok());
-            let document =
-                document.and_then(|id| state.documents().get(id)).map(|document| Change::delete(&**document));
+            let document = document.and_then(|id| state.documents().get(id));
+            document.map(|document| workloads::check_removal(document)).transpose()?;
+            let document = document.map(|document| Change::delete(&**document));
             Ok(Some(Group::from(Vec::from_iter([Change::update(&service)].into_iter().chain(document)))))
         })
         .await
@@ -246,6 +257,7 @@ pub(crate) fn changed_for(
     }
     resolve_networks(&mut spec, state)?;
     single_host::check(&spec, Some(&old.spec), state)?;
+    workloads::check_ports(&spec, Some(&old.spec), state)?;
     files::check(&spec, state)?;
     check_stored_by_all(&spec, state)?;
     crate::gateway::check(&spec, state).map_err(ControlError::InvalidArgument)?;

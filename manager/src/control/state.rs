@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use skep_backend::state::{Changed, ClusterState, Followed, GroupFit, ObjectId, ServiceGroup, StateChange, TaskCounts};
+use skep_backend::state::{
+    Changed, ClusterState, DocumentChange, Followed, GroupFit, ObjectId, ServiceGroup, StateChange, TaskCounts,
+};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
     Service, ServiceId, Task, TaskId, Timestamp,
@@ -48,6 +50,10 @@ impl ClusterState for View {
 
     fn service_named(&self, name: &str) -> Option<Arc<Service>> {
         self.0.services().named(name).cloned()
+    }
+
+    fn services_being_removed(&self) -> Vec<Arc<Service>> {
+        self.0.services().values().filter(|service| service.pending_delete).cloned().collect()
     }
 
     fn nodes_for(&self, service: &Service) -> u64 {
@@ -133,6 +139,10 @@ impl ClusterState for View {
 
     fn documents(&self, prefix: &str) -> Vec<Arc<Document>> {
         self.0.documents().named_with_prefix(prefix).cloned().collect()
+    }
+
+    fn document_changes(&self, index: u64) -> Option<Vec<DocumentChange>> {
+        self.0.document_changes(index)
     }
 }
 

@@ -33,7 +33,7 @@ impl Control {
                 let update = ServiceUpdate { at, spec, rollback: false, auth_from_previous: false };
                 control.update_service_for(Some(Cause::Rollback { has_completed }), &id.to_string(), update).await
             }
-            Step::RemoveService(id) => control.remove_service(&id.to_string()).await,
+            Step::RemoveService(id) => control.remove_service_alone(id).await,
             Step::RemoveNetwork(id) => control.remove_network(&id.to_string()).await,
             Step::RemoveSecret(id) => control.remove_secret(&id.to_string()).await,
             Step::RemoveConfig(id) => control.remove_config(&id.to_string()).await,

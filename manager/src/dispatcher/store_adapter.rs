@@ -332,7 +332,9 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
             .any(|id| state.volumes().get(VolumeId(id)).is_none_or(|v| orders::is_sent(v))),
         pod_documents: ids(Kind::Document).any(|id| {
             let is_for_pods = |found: &Arc<Document>| {
-                data::is_data(&found.path) || DocumentKind::of(found) == Some(DocumentKind::Namespace)
+                data::is_data(&found.path)
+                    || data::is_pod(&found.path)
+                    || DocumentKind::of(found) == Some(DocumentKind::Namespace)
             };
             state.documents().get(DocumentId(id)).is_none_or(is_for_pods)
         }),

@@ -24,7 +24,9 @@ pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
             && row.node.is_some()
             && must_move(input.state, row) != Some(MustMove::Lost)
     });
-    let later = now.split_off(now.len().min(usize::from(!is_stopping)));
+    // As in Kubernetes, a member leaves only while all below it are ready.
+    let may_leave = !is_stopping && judged.range(..highest).all(|(_, below)| is_ready(input, below));
+    let later = now.split_off(now.len().min(usize::from(may_leave)));
     (now, later)
 }
 
@@ -34,9 +36,9 @@ pub(super) fn missing(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
     if members == Members::Parallel {
         return empty.collect();
     }
-    let is_ready = |(verdict, _): &(Verdict, Slot<'_>)| match verdict {
-        Verdict::Occupied(occupant) if occupant.is_running => input.state.is_ready(occupant.newest),
-        _ => false,
-    };
-    empty.take(1).filter(|first| judged.range(..first).all(|(_, below)| is_ready(below))).collect()
+    empty.take(1).filter(|first| judged.range(..first).all(|(_, below)| is_ready(input, below))).collect()
+}
+
+fn is_ready(input: &Input<'_>, (verdict, _): &(Verdict, Slot<'_>)) -> bool {
+    matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running && input.state.is_ready(occupant.newest))
 }

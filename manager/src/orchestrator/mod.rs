@@ -113,13 +113,15 @@ pub(crate) struct Input<'a> {
     pub waits: bool,
     /// `service` has the previous spec, because the one in force is held. It must not be written, or updated to.
     pub is_previous: bool,
+    /// No task of the spec in force may start yet ([`update::awaits_old_tasks`]).
+    pub recreates: bool,
 }
 
 /// Plans the service with that handle.
 pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     let found = state.services().at(handle).and_then(|s| Some((s, state.services().reference(s.id)?)));
     let Some((service, reference)) = found else { return Plan::default() };
-    let mut input = Input { state, reference, service, waits: false, is_previous: false };
+    let mut input = Input { state, reference, service, waits: false, is_previous: false, recreates: false };
     if service.pending_delete {
         return remove_all(&input);
     }
@@ -143,6 +145,7 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         None => {}
     }
     input.waits = (is_held && !input.is_previous) || input.delays_restart(env.now, &mut plan);
+    input.recreates = update::awaits_old_tasks(&input);
     let of_tasks = match service.spec.mode {
         ServiceMode::Replicated { replicas } => replicated::plan(&input, replicas, env),
         ServiceMode::Global => global::plan(&input, env),
@@ -246,7 +249,7 @@ impl Input<'_> {
         let Creation { slot, node, start, restarts } = creation;
         let (desired, start_ms) = match start {
             // Any time that has passed: the task starts when the dependencies hold.
-            Start::Now if self.waits => (TaskState::Ready, env.now.0.max(1)),
+            Start::Now if self.waits || self.recreates => (TaskState::Ready, env.now.0.max(1)),
             Start::Now => (TaskState::Running, 0),
             Start::At(at) => (TaskState::Ready, at),
             Start::AfterOthers => (TaskState::Ready, 0),
@@ -276,7 +279,7 @@ impl Input<'_> {
 
     /// Starts prepared tasks of a slot that may start, and plans again when the next one is due.
     pub(crate) fn start_ready(&self, slot: &Slot<'_>, env: &Env<'_>, plan: &mut Plan) {
-        if self.waits {
+        if self.waits || self.recreates {
             return;
         }
         let (starts, next) = slot.start_ready(self.state, env.now);

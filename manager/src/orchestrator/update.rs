@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use skep_proto::labels::OBJECT_LABEL;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::release::Release;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
@@ -18,7 +19,7 @@ use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary
 
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
-use super::{Creation, Input, Start, desire, must_move};
+use super::{Creation, Input, MustMove, Start, desire, must_move};
 use crate::placement;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, TaskRow};
@@ -120,6 +121,24 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     for slot in outdated.into_iter().take(width.saturating_sub(updating)) {
         replace(input, slot, input.order(&slot.slot, config.order), env, plan);
     }
+}
+
+/// Whether a Deployment with the strategy `Recreate` has a task of another spec that may still run. For Docker's services
+/// the same settings order only the tasks of each slot.
+pub(super) fn awaits_old_tasks(input: &Input<'_>) -> bool {
+    let spec = &input.service.spec;
+    let is_at_once = |config: &UpdateConfig| config.parallelism == 0 && config.order == UpdateOrder::StopFirst;
+    let may_run = |row: &TaskRow| {
+        !row.is_dead()
+            && (row.desired == TaskState::Running || row.state > TaskState::Ready)
+            && must_move(input.state, row) != Some(MustMove::Lost)
+    };
+    spec.update.as_ref().is_some_and(is_at_once)
+        && spec.annotations.labels.contains_key(OBJECT_LABEL)
+        && input
+            .state
+            .rows_of_service(input.reference)
+            .any(|(_, row)| row.spec_version != input.service.spec_version && may_run(row))
 }
 
 /// Starts new tasks beside that share of the old ones. [`crate::autoscale::canary`] decides how it ends.

@@ -104,7 +104,9 @@ fn pods_of<'a>(state: &'a State, namespace: &Namespace) -> Vec<Pod<'a>> {
             }
         }
         pods.extend(slots.into_values().filter_map(|((is_healthy, ..), row)| {
-            let labels = pods::labels(workload, service, state.spec_of(row)?, row.slot);
+            let spec = state.spec_of(row)?;
+            let labels =
+                workload.own_labels(row.id).cloned().unwrap_or_else(|| pods::labels(workload, service, spec, row.slot));
             Some(Pod { service, reference, row, labels, is_healthy })
         }));
     }

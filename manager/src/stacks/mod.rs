@@ -15,7 +15,7 @@ use skep_backend::control::Resolve;
 use skep_backend::stacks::{Action, Failure, PinImages, StackPlan, StackPlanner, Step};
 use skep_backend::state::ClusterState;
 use skep_io::thread::Workers;
-use skep_proto::model::{Clock, Timestamp};
+use skep_proto::model::{Clock, Timestamp, document};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -103,8 +103,12 @@ impl Reconciler for Stacks {
     }
 
     fn touched(&self, touched: &Touched, state: &State) -> Vec<Key> {
-        let concerns = |kind| matches!(kind, Kind::Document | Kind::Service | Kind::Network);
-        if touched.objects.iter().any(|object| concerns(object.kind)) { self.keys(state) } else { Vec::new() }
+        let concerns = |kind| matches!(kind, Kind::Document | Kind::Service | Kind::Network | Kind::Cluster);
+        // The labels in a pod's record follow the pod from task to task.
+        let has_records = || state.documents().named_with_prefix(document::Kind::Pod.resource()).next().is_some();
+        let is_due =
+            touched.objects.iter().any(|object| concerns(object.kind)) || (!touched.tasks.is_empty() && has_records());
+        if is_due { self.keys(state) } else { Vec::new() }
     }
 
     fn start(&mut self, state: Arc<State>, keys: &[Key], now: Timestamp) -> Round<Key> {

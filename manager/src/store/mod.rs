@@ -13,6 +13,7 @@ mod attach;
 pub mod codec;
 mod derived;
 mod digest;
+mod document_log;
 mod entry;
 mod node_index;
 mod pods;

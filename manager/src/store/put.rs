@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use skep_backend::state::DocumentChange;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
@@ -178,7 +179,10 @@ impl State {
             }
             Kind::Document => {
                 let object = incoming::<Document>(&self.documents, id, if_version, bytes)?;
+                let before = self.documents.by_raw_id(id).cloned();
                 self.digest ^= put_plain(&mut self.documents, context, object);
+                let after = self.documents.by_raw_id(id).cloned();
+                self.document_log.push(DocumentChange { version: context.index, before, after });
                 Ok(())
             }
             Kind::ClusterVolume => {
@@ -490,6 +494,8 @@ impl State {
             }
             Kind::Document => {
                 outgoing(&self.documents, id, if_version)?;
+                let before = self.documents.by_raw_id(id).cloned();
+                self.document_log.push(DocumentChange { version: context.index, before, after: None });
                 remove_plain(&mut self.documents, id, &mut self.digest)
             }
             Kind::ClusterVolume => {

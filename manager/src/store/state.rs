@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
+use skep_backend::state::DocumentChange;
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::network::INGRESS_VNI;
 use skep_proto::model::service::Protocol;
@@ -17,6 +18,7 @@ use skep_proto::model::{
 
 use super::addresses::Cursors;
 use super::derived::{Derived, NodeLoad, ServiceCount, top_bits};
+use super::document_log::DocumentLog;
 use super::entry::Outcome;
 use super::refs::{NodeRef, Reference, ServiceRef, TaskRef};
 use super::row::{Attached, TaskExtra, TaskRow};
@@ -51,6 +53,7 @@ pub struct State {
     pub(super) secrets: Table<Secret>,
     pub(super) configs: Table<Config>,
     pub(super) documents: Table<Document>,
+    pub(super) document_log: DocumentLog,
     pub(super) volumes: Table<ClusterVolume>,
     /// Explanations of waiting tasks, by service handle and spec version.
     pub(super) blocked: OrdMap<(u32, u64), Arc<Explanation>>,
@@ -126,6 +129,11 @@ impl State {
 
     pub fn configs(&self) -> &Table<Config> {
         &self.configs
+    }
+
+    /// See [`skep_backend::state::ClusterState::document_changes`].
+    pub fn document_changes(&self, index: u64) -> Option<Vec<DocumentChange>> {
+        self.document_log.since(index)
     }
 
     pub fn documents(&self) -> &Table<Document> {

@@ -32,6 +32,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "protobuf", check: kubernetes::protobuf, seeds: seeds::protobuf },
     Target { name: "kubernetes-body", check: kubernetes::body, seeds: seeds::body },
     Target { name: "patch", check: kubernetes::patch, seeds: seeds::patch },
+    Target { name: "custom-resource", check: kubernetes::custom_resource, seeds: seeds::custom_resource },
     Target { name: "selector", check: kubernetes::selector, seeds: seeds::selector },
     Target { name: "spdy", check: kubernetes::spdy, seeds: seeds::spdy },
     Target { name: "tar", check: archive::check, seeds: archive::seeds },

@@ -71,6 +71,13 @@ pub fn patch() -> Seeds {
     ])
 }
 
+pub fn custom_resource() -> Seeds {
+    texts(&[r#"[{"type":"object","required":["a"],"properties":{"a":{"type":"array","x-kubernetes-list-type":"set",
+        "items":{"type":"string","pattern":"^[\\w-.]{1,3}$","format":"duration"}},"b":{"type":"number","default":1,"multipleOf":0.5}},
+        "x-kubernetes-validations":[{"rule":"self.a.all(x, x > duration('1s')) && self.b < 2.0"}]},
+        {"a":["2s"],"c":1},".a[?(@.b=='c')][-1:]"]"#])
+}
+
 pub fn selector() -> Seeds {
     texts(&["a in (b, c),!d,e.f/g!=h,i>1", "metadata.name!=a\\,b,status.phase==Running"])
 }

@@ -72,7 +72,10 @@ impl NodeExecutor {
         let members = self.members(unit);
         let running =
             if members.iter().any(is_running) { self.sandbox_state(unit.task.id).await } else { Running::default() };
-        let pod = self.pod_status(unit, &members);
+        let mut pod = self.pod_status(unit, &members);
+        if let Some(status) = &mut pod {
+            self.add_messages(unit, status).await;
+        }
         match pod::task_state(&members, restart_condition(unit), running) {
             Containers::Running(running) => Containers::Running(Running { pod, ..running }),
             Containers::Ended(exit) => Containers::Ended(Exit { pod, ..exit }),
@@ -166,6 +169,7 @@ impl NodeExecutor {
     ) -> Result<(), ExecutorError> {
         self.refuse_root(unit, index)?;
         self.fill_folders(unit, index, &prepared.containers[index].0).await?;
+        self.clear_message(unit, index).await?;
         self.write_sent_files(unit, prepared, index).await?;
         let lock = self.runner.lock(Owner::Task(unit.task.id)).await;
         let permit = Arc::clone(&self.starts).acquire_owned().await.map_err(|_| RunError::Stopping)?;

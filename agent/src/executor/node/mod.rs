@@ -15,6 +15,7 @@ mod restart;
 mod scratch;
 mod sent_files;
 mod single_host;
+mod termination;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -16,6 +16,7 @@ use skep_proto::template::task::TaskContext;
 
 use super::pod::folders;
 use super::pod::role;
+use super::termination;
 use crate::executor::{ExecutorError, TaskUnit};
 use skep_runner::network::{BridgeJoin, OverlayJoin, Sandbox, SandboxRequest};
 use skep_runner::{Connection, Owner};
@@ -171,6 +172,10 @@ pub fn container_config(
         spec.mounts.extend(folder_mounts(&spec, index));
         share_with_others(unit, &mut spec);
     }
+    if PodDetails::of(&spec).is_some() {
+        // The kubelet separates the names of an alias by tabs.
+        spec.hosts.iter_mut().for_each(|line| *line = line.replace(' ', "\t"));
+    }
     // The credential was for pulling the image. It must not be stored in the container's record.
     spec.registry_auth = None;
     // As for a plain container on the node's network.
@@ -265,7 +270,12 @@ fn folder_mounts(spec: &ContainerSpec, index: usize) -> Vec<Mount> {
         subpath.trim_end_matches('/').clone_into(&mut mount.volume.get_or_insert_default().subpath);
         mount
     };
-    PodDetails::of(spec).into_iter().flat_map(|pod| pod.folders.iter().enumerate()).map(mount).collect()
+    let message = termination::of(spec).map(|file| {
+        let mut mount = in_memory(folders::VOLUME, &file.path, "nosuid,nodev");
+        mount.volume.get_or_insert_default().subpath = termination::file_name(index);
+        mount
+    });
+    PodDetails::of(spec).into_iter().flat_map(|pod| pod.folders.iter().enumerate()).map(mount).chain(message).collect()
 }
 
 fn in_memory(name: &str, target: &str, options: &str) -> Mount {

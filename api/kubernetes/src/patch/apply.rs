@@ -9,17 +9,37 @@ use serde_json::{Value, json};
 
 use super::budget::Budget;
 use super::fields::{self, Index, Paths, has_below, is_item_itself, owned};
+use super::layout::Layout;
 use super::merge::{Rules, strategic};
 use crate::refusal::Refusal;
 
 /// The annotation in which `kubectl apply` keeps what it sent last.
 const LAST_APPLIED: &str = "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
 
+/// Who writes, and through which sub-resource.
+#[derive(Debug, Clone, Copy)]
+pub struct FieldManager<'a> {
+    pub name: &'a str,
+    /// Empty for the object itself.
+    pub subresource: &'a str,
+}
+
 struct Owner {
     name: String,
+    subresource: String,
     /// Whether the fields were set by an apply. The next apply removes the fields that it omits.
     applies: bool,
     paths: Paths,
+}
+
+impl Owner {
+    fn new(manager: FieldManager<'_>, applies: bool, paths: Paths) -> Self {
+        Self { name: manager.name.to_owned(), subresource: manager.subresource.to_owned(), applies, paths }
+    }
+
+    fn is(&self, manager: FieldManager<'_>, applies: bool) -> bool {
+        (self.applies, self.name.as_str(), self.subresource.as_str()) == (applies, manager.name, manager.subresource)
+    }
 }
 
 /// A field that another manager has set to another value.
@@ -36,28 +56,33 @@ pub type Applied = Result<Value, Vec<Conflict>>;
 ///
 /// # Errors
 /// When it exceeds its budget.
-pub fn apply(live: Option<&Value>, config: &Value, manager: &str, force: bool) -> Result<Applied, Refusal> {
+pub fn apply(
+    layout: Layout<'_>,
+    live: Option<&Value>,
+    config: &Value,
+    manager: FieldManager<'_>,
+    force: bool,
+) -> Result<Applied, Refusal> {
     let budget = &mut Budget::default();
-    let wanted = owned(config, budget)?;
+    let wanted = owned(layout, config, budget)?;
     let mut object = live.cloned().unwrap_or_else(|| config.clone());
-    let mut owners = owners(&object, budget)?;
+    let mut owners = owners(layout, &object, budget)?;
     if let Some(live) = live.filter(|_| owners.is_empty()) {
-        let last = live.pointer(LAST_APPLIED).and_then(Value::as_str);
+        let last = live.pointer(LAST_APPLIED).and_then(Value::as_str).filter(|_| manager.subresource.is_empty());
         let last = last.and_then(|text| crate::request::parse(text.as_bytes(), "").ok()).filter(Value::is_object);
-        let applied = last.map(|last| owned(&last, budget)).transpose()?.unwrap_or_default();
-        let rest = owned(live, budget)?.difference(&applied).cloned().collect();
-        owners.push(Owner { name: manager.to_owned(), applies: true, paths: applied });
-        owners.push(Owner { name: "before-first-apply".to_owned(), applies: false, paths: rest });
+        let applied = last.map(|last| owned(layout, &last, budget)).transpose()?.unwrap_or_default();
+        // A status is mostly computed, or consists of defaults.
+        let rest =
+            owned(layout, live, budget)?.difference(&applied).filter(|path| path[0] != "f:status").cloned().collect();
+        owners.push(Owner::new(manager, true, applied));
+        owners.push(Owner::new(FieldManager { name: "before-first-apply", subresource: "" }, false, rest));
     }
-    strategic(&mut object, config, Rules::Apply)?;
-    if !object.is_object() {
-        return Err(Refusal::bad("an applied configuration has no directives"));
-    }
-    let own = owners.iter().position(|owner| owner.applies && owner.name == manager);
+    strategic(layout, &mut object, config, Rules::Apply)?;
+    let own = owners.iter().position(|owner| owner.is(manager, true));
     let before = own.map(|at| owners.remove(at).paths).unwrap_or_default();
     let mut conflicts = Vec::new();
     if let Some(live) = live {
-        let (old, new) = (Index::of(live), Index::of(&object));
+        let (old, new) = (Index::of(layout, live), Index::of(layout, &object));
         let differs = |path: &&Vec<String>| !is_item_itself(path) && old.find(path) != new.find(path);
         for other in &mut owners {
             let lost: Vec<Vec<String>> =
@@ -74,8 +99,8 @@ pub fn apply(live: Option<&Value>, config: &Value, manager: &str, force: bool) -
     let kept: BTreeSet<&[String]> =
         owners.iter().flat_map(|owner| &owner.paths).chain(&wanted).map(Vec::as_slice).collect();
     // A list item that this manager owned is removed whole, including fields that others set in it.
-    fields::remove(&mut object, "", &fields::to_tree(before.iter().filter(|path| !has_below(&kept, path))));
-    owners.insert(0, Owner { name: manager.to_owned(), applies: true, paths: wanted });
+    fields::remove(layout, &mut object, &fields::to_tree(before.iter().filter(|path| !has_below(&kept, path))));
+    owners.insert(own.unwrap_or(0), Owner::new(manager, true, wanted));
     write_owners(&mut object, &owners);
     Ok(Ok(object))
 }
@@ -85,35 +110,35 @@ pub fn apply(live: Option<&Value>, config: &Value, manager: &str, force: bool) -
 ///
 /// # Errors
 /// When it exceeds its budget.
-pub fn track(old: &Value, new: &mut Value, manager: &str) -> Result<(), Refusal> {
+pub fn track(layout: Layout<'_>, old: &Value, new: &mut Value, manager: FieldManager<'_>) -> Result<(), Refusal> {
     let budget = &mut Budget::default();
-    let mut owners = owners(old, budget)?;
-    if owners.is_empty() {
+    // Clients may rewrite the owners, and `[{}]` resets them. Most leave them out or unchanged.
+    let is_sent = manager.subresource.is_empty() && new["metadata"]["managedFields"].get(0).is_some();
+    let mut owners = owners(layout, if is_sent { new } else { old }, budget)?;
+    if owners.iter().all(|owner| owner.paths.is_empty()) {
+        super::merge(new, &json!({"metadata": {"managedFields": null}}));
         return Ok(());
     }
-    let (before, after) = (Index::of(old), Index::of(new));
+    let (before, after) = (Index::of(layout, old), Index::of(layout, new));
     let is_changed = |path: &Vec<String>| !is_item_itself(path) && before.find(path) != after.find(path);
-    let changed: Paths = owned(new, budget)?.into_iter().filter(is_changed).collect();
+    let changed: Paths = owned(layout, new, budget)?.into_iter().filter(is_changed).collect();
     owners
         .iter_mut()
         .for_each(|owner| owner.paths.retain(|path| !changed.contains(path) && after.find(path).is_some()));
-    match owners.iter_mut().find(|owner| !owner.applies && owner.name == manager) {
+    match owners.iter_mut().find(|owner| owner.is(manager, false)) {
         Some(owner) => owner.paths.extend(changed),
-        None => owners.push(Owner { name: manager.to_owned(), applies: false, paths: changed }),
+        None => owners.push(Owner::new(manager, false, changed)),
     }
     write_owners(new, &owners);
     Ok(())
 }
 
-fn owners(object: &Value, budget: &mut Budget) -> Result<Vec<Owner>, Refusal> {
+fn owners(layout: Layout<'_>, object: &Value, budget: &mut Budget) -> Result<Vec<Owner>, Refusal> {
     let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
     let owner = |entry: &Value| {
-        let name = entry["manager"].as_str().unwrap_or_default().to_owned();
-        Ok(Owner {
-            name,
-            applies: entry["operation"] == "Apply",
-            paths: fields::from_tree(&entry["fieldsV1"], budget)?,
-        })
+        let [name, subresource] = ["manager", "subresource"].map(|key| entry[key].as_str().unwrap_or_default());
+        let paths = fields::from_tree(layout, &entry["fieldsV1"], budget)?;
+        Ok(Owner::new(FieldManager { name, subresource }, entry["operation"] == "Apply", paths))
     };
     entries.map(owner).collect()
 }
@@ -122,8 +147,12 @@ fn write_owners(object: &mut Value, owners: &[Owner]) {
     let version = object["apiVersion"].clone();
     let entry = |owner: &Owner| {
         let operation = if owner.applies { "Apply" } else { "Update" };
-        json!({"manager": owner.name, "operation": operation, "apiVersion": version, "fieldsType": "FieldsV1",
-            "fieldsV1": fields::to_tree(owner.paths.iter())})
+        let mut entry = json!({"manager": owner.name, "operation": operation, "apiVersion": version,
+            "fieldsType": "FieldsV1", "fieldsV1": fields::to_tree(owner.paths.iter())});
+        if !owner.subresource.is_empty() {
+            entry["subresource"] = json!(owner.subresource);
+        }
+        entry
     };
     let entries = owners.iter().filter(|owner| !owner.paths.is_empty()).map(entry).collect();
     super::merge(object, &json!({"metadata": {"managedFields": Value::Array(entries)}}));

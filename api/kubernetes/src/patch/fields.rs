@@ -1,33 +1,41 @@
-//! Sets of fields in the form of `fieldsV1`: `f:NAME`, `k:{KEYS}`, and `.` for an item of a list itself.
+//! Sets of fields in the form of `fieldsV1`: `f:NAME`, `k:{KEYS}`, `v:VALUE`, and `.` for an item of a list itself.
 
 use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Map, Value, json};
 
 use super::budget::{Budget, VALUE_BYTES};
-use super::keys::{is_atomic, keys, step};
+use super::{Layout, Rules};
 use crate::refusal::Refusal;
 
 pub type Paths = BTreeSet<Vec<String>>;
 
-/// The fields that a manager can own: all but the object's identity and the fields that the server writes.
-pub fn owned(object: &Value, budget: &mut Budget) -> Result<Paths, Refusal> {
-    let mut object = object.clone();
-    if let Some(fields) = object.as_object_mut() {
-        fields.retain(|key, _| !["apiVersion", "kind", "status"].contains(&key.as_str()));
-    }
-    if let Some(meta) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        meta.retain(|key, _| ["labels", "annotations", "finalizers", "ownerReferences"].contains(&key.as_str()));
-    }
+/// The metadata that clients own.
+const METADATA: [&str; 4] = ["labels", "annotations", "finalizers", "ownerReferences"];
+
+/// The fields that a manager can own: all but the object's identity and the metadata that the server writes.
+pub fn owned(layout: Layout<'_>, object: &Value, budget: &mut Budget) -> Result<Paths, Refusal> {
     let mut walk = Walk { path: Vec::new(), paths: Paths::new(), budget };
-    walk.object(&object, "")?;
-    walk.paths.retain(|path| path.len() > 1);
+    for (key, value) in object.as_object().into_iter().flatten() {
+        let layout = layout.field(key);
+        walk.below(format!("f:{key}"), |walk| match key.as_str() {
+            "apiVersion" | "kind" => Ok(()),
+            "metadata" => {
+                METADATA.iter().filter_map(|key| Some((key, value.get(key)?))).try_for_each(|(key, value)| {
+                    walk.below(format!("f:{key}"), |walk| walk.value(layout.field(key), value))
+                })
+            }
+            _ if value.as_object().is_some_and(Map::is_empty) => Ok(()),
+            _ => walk.value(layout, value),
+        })?;
+    }
     Ok(walk.paths)
 }
 
-pub fn from_tree(tree: &Value, budget: &mut Budget) -> Result<Paths, Refusal> {
+pub fn from_tree(layout: Layout<'_>, tree: &Value, budget: &mut Budget) -> Result<Paths, Refusal> {
     let mut walk = Walk { path: Vec::new(), paths: Paths::new(), budget };
-    walk.tree(tree)?;
+    walk.tree(layout, tree)?;
+    walk.paths.remove([].as_slice());
     Ok(walk.paths)
 }
 
@@ -52,27 +60,36 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn object(&mut self, value: &Value, name: &str) -> Result<(), Refusal> {
-        match value {
-            Value::Object(map) if !map.is_empty() && !is_atomic(name) => {
-                map.iter().try_for_each(|(key, value)| self.below(format!("f:{key}"), |walk| walk.object(value, key)))
-            }
-            Value::Array(items) if items.first().is_some_and(|item| !keys(name, item).is_empty()) => {
-                items.iter().try_for_each(|item| {
-                    self.below(step(name, item), |walk| {
-                        walk.below(".".to_owned(), Self::leaf).and_then(|()| walk.object(item, ""))
-                    })
+    fn value(&mut self, layout: Layout<'_>, value: &Value) -> Result<(), Refusal> {
+        match (value, layout.keys(Rules::Apply)) {
+            (Value::Object(map), _) if !map.is_empty() && !layout.is_atomic() => {
+                map.iter().try_for_each(|(key, value)| {
+                    self.below(format!("f:{key}"), |walk| walk.value(layout.field(key), value))
                 })
             }
+            (Value::Array(items), Some(keys)) if !items.is_empty() => items.iter().try_for_each(|item| {
+                self.below(layout.step(keys, item), |walk| {
+                    if keys.is_empty() || layout.item().is_atomic() {
+                        return walk.leaf();
+                    }
+                    walk.below(".".to_owned(), Self::leaf).and_then(|()| walk.value(layout.item(), item))
+                })
+            }),
             _ => self.leaf(),
         }
     }
 
-    fn tree(&mut self, tree: &Value) -> Result<(), Refusal> {
-        match tree.as_object().filter(|map| !map.is_empty()) {
-            Some(map) => map.iter().try_for_each(|(step, below)| self.below(step.clone(), |walk| walk.tree(below))),
-            None => self.leaf(),
-        }
+    /// An earlier release, or an earlier version of a custom resource, may have recorded parts of what is atomic now.
+    fn tree(&mut self, layout: Layout<'_>, tree: &Value) -> Result<(), Refusal> {
+        let is_item = |step: &String| step.starts_with("k:") || step.starts_with("v:");
+        let is_whole = |map: &Map<_, _>| {
+            map.is_empty() || layout.is_atomic() || (layout.keys(Rules::Apply).is_none() && map.keys().any(is_item))
+        };
+        let Some(map) = tree.as_object().filter(|map| !is_whole(map)) else { return self.leaf() };
+        map.iter().try_for_each(|(step, below)| {
+            let layout = step.strip_prefix("f:").map_or(layout.item(), |name| layout.field(name));
+            self.below(step.clone(), |walk| walk.tree(layout, below))
+        })
     }
 }
 
@@ -97,19 +114,14 @@ pub struct Index<'a> {
 }
 
 impl<'a> Index<'a> {
-    pub fn of(object: &'a Value) -> Self {
-        Self::named(object, "")
-    }
-
-    fn named(value: &'a Value, name: &str) -> Self {
-        let below = match value {
-            Value::Object(map) if name != "fieldsV1" => {
-                map.iter().map(|(key, value)| (format!("f:{key}"), Self::named(value, key))).collect()
+    pub fn of(layout: Layout<'_>, value: &'a Value) -> Self {
+        let below = match (value, layout.keys(Rules::Apply)) {
+            (Value::Object(map), _) if !layout.is_atomic() => {
+                map.iter().map(|(key, value)| (format!("f:{key}"), Self::of(layout.field(key), value))).collect()
             }
             // Of items with the same keys, the first counts.
-            Value::Array(items) => {
-                let keyed = items.iter().rev().filter(|item| !keys(name, item).is_empty());
-                keyed.map(|item| (step(name, item), Self::of(item))).collect()
+            (Value::Array(items), Some(keys)) => {
+                items.iter().rev().map(|item| (layout.step(keys, item), Self::of(layout.item(), item))).collect()
             }
             _ => HashMap::new(),
         };
@@ -122,21 +134,20 @@ impl<'a> Index<'a> {
     }
 }
 
-/// Removes the leaves of a tree from the value with this name, and what becomes empty by that.
-pub fn remove(value: &mut Value, name: &str, tree: &Value) {
-    match value {
-        Value::Object(map) => map.retain(|key, value| {
+/// Removes the leaves of a tree from a value, and what becomes empty by that.
+pub fn remove(layout: Layout<'_>, value: &mut Value, tree: &Value) {
+    let is_empty =
+        |value: &Value| value.as_object().is_some_and(Map::is_empty) || value.as_array().is_some_and(Vec::is_empty);
+    match (value, layout.keys(Rules::Apply)) {
+        (Value::Object(map), _) => map.retain(|key, value| {
             let Some(below) = tree.get(format!("f:{key}")) else { return true };
-            remove(value, key, below);
-            let is_empty = |value: &Value| {
-                value.as_object().is_some_and(Map::is_empty) || value.as_array().is_some_and(Vec::is_empty)
-            };
+            remove(layout.field(key), value, below);
             !is_empty(below) && !is_empty(value)
         }),
-        Value::Array(list) => list.retain_mut(|item| {
-            let Some(below) = tree.get(step(name, item)) else { return true };
-            remove(item, "", below);
-            below.get(".").is_none()
+        (Value::Array(list), Some(keys)) => list.retain_mut(|item| {
+            let Some(below) = tree.get(layout.step(keys, item)) else { return true };
+            remove(layout.item(), item, below);
+            !is_empty(below) && below.get(".").is_none()
         }),
         _ => {}
     }
@@ -157,6 +168,7 @@ pub fn shown(path: &[String]) -> String {
         .map(|step| match step.split_once(':') {
             Some(("f", name)) => format!(".{name}"),
             Some(("k", item)) => format!("[{}]", item.trim_matches(['{', '}']).replace("\":", "=").replace('"', "")),
+            Some(("v", item)) => format!("[={item}]"),
             _ => String::new(),
         })
         .collect()

@@ -1,11 +1,12 @@
-//! The strategic merge patch, which knows the keys of lists.
+//! The strategic merge patch, and the merge of an applied configuration. Both know the keys of lists.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use serde_json::{Value, json};
 
 use super::budget::{Budget, VALUE_BYTES};
-use super::keys::{identity, is_atomic, keys};
+use super::layout::Layout;
+use super::order;
 use crate::refusal::Refusal;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,8 +18,8 @@ pub enum Rules {
 }
 
 /// Applies a strategic merge patch, or merges an applied configuration.
-pub fn strategic(target: &mut Value, patch: &Value, rules: Rules) -> Result<(), Refusal> {
-    Merge { rules, budget: Budget::default() }.value(target, patch)
+pub fn strategic(layout: Layout<'_>, target: &mut Value, patch: &Value, rules: Rules) -> Result<(), Refusal> {
+    Merge { rules, budget: Budget::default() }.value(layout, target, patch)
 }
 
 /// Lists are indexed once for each time that the patch names them, which the budget limits.
@@ -28,49 +29,56 @@ struct Merge {
 }
 
 impl Merge {
-    fn value(&mut self, target: &mut Value, patch: &Value) -> Result<(), Refusal> {
-        match (patch, patch["$patch"].as_str()) {
+    /// Custom resources may have keys that begin with `$`.
+    fn directive<'a>(&self, patch: &'a Value, name: &str) -> &'a Value {
+        if self.rules == Rules::Patch { &patch[name] } else { &Value::Null }
+    }
+
+    fn value(&mut self, layout: Layout<'_>, target: &mut Value, patch: &Value) -> Result<(), Refusal> {
+        match (patch, self.directive(patch, "$patch").as_str()) {
             (_, Some("delete")) => *target = Value::Null,
+            (Value::Object(_), _) if self.rules == Rules::Apply && layout.is_atomic() => {
+                target.clone_from(patch);
+                return Ok(());
+            }
             (Value::Object(_), directive) if directive == Some("replace") || !target.is_object() => *target = json!({}),
             (Value::Object(_), _) => {}
             (plain, _) => *target = plain.clone(),
         }
-        let (Value::Object(target), Value::Object(patch)) = (target, patch) else { return Ok(()) };
-        if let Some(kept) = patch.get("$retainKeys").and_then(Value::as_array) {
+        let (Value::Object(target), Value::Object(fields)) = (target, patch) else { return Ok(()) };
+        if let Some(kept) = self.directive(patch, "$retainKeys").as_array() {
             let kept: HashSet<&str> = kept.iter().filter_map(Value::as_str).collect();
             target.retain(|key, _| kept.contains(key.as_str()));
         }
-        for (name, new) in patch.iter().filter(|(name, _)| !name.starts_with('$')) {
-            match new {
-                Value::Null => drop(target.remove(name)),
-                Value::Object(_) if self.rules == Rules::Patch || !is_atomic(name) => {
+        for (key, new) in fields {
+            let (directive, name) = match (self.rules, key.split_once('/')) {
+                (Rules::Patch, Some((directive, name))) if key.starts_with('$') => (directive, name),
+                (Rules::Patch, None) if key.starts_with('$') => continue,
+                _ => ("", key.as_str()),
+            };
+            let layout = layout.field(name);
+            match (directive, new, target.get_mut(name)) {
+                ("$deleteFromPrimitiveList", Value::Array(gone), Some(Value::Array(list))) => {
+                    let gone: HashSet<String> = self.identities(layout, &[], gone)?.into_iter().collect();
+                    let mut own = self.identities(layout, &[], list)?.into_iter();
+                    list.retain(|_| own.next().is_some_and(|own| !gone.contains(&own)));
+                }
+                ("$setElementOrder", Value::Array(order), Some(list))
+                    if !fields.contains_key(name) && layout.keys(self.rules).is_some() =>
+                {
+                    self.list(layout, list, &[], Some(order))?;
+                }
+                ("", Value::Null, _) => drop(target.remove(name)),
+                ("", Value::Array(items), _) => {
+                    let order = self.directive(patch, &format!("$setElementOrder/{name}")).as_array();
+                    self.list(layout, target.entry(name).or_insert(Value::Null), items, order.map(Vec::as_slice))?;
+                }
+                ("", new, _) => {
                     let slot = target.entry(name).or_insert(Value::Null);
-                    self.value(slot, new)?;
+                    self.value(layout, slot, new)?;
                     if slot.is_null() {
                         target.remove(name);
                     }
-                }
-                Value::Array(items) => self.list(target.entry(name).or_insert_with(|| json!([])), name, items)?,
-                new => drop(target.insert(name.clone(), new.clone())),
-            }
-        }
-        for (key, items) in patch {
-            let (Some((directive, name)), Value::Array(items)) = (key.split_once('/'), items) else { continue };
-            let Some(Value::Array(list)) = target.get_mut(name) else { continue };
-            match directive {
-                "$deleteFromPrimitiveList" => {
-                    let gone: HashSet<String> = self.identities(name, items)?.into_iter().collect();
-                    let mut own = self.identities(name, list)?.into_iter();
-                    list.retain(|_| own.next().is_some_and(|own| !gone.contains(&own)));
-                }
-                "$setElementOrder" => {
-                    let places: HashMap<String, usize> =
-                        self.identities(name, items)?.into_iter().enumerate().rev().map(|(at, id)| (id, at)).collect();
-                    let own = self.identities(name, list)?;
-                    let places = own.iter().map(|own| places.get(own).copied().unwrap_or(usize::MAX));
-                    let mut placed: Vec<(usize, Value)> = places.zip(list.drain(..)).collect();
-                    placed.sort_by_key(|(place, _)| *place);
-                    list.extend(placed.into_iter().map(|(_, item)| item));
                 }
                 _ => {}
             }
@@ -78,59 +86,50 @@ impl Merge {
         Ok(())
     }
 
-    /// The keys of an item, if it has them.
-    fn key(&mut self, list: &str, item: &Value) -> Result<Option<String>, Refusal> {
-        let all = keys(list, item);
-        let used = if self.rules == Rules::Apply { all } else { &all[..all.len().min(1)] };
-        let key = identity(used, item).filter(|_| !used.is_empty());
-        self.budget.spend(VALUE_BYTES + key.as_ref().map_or(0, String::len))?;
-        Ok(key)
-    }
-
-    /// For each item its keys, or else its whole text.
-    fn identities(&mut self, list: &str, items: &[Value]) -> Result<Vec<String>, Refusal> {
+    fn identities(&mut self, layout: Layout<'_>, keys: &[String], items: &[Value]) -> Result<Vec<String>, Refusal> {
         let identity = |item: &Value| {
-            let identity = self.key(list, item)?.unwrap_or_else(|| item.to_string());
-            self.budget.spend(identity.len()).map(|()| identity)
+            let identity = layout.step(keys, item);
+            self.budget.spend(VALUE_BYTES + identity.len()).map(|()| identity)
         };
         items.iter().map(identity).collect()
     }
 
-    fn list(&mut self, old: &mut Value, name: &str, items: &[Value]) -> Result<(), Refusal> {
-        let is_directive = |item: &Value| item["$patch"] == "replace";
-        let sample = items.iter().find(|item| !is_directive(item));
-        let has_keys = sample.is_some_and(|sample| !keys(name, sample).is_empty());
-        let Value::Array(list) = old else {
-            *old = items.iter().cloned().collect();
+    /// The items get the order of `wanted`, or else that of the patch.
+    fn list(
+        &mut self,
+        layout: Layout<'_>,
+        old: &mut Value,
+        items: &[Value],
+        wanted: Option<&[Value]>,
+    ) -> Result<(), Refusal> {
+        let replaces = |item: &Value| self.directive(item, "$patch") == "replace";
+        let keys = layout.keys(self.rules).filter(|_| !items.iter().any(replaces));
+        let (Some(keys), Value::Array(list)) = (keys, &mut *old) else {
+            *old = items.iter().filter(|item| self.directive(item, "$patch").is_null()).cloned().collect();
             return Ok(());
         };
-        if name == "finalizers" {
-            let mut known: HashSet<String> = self.identities(name, list)?.into_iter().collect();
-            list.extend(items.iter().filter(|item| known.insert(item.to_string())).cloned());
-            return Ok(());
+        let (known, mut places) = (list.len(), HashMap::<String, VecDeque<usize>>::new());
+        for (at, identity) in self.identities(layout, keys, list)?.into_iter().enumerate() {
+            places.entry(identity).or_default().push_back(at);
         }
-        if !has_keys || items.iter().any(is_directive) {
-            *list = items.iter().filter(|item| !is_directive(item)).cloned().collect();
-            return Ok(());
-        }
-        let mut places: HashMap<String, VecDeque<usize>> = HashMap::new();
-        for (at, item) in list.iter().enumerate() {
-            self.key(name, item)?.into_iter().for_each(|key| places.entry(key).or_default().push_back(at));
-        }
-        for item in items {
-            let mut none = VecDeque::new();
-            let places = self.key(name, item)?.map_or(&mut none, |key| places.entry(key).or_default());
-            if item["$patch"] == "delete" {
-                places.pop_front().into_iter().for_each(|at| list[at] = Value::Null);
+        let identities = self.identities(layout, keys, items)?;
+        for (item, identity) in items.iter().zip(&identities) {
+            let places = places.entry(identity.clone()).or_default();
+            if self.directive(item, "$patch") == "delete" {
+                places.drain(..).for_each(|at| list[at] = Value::Null);
                 continue;
             }
             if places.is_empty() {
                 places.push_back(list.len());
                 list.push(Value::Null);
             }
-            self.value(&mut list[places[0]], item)?;
+            self.value(layout.item(), &mut list[places[0]], item)?;
         }
-        list.retain(|item| !item.is_null());
+        let identities = wanted.map_or(Ok(identities), |wanted| self.identities(layout, keys, wanted))?;
+        let named: Vec<usize> = identities.iter().filter_map(|identity| places.remove(identity)).flatten().collect();
+        let arrange = if self.rules == Rules::Apply { order::of_apply } else { order::of_patch };
+        let positions = arrange(known, list.len(), &named);
+        *list = positions.into_iter().map(|at| list[at].take()).filter(|item| !item.is_null()).collect();
         Ok(())
     }
 }

@@ -5,13 +5,15 @@ mod apply;
 mod budget;
 mod fields;
 mod json;
-mod keys;
+mod layout;
 mod merge;
+mod order;
 #[cfg(test)]
 mod tests;
 
-pub use apply::{Conflict, apply, track};
+pub use apply::{Conflict, FieldManager, apply, track};
 pub use budget::{MAX_DEPTH, measure};
 pub use json::json;
 pub use json_patch::merge;
+pub use layout::Layout;
 pub use merge::{Rules, strategic};

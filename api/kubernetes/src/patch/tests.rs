@@ -1,18 +1,24 @@
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use super::{Conflict, Rules, merge};
+use super::{Conflict, FieldManager, Layout, Rules, merge};
+
+const LAYOUT: Layout<'static> = Layout::Message("apps/v1.Deployment");
+
+fn named(name: &str) -> FieldManager<'_> {
+    FieldManager { name, subresource: "" }
+}
 
 fn strategic(target: &mut Value, patch: &Value, rules: Rules) {
-    super::strategic(target, patch, rules).expect("it is small");
+    super::strategic(LAYOUT, target, patch, rules).expect("it is small");
 }
 
 fn apply(live: Option<&Value>, config: &Value, manager: &str, force: bool) -> super::apply::Applied {
-    super::apply(live, config, manager, force).expect("it is small")
+    super::apply(LAYOUT, live, config, named(manager), force).expect("it is small")
 }
 
 fn track(old: &Value, new: &mut Value, manager: &str) {
-    super::track(old, new, manager).expect("it is small");
+    super::track(LAYOUT, old, new, named(manager)).expect("it is small");
 }
 
 fn deployment(image: &str, env: &[&str]) -> Value {
@@ -66,9 +72,9 @@ fn long_lists_are_indexed_and_repeated_work_is_refused() {
     );
     let again = vec![json!({"name": "main", "env": [{"name": "A0"}]}); 1000];
     let patch = json!({"spec": {"template": {"spec": {"containers": again}}}});
-    assert_eq!(super::strategic(&mut object, &patch, Rules::Patch).unwrap_err().code, 413);
+    assert_eq!(super::strategic(LAYOUT, &mut object, &patch, Rules::Patch).unwrap_err().code, 413);
     object["spec"]["template"]["spec"]["containers"][0]["name"] = json!("x".repeat(1 << 20));
-    assert_eq!(super::apply(None, &object, "me", false).unwrap_err().code, 413);
+    assert_eq!(super::apply(LAYOUT, None, &object, named("me"), false).unwrap_err().code, 413);
 }
 
 #[test]
@@ -89,6 +95,47 @@ fn an_apply_does_not_take_what_another_changed() {
     assert_eq!(conflicts, [Conflict { manager: "scaler".into(), field: ".spec.replicas".into() }]);
     let forced = apply(Some(&scaled), &deployment("x:1", &[]), "me", true).unwrap();
     assert_eq!(forced["spec"]["replicas"], 1);
+}
+
+/// The results of kube-apiserver 1.34.
+#[test]
+fn lists_get_the_order_of_the_configuration_and_other_items_keep_their_neighbours() {
+    let first = apply(None, &deployment("x:1", &["URL"]), "me", false).unwrap();
+    assert_eq!(
+        names(&apply(Some(&first), &deployment("x:1", &["PASSWORD", "URL"]), "me", false).unwrap()),
+        ["PASSWORD", "URL"]
+    );
+    let theirs = apply(None, &deployment("x:1", &["A", "B", "C"]), "other", false).unwrap();
+    assert_eq!(
+        names(&apply(Some(&theirs), &deployment("x:1", &["N", "C", "A"]), "me", false).unwrap()),
+        ["B", "N", "C", "A"]
+    );
+    assert_eq!(names(&apply(Some(&theirs), &deployment("x:1", &["N"]), "me", false).unwrap()), ["A", "B", "C", "N"]);
+    let mut patched = theirs;
+    strategic(&mut patched, &deployment("x:1", &["N"]), Rules::Patch);
+    assert_eq!(names(&patched), ["N", "A", "B", "C"]);
+}
+
+#[test]
+fn each_manager_applies_and_removes_its_own_finalizer() {
+    let with = |finalizers: &[&str]| json!({"metadata": {"finalizers": finalizers}});
+    let first = apply(None, &with(&["a/a"]), "a", false).unwrap();
+    let both = apply(Some(&first), &with(&["b/b"]), "b", false).unwrap();
+    assert_eq!(both["metadata"]["finalizers"], json!(["a/a", "b/b"]));
+    assert_eq!(apply(Some(&both), &with(&[]), "a", false).unwrap()["metadata"]["finalizers"], json!(["b/b"]));
+}
+
+#[test]
+fn parts_of_an_atomic_value_that_an_earlier_release_recorded_stand_for_the_whole() {
+    let selector = json!({"spec": {"selector": {"matchLabels": {"a": "b"}}}});
+    let mut live = selector.clone();
+    let fields = json!({"f:spec": {"f:selector": {"f:matchLabels": {"f:a": {}}}}});
+    live["metadata"] = json!({"managedFields": [{"manager": "me", "operation": "Apply", "fieldsV1": fields}]});
+    assert_eq!(apply(Some(&live), &selector, "me", false).unwrap()["spec"], selector["spec"]);
+    assert_eq!(
+        apply(Some(&live), &json!({"spec": {"paused": true}}), "me", false).unwrap()["spec"],
+        json!({"paused": true})
+    );
 }
 
 /// The strategic patch from one object to another, as kubectl makes it.
@@ -190,11 +237,9 @@ proptest! {
         let mut now = apply(Some(&live), &second, "me", false).unwrap();
         let fields = |object: &Value| {
             let mut containers = object["spec"]["template"]["spec"]["containers"].as_array().cloned().unwrap_or_default();
-            containers.sort_by_key(|container| container["name"].to_string());
             // An empty list has no items to own.
             for container in &mut containers {
-                let mut env = container["env"].as_array().cloned().unwrap_or_default();
-                env.sort_by_key(|one| one["name"].to_string());
+                let env = container["env"].as_array().cloned().unwrap_or_default();
                 container["env"] = json!(env);
             }
             (object["spec"]["replicas"].clone(), containers)

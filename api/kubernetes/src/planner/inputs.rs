@@ -11,6 +11,7 @@ use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::{Document, Service};
 
+use crate::collector::roots;
 use crate::kinds::{KINDS, known};
 use crate::view::World;
 use crate::view::meta;
@@ -30,7 +31,7 @@ pub struct Inputs<'a> {
     pub manifests: Vec<(Arc<Document>, Value)>,
     /// Earlier templates of workloads.
     pub revisions: Vec<(Arc<Document>, Value)>,
-    /// All other documents.
+    /// The other documents that a plan depends on.
     pub others: Vec<Arc<Document>>,
     /// The services of the namespace.
     pub services: Vec<(Arc<Service>, Origin)>,
@@ -46,7 +47,7 @@ impl<'a> Inputs<'a> {
     pub fn of(world: &'a World, namespace: &'a str) -> Self {
         let (mut manifests, mut revisions, mut others) = (Vec::new(), Vec::new(), Vec::new());
         let mut unreadable = None;
-        for kind in KINDS.iter().filter(|kind| kind.namespaced) {
+        for kind in KINDS.iter().filter(|kind| kind.namespaced && kind.is_planned()) {
             for document in world.documents(kind, Some(namespace)) {
                 let object = document.object().unwrap_or_else(|error| {
                     if kind.is_read() || kind.kind == "PodDisruptionBudget" {
@@ -54,11 +55,9 @@ impl<'a> Inputs<'a> {
                     }
                     meta::placeholder(&document)
                 });
-                let is_revision =
-                    matches!(kind.kind, "ReplicaSet" | "ControllerRevision") && revision::owner(&object).is_some();
-                if is_revision {
+                if revision::owner(&object).is_some() {
                     revisions.push((document, object));
-                } else if kind.is_read() && object["type"] != HELM_RELEASE {
+                } else if kind.is_read() && object["type"] != HELM_RELEASE && !roots::is_own(&object) {
                     manifests.push((document, object));
                 } else {
                     others.push(document);
@@ -72,7 +71,8 @@ impl<'a> Inputs<'a> {
         let has_claims =
             manifests.iter().any(|(_, o)| o["kind"] == "PersistentVolumeClaim" || o["kind"] == "StatefulSet");
         let shared = SHARED.iter().filter(|_| has_claims).flat_map(|kind| world.documents(known(kind), None));
-        let mut further = shared.chain(record.clone()).chain(world.0.document(&Namespace::path(namespace)));
+        let pods = world.0.documents(&Kind::Pod.path(namespace, ""));
+        let mut further = shared.chain(pods).chain(record.clone()).chain(world.0.document(&Namespace::path(namespace)));
         let generations = world.generations(namespace);
         let unreadable = unreadable.or_else(|| further.find_map(|document| document.check().err()));
         let services = world.0.services().into_iter().map(|service| {

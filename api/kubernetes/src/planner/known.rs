@@ -8,7 +8,7 @@ use skep_manifest::kube::known::{ClusterContext, Model};
 use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::POD_NETWORK;
-use skep_proto::model::service::Protocol;
+
 use skep_proto::model::{Annotations, Service, route};
 
 use super::{Applied, Inputs};
@@ -36,12 +36,13 @@ impl Inputs<'_> {
             generations: self.generations.clone(),
             subnet: self.world.pod_subnet(),
             models: models.collect(),
-            ports: published(self.world),
+            ports: self.world.published_ports(),
+            has_life_cycle: self.world.has_life_cycle(),
             gateway: gateway(self.world),
         }
     }
 
-    /// A service of the first model keeps it until its template changes, and then keeps the network of its addresses.
+    /// A service keeps its model until its template changes. One of the first then keeps the network of its addresses.
     fn model(&self, service: &Service, object: &Value) -> Model {
         let labels = &service.spec.annotations.labels;
         let is_replaced = || match labels.get(revision::TEMPLATE_LABEL) {
@@ -53,19 +54,12 @@ impl Inputs<'_> {
         }
         let first =
             service.spec.task.networks.first().and_then(|first| self.world.0.network(first.target.parse().ok()?));
-        Model::Second { shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK) }
+        let has_it = PodDetails::of_task(&service.spec.task).is_some_and(|details| details.termination.is_some());
+        Model::Second {
+            shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
+            has_life_cycle: has_it || (is_replaced() && self.world.has_life_cycle()),
+        }
     }
-}
-
-/// The name of the service that has each published port.
-pub fn published(world: &World) -> BTreeMap<(Protocol, u16), String> {
-    let mut all = BTreeMap::new();
-    for service in world.0.services() {
-        let asked = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-        let ports = asked.chain(&service.endpoint.ports).filter_map(|port| Some((port.protocol, port.published?)));
-        all.extend(ports.map(|port| (port, service.spec.annotations.name.clone())));
-    }
-    all
 }
 
 /// The address of each route, and its service.

@@ -37,11 +37,11 @@ use plan::NETWORK_LABEL;
 
 pub use applied::Applied;
 pub use inputs::{Inputs, read_shared};
-pub use plan::plan;
+pub use plan::{plan, released};
 pub use revisions::missing as missing_revision;
 pub use skep_backend::stacks::Step;
-pub use skep_proto::labels::APPLIED_LABEL;
 
+use crate::metadata::Metadata;
 use crate::view::World;
 use crate::view::origin::Origin;
 
@@ -119,15 +119,28 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
             (id, version).hash(hashers.entry(namespace.to_owned()).or_default());
         }
     };
-    // Documents of skep's own, such as stored applies, are no objects of Kubernetes.
-    let is_read = |document: &Arc<Document>| {
-        matches!(Kind::of(document), Some(Kind::Problem | Kind::Namespace | Kind::Routes)) || !document.is_own()
-    };
-    for document in world.0.documents("").into_iter().filter(is_read) {
-        let is_namespace = document.resource() == "namespaces";
-        let namespace = if is_namespace { document.name() } else { document.namespace() };
-        add(namespace, document.id.0, document.meta.version.0);
-        planned.insert(namespace.to_owned());
+    // Writes of Leases, Events and custom resources plan nothing.
+    let kinds = crate::kinds::KINDS.iter().filter(|kind| kind.namespaced && kind.is_planned());
+    let own =
+        [Kind::Problem, Kind::Namespace, Kind::Routes].into_iter().flat_map(|kind| world.0.documents(&kind.prefix()));
+    for document in kinds.flat_map(|kind| world.documents(kind, None)).chain(own) {
+        let has_status = matches!(document.resource(), "pods" | "ingresses.networking.k8s.io");
+        add(
+            document.namespace(),
+            document.id.0,
+            if has_status { digest_without_status(&document) } else { document.meta.version.0 },
+        );
+        planned.insert(document.namespace().to_owned());
+    }
+    for record in world.documents(crate::kinds::known("Namespace"), None) {
+        add(record.name(), record.id.0, record.meta.version.0);
+        planned.insert(record.name().to_owned());
+        if Metadata::of(&record).is_terminating() {
+            add(record.name(), 0, world.contents(record.name()).len() as u64);
+        }
+    }
+    for (namespace, task, labels) in network::relabelled(world, None) {
+        add(&namespace, task.id.0, digest(&labels));
     }
     // They outlive their namespace.
     for record in world.0.documents(&Kind::Claim.prefix()) {
@@ -147,7 +160,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let classes: Vec<(u128, u64)> = classes.iter().map(|class| (class.id.0, class.meta.version.0)).collect();
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
     let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
-    let shared = (world.records_claims(), world.pod_subnet(), volumes, known::published(world), known::gateway(world));
+    let shared = (world.records_claims(), world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
     let routes = known::digest_of_routes(world);
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
         (&networks, &classes, &shared).hash(&mut hasher);
@@ -156,6 +169,19 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
         (namespace, hasher.finish())
     };
     hashers.into_iter().filter(|(namespace, _)| planned.contains(namespace)).map(finish).collect()
+}
+
+fn digest(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn digest_without_status(document: &Document) -> u64 {
+    let mut object = crate::view::meta::content(document);
+    object.as_object_mut().map(|fields| fields.remove("status"));
+    object["metadata"].as_object_mut().map(|fields| fields.remove("managedFields"));
+    digest(&object)
 }
 
 /// The objects that the planner created for services, with their namespaces: the last service to use one may be gone.

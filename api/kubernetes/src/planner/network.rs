@@ -1,16 +1,22 @@
-//! Stores what nodes need for the Services and policies of a namespace, and gives an address to each Service without one.
+//! Stores what nodes need for the Services and policies of a namespace, and gives each Service the address and the
+//! node ports that it lacks.
 
 use std::collections::BTreeSet;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_backend::stacks::{Draft, Step};
 use skep_proto::model::document::Stored;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::{Document, Labels, Task};
 
 use super::inputs::Inputs;
 use super::plan::Plan;
 use crate::kinds::known;
+use crate::view::origin::Origin;
+use crate::view::ports::{self, Holders};
+use crate::view::record::Record;
 use crate::view::{World, budget, meta};
 
 impl Plan {
@@ -25,18 +31,32 @@ impl Plan {
             .filter(|(_, object)| object["kind"] == "Service" && World::needs_address(object))
             .peekable();
         let holders = services.peek().map(|_| inputs.world.address_holders()).unwrap_or_default();
-        for (document, object) in services {
-            let own = World::address_of(object);
-            let chosen = World::choose_address(subnet, &holders, &document.path, own);
-            if let Some(address) = chosen.filter(|_| chosen != own) {
-                let mut object = object.clone();
+        let is_published =
+            |(_, object): &(_, Value)| object["kind"] == "Service" && object["spec"]["type"] == "NodePort";
+        let port_holders =
+            if inputs.manifests.iter().any(is_published) { inputs.world.port_holders() } else { Holders::new() };
+        for (document, stored) in services {
+            let mut object = stored.clone();
+            let own = World::address_of(stored);
+            if let Some(address) = World::choose_address(subnet, &holders, &document.path, own) {
                 object["spec"]["clusterIP"] = json!(address);
+            }
+            if object["spec"]["type"] == "NodePort" {
+                keep_shown_ports(inputs.world, document, &mut object);
+                inputs.world.choose_node_ports(&port_holders, &document.path, &mut object);
+            }
+            namespace.node_ports.extend(ports::of_service(&object));
+            if object != *stored {
                 self.steps.push(Step::Put(Draft::new(
                     Some(document),
                     document.path.clone(),
                     SecretData(object.to_string().into()),
                 )));
             }
+        }
+        for (_, task, labels) in relabelled(inputs.world, Some(inputs.namespace)) {
+            let workload = namespace.workloads.iter_mut().find(|workload| workload.service == task.service_name);
+            workload.map(|workload| workload.relabelled.insert(task.id.to_string(), labels));
         }
         let path = Namespace::path(inputs.namespace);
         let stored = inputs.world.0.document(&path);
@@ -67,4 +87,25 @@ impl Plan {
         }
         self.steps.len() == before
     }
+}
+
+/// Earlier releases stored no node port that they chose: it was that of the workload.
+fn keep_shown_ports(world: &World, document: &Document, object: &mut Value) {
+    let ports = object.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
+    let Some(ports) = ports.filter(|all| all.iter().any(|port| ports::of_port(port).is_none())) else { return };
+    let shown = world.stored_service(document);
+    for (at, port) in ports.iter_mut().enumerate().filter(|(_, port)| port.is_object()) {
+        ports::of_port(&shown["spec"]["ports"][at]).inspect(|(_, number)| port["nodePort"] = json!(number));
+    }
+}
+
+/// The namespace, the present task and the labels of each pod that has a record.
+pub fn relabelled(world: &World, namespace: Option<&str>) -> Vec<(String, Task, Labels)> {
+    let of_record = |record: Record| {
+        let task = world.pod_task(record.document.namespace(), record.document.name())?.task;
+        let labels = Labels::deserialize(&record.pod["metadata"]["labels"]).unwrap_or_default();
+        let is_same = meta::uid(Origin::of_task(&task).pod_id(&task)) == record.uid;
+        is_same.then(|| (record.document.namespace().to_owned(), task, labels))
+    };
+    world.records(namespace).into_iter().filter_map(of_record).collect()
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use skep_backend::stacks::{Draft, Step};
 use skep_manifest::stack::STACK_LABEL;
+use skep_proto::labels::APPLIED_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind, Stored};
@@ -17,6 +18,7 @@ use super::applied::Applied;
 use super::files::{self, Files};
 use super::inputs::Inputs;
 use crate::kinds::{self, known};
+use crate::metadata::{FOREGROUND, Metadata, ORPHAN};
 use crate::view::image::is_pinned_from;
 use crate::view::origin::pod_prefix;
 use crate::view::workload::is_suspended_job;
@@ -35,7 +37,7 @@ pub struct Plan {
 /// Compares a namespace with its manifests. Dependencies are created first; their dependents follow in the next plan.
 pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let mut plan = Plan::default();
-    if is_ending(inputs) {
+    if inputs.world.is_ending(inputs.namespace) {
         plan.end(inputs);
         return plan;
     }
@@ -50,7 +52,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     }
     plan.claims(inputs);
     plan.revisions(inputs);
-    plan.orphans(inputs);
+    plan.deletions(inputs);
     let (mut read, _) = inputs.read(None);
     let has_policies = plan.network(inputs, std::mem::take(&mut read.namespace));
     plan.ingresses(inputs, &read.routes);
@@ -68,7 +70,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let sound: Vec<_> = services
         .into_iter()
         .map(|(service, origin)| (&inputs.manifests[*origin].0, &inputs.manifests[*origin].1, service.whole_spec()))
-        .filter(|(_, object, _)| !is_suspended_job(object))
+        .filter(|(_, object, _)| !is_suspended_job(object) && !Metadata::read(object).is_terminating())
         .collect();
     let state = &inputs.world.0;
     let held = faulty.iter().filter(|(service, _)| state.service_named(&service.spec.annotations.name).is_some());
@@ -115,11 +117,6 @@ fn is_local(network: &str) -> bool {
     matches!(network, "host" | "bridge" | "none")
 }
 
-fn is_ending(inputs: &Inputs<'_>) -> bool {
-    let record = inputs.record.as_ref().map(|record| crate::view::meta::content(record));
-    record.is_some_and(|record| record["metadata"].get("deletionTimestamp").is_some())
-}
-
 /// `stdinOnce`, which `kubectl run -i` asks for.
 fn close_input_once(spec: &mut ServiceSpec, object: &Value) {
     let pod = object.pointer("/spec/template/spec").unwrap_or(&object["spec"]);
@@ -157,9 +154,15 @@ fn name_pods(spec: &mut ServiceSpec, document: &Document, object: &Value) {
             texts.for_each(|text| *text = text.replace("{{.Task.UID}}", &crate::view::meta::uid(document.id.0)));
         }
         if container.hostname.is_empty() && !uses_node {
-            container.hostname = if is_named { name.to_owned() } else { pod.clone() };
+            container.hostname = if is_named { host_name(name).to_owned() } else { pod.clone() };
         }
     }
+}
+
+/// A name that the kernel would refuse is cut to 63 characters, as by the kubelet.
+fn host_name(pod: &str) -> &str {
+    const KERNEL_LIMIT: usize = 64;
+    pod.get(..63).filter(|_| pod.len() > KERNEL_LIMIT).map_or(pod, |start| start.trim_end_matches(['-', '.']))
 }
 
 impl Plan {
@@ -237,19 +240,18 @@ impl Plan {
         }
     }
 
-    /// Removes documents whose owners are gone.
-    fn orphans(&mut self, inputs: &Inputs<'_>) {
-        let ids: BTreeSet<String> = inputs.ids().into_iter().map(crate::view::meta::uid).collect();
-        let is_stored = |owner: &Value| {
-            let kind = owner["kind"].as_str().and_then(kinds::named);
-            kind.is_some_and(|kind| kind.namespaced && kind.class != kinds::Class::Computed && kind.kind != "Pod")
-        };
-        for (document, object) in inputs.manifests.iter().chain(&inputs.revisions) {
-            let owners = object["metadata"]["ownerReferences"].as_array().map(Vec::as_slice).unwrap_or_default();
-            let is_gone =
-                |owner: &Value| is_stored(owner) && owner["uid"].as_str().is_some_and(|uid| !ids.contains(uid));
-            if !owners.is_empty() && owners.iter().all(is_gone) {
-                self.steps.push(Step::RemoveDocument(document.id, document.meta.version));
+    /// Stops or releases the pods of terminating workloads. The collector waits for that. As in Kubernetes, a workload that
+    /// only waits for a client's finalizer keeps its pods, and is no longer updated.
+    fn deletions(&mut self, inputs: &Inputs<'_>) {
+        for (document, object) in &inputs.manifests {
+            let metadata = Metadata::read(object);
+            let Some(service) = metadata.is_terminating().then(|| inputs.world.service_of(document)).flatten() else {
+                continue;
+            };
+            if metadata.awaits(FOREGROUND) || object["kind"] == "Pod" {
+                self.steps.push(Step::RemoveService(service.id));
+            } else if metadata.awaits(ORPHAN) {
+                self.steps.push(Step::UpdateService(service.id, service.meta.version, released(&service)));
             }
         }
     }
@@ -280,12 +282,11 @@ impl Plan {
         }
     }
 
-    /// Removes everything in a namespace, and finally its record.
+    /// Removes the services of a namespace, and finally its record. The collector deletes its objects.
     fn end(&mut self, inputs: &Inputs<'_>) {
-        let documents = inputs.manifests.iter().chain(&inputs.revisions).map(|(document, _)| document);
         // Routes stay closed until their services are gone.
         let is_due = |document: &&Document| Kind::of(document) != Some(Kind::Routes) || inputs.services.is_empty();
-        for document in documents.chain(&inputs.others).map(|document| &**document).filter(is_due) {
+        for document in inputs.others.iter().map(|document| &**document).filter(|one| one.is_own()).filter(is_due) {
             self.steps.push(Step::RemoveDocument(document.id, document.meta.version));
         }
         self.steps.extend(inputs.services.iter().map(|(service, _)| Step::RemoveService(service.id)));
@@ -299,10 +300,19 @@ impl Plan {
         }
         if self.steps.is_empty()
             && let Some(record) = &inputs.record
+            && Metadata::of(record).finalizers.is_empty()
+            && inputs.world.contents(inputs.namespace).is_empty()
         {
             self.steps.push(Step::RemoveDocument(record.id, record.meta.version));
         }
     }
+}
+
+/// The spec of a service that remains as a plain Docker service, after `--cascade=orphan`.
+pub fn released(service: &Service) -> ServiceSpec {
+    let mut spec = service.spec.clone();
+    spec.annotations.labels.retain(|key, _| key != DOCUMENT_LABEL && key != APPLIED_LABEL);
+    spec
 }
 
 /// Steps that remove the selected networks that no service uses.
@@ -369,7 +379,7 @@ fn keep_digests(spec: &mut ServiceSpec, present: &Service) {
 }
 
 fn problem_path(kind: &str, document: &Document) -> String {
-    Kind::Problem.path(document.namespace(), &format!("{}.{}", known(kind).plural, document.name()))
+    Kind::Problem.path(document.namespace(), &format!("{}.{}", known(kind).plural(), document.name()))
 }
 
 /// The step that records the problem of a workload, unless it is recorded or its record cannot be read.

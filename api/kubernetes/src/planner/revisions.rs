@@ -10,6 +10,7 @@ use skep_proto::model::secret::SecretData;
 use super::inputs::Inputs;
 use super::plan::Plan;
 use crate::kinds;
+use crate::metadata::Metadata;
 use crate::view::revision;
 
 /// Earlier templates that are kept by default.
@@ -19,6 +20,9 @@ const HISTORY: u64 = 10;
 /// workload's revisions, oldest first.
 pub fn missing(workload: &Document, object: &Value, known: &[(Arc<Document>, Value)]) -> Option<Draft> {
     let of = revision::kind_of(object["kind"].as_str().and_then(kinds::named)?)?;
+    if Metadata::read(object).is_terminating() {
+        return None;
+    }
     let last = known.last().map_or(0, |(_, revision)| revision::number(revision));
     let name = format!("{}-{}", workload.name(), revision::hash(&object["spec"]["template"]));
     let current = known.iter().find(|(revision, _)| revision.name() == name);

@@ -328,7 +328,7 @@ proptest! {
         fake.settle();
         for kind in crate::kinds::KINDS {
             for mut object in fake.world().list(kind, None) {
-                let findings = crate::schema::check::check(&kind.schema(), &mut object);
+                let findings = crate::schema::check::check(kind.schema(), &mut object);
                 prop_assert_eq!(findings, crate::schema::check::Findings::default(), "{}", object);
             }
         }

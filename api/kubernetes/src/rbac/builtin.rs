@@ -31,13 +31,13 @@ pub fn role(name: &str) -> Option<Value> {
 
 fn in_namespace(role: &str, kind: &Kind) -> Option<Value> {
     let is_hidden =
-        (kind.group == GROUP && role != "admin") || (matches!(kind.kind, "Secret" | "Lease") && role == "view");
-    let changes = role != "view" && matches!(kind.class, Class::Workload | Class::Stored);
+        (kind.group() == GROUP && role != "admin") || (matches!(kind.kind, "Secret" | "Lease") && role == "view");
+    let changes = role != "view" && matches!(kind.class, Class::Workload | Class::Stored) && kind.kind != "Endpoints";
     let verbs =
         READ.iter().chain(["create", "update", "patch", "delete", "deletecollection"].iter().filter(|_| changes));
     let subs = kind.sub.iter().filter(|sub| changes || ["status", "scale", "log"].contains(sub));
-    let resources = subs.map(|sub| format!("{}/{sub}", kind.plural)).chain([kind.plural.to_owned()]);
+    let resources = subs.map(|sub| format!("{}/{sub}", kind.plural())).chain([kind.plural().to_owned()]);
     (!is_hidden).then(
-        || json!({"verbs": Vec::from_iter(verbs), "apiGroups": [kind.group], "resources": Vec::from_iter(resources)}),
+        || json!({"verbs": Vec::from_iter(verbs), "apiGroups": [kind.group()], "resources": Vec::from_iter(resources)}),
     )
 }

@@ -36,7 +36,7 @@ pub fn check(
     let namespace = if kind.namespaced { namespace } else { "" };
     let may = |verb, resource, name| account.may(world, &Access { verb, group: GROUP, resource, name, namespace });
     let granted = match kind.kind {
-        "Role" | "ClusterRole" if may("escalate", kind.plural, name) => return Ok(()),
+        "Role" | "ClusterRole" if may("escalate", kind.plural(), name) => return Ok(()),
         // It may come to include any other role.
         "ClusterRole" if !object["aggregationRule"].is_null() => {
             builtin::role("cluster-admin").map(|all| own_rules(&all))

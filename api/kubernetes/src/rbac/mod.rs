@@ -10,9 +10,9 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_backend::state::ClusterState;
+use skep_proto::model::TaskId;
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::kube::token::{self, Claims};
-use skep_proto::model::{TaskId, Timestamp};
+use skep_proto::model::kube::token;
 
 use crate::kinds::known;
 use crate::refusal::Refusal;
@@ -80,12 +80,6 @@ impl Rule {
 }
 
 impl Account {
-    /// The account of a valid token, with its claims and its task.
-    pub fn of_token(state: &dyn ClusterState, text: &str, now: Timestamp) -> Option<(Self, Claims, TaskId)> {
-        let (claims, task) = Claims::verify(text, &*state.cluster()?, now)?;
-        Some((Self::of_task(state, task)?, claims, task))
-    }
-
     /// `None` once the task has ended, or while its account does not exist.
     pub fn of_task(state: &dyn ClusterState, task: TaskId) -> Option<Self> {
         let task = state.task(task).filter(|task| !task.status.state.is_terminal())?;

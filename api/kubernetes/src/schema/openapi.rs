@@ -1,57 +1,102 @@
 //! `/openapi/v3`: an index, and a document for each group and version. `kubectl explain` shows it, and `apply` finds out
 //! there what the server can check.
 
-use std::collections::BTreeMap;
+pub mod v2;
 
 use serde_json::{Map, Value, json};
+use sha2::{Digest, Sha256};
 
-use super::{Shape, description, message};
+use super::{JSON_SCHEMA, METADATA, Shape, description, message};
+use crate::custom::definition::written_schema;
+use crate::discovery::groups;
 use crate::kinds::{KINDS, Kind};
+use crate::view::{World, meta};
 
-/// kubectl keeps a document as long as its hash is the same.
-const HASH: &str = env!("CARGO_PKG_VERSION");
+const SCHEMAS: &str = "#/components/schemas/";
 
-pub fn index() -> Value {
-    let groups: BTreeMap<&str, &str> = KINDS.iter().map(|kind| (kind.group, kind.version)).collect();
-    let paths = groups.into_iter().map(|(group, version)| {
-        let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
-        let url = format!("/openapi/v3/{path}?hash={HASH}");
-        (path, json!({"serverRelativeURL": url}))
-    });
+/// `custom` are the served versions of the custom kinds, here and below.
+pub fn index(custom: &[Kind]) -> Value {
+    let versions =
+        groups(custom).into_iter().flat_map(|(group, all)| all.into_iter().map(move |version| (group, version)));
+    let paths =
+        versions.filter(|(group, version)| !of_version(custom, group, version).is_empty()).map(|(group, version)| {
+            // kubectl keeps a document as long as its hash is the same.
+            let definitions =
+                of_version(custom, group, version).into_iter().filter_map(|kind| Some(kind.custom()?.definition()));
+            let sources = Vec::from_iter(definitions.map(|one| format!("{}.{}", one.id, one.generation))).concat();
+            let hash = hex::encode(&Sha256::digest(sources + env!("CARGO_PKG_VERSION"))[..8]);
+            let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
+            let url = format!("/openapi/v3/{path}?hash={hash}");
+            (path, json!({"serverRelativeURL": url}))
+        });
     json!({"paths": paths.collect::<Map<_, _>>()})
 }
 
+fn of_version<'a>(custom: &'a [Kind], group: &str, version: &str) -> Vec<&'a Kind> {
+    KINDS.iter().chain(custom).filter(|kind| (kind.group(), kind.version()) == (group, version)).collect()
+}
+
 /// The document of a group and version.
-pub fn document(group: &str, version: &str) -> Option<Value> {
-    let kinds: Vec<&Kind> = KINDS.iter().filter(|kind| (kind.group, kind.version) == (group, version)).collect();
-    if kinds.is_empty() {
-        return None;
-    }
+pub fn document(world: &World, custom: &[Kind], group: &str, version: &str) -> Option<Value> {
+    let kinds = Some(of_version(custom, group, version)).filter(|kinds| !kinds.is_empty())?;
     let (mut schemas, mut paths) = (Map::new(), Map::new());
     for kind in kinds {
-        let gvk = json!({"group": group, "version": version, "kind": kind.kind});
-        let name = kind.schema();
-        add(&name, &mut schemas);
-        let schema = &mut schemas[&public_name(&name)];
-        schema["x-kubernetes-group-version-kind"] = json!([gvk]);
-        for key in ["apiVersion", "kind"] {
-            schema["properties"][key] = json!({"type": "string"});
-        }
-        let base = if group.is_empty() { "/api" } else { "/apis/" };
-        let scope = if kind.namespaced { "/namespaces/{namespace}" } else { "" };
+        let (gvk, name) = (identity(kind), name_of(kind));
+        add(if kind.custom().is_some() { METADATA } else { kind.schema() }, &mut schemas);
+        let schema = schemas.entry(&name).or_insert_with(|| written(world, kind));
+        complete_resource(kind, schema);
         let query = |name| json!({"name": name, "in": "query", "schema": {"type": "string"}});
         // Without a requestBody: kubectl then takes the keys of lists from its own types. These schemas have none, and it
         // would send whole lists.
         let patch = json!({"x-kubernetes-group-version-kind": gvk, "responses": {},
             "parameters": [query("dryRun"), query("fieldManager"), query("fieldValidation"), query("force")]});
-        let path = format!("{base}{group}/{version}{scope}/{}/{{name}}", kind.plural);
+
         let response = json!({"200": {"description": "OK", "content": {"application/json":
-            {"schema": {"$ref": reference(&name)}}}}});
+            {"schema": {"$ref": format!("{SCHEMAS}{name}")}}}}});
         let get = json!({"x-kubernetes-group-version-kind": gvk, "responses": response});
-        paths.insert(path, json!({"get": get, "patch": patch}));
+        paths.insert(path_of(kind), json!({"get": get, "patch": patch}));
     }
     Some(json!({"openapi": "3.0.0", "info": {"title": "skep", "version": "v1"}, "paths": paths,
         "components": {"schemas": schemas}}))
+}
+
+fn identity(kind: &Kind) -> Value {
+    json!({"group": kind.group(), "version": kind.version(), "kind": kind.name()})
+}
+
+fn path_of(kind: &Kind) -> String {
+    let base = if kind.group().is_empty() { "api" } else { "apis" };
+    let scope = if kind.namespaced { "/namespaces/{namespace}" } else { "" };
+    format!("/{base}/{}{scope}/{}/{{name}}", kind.api_version(), kind.plural())
+}
+
+/// That of a custom kind begins with its group in reverse.
+fn name_of(kind: &Kind) -> String {
+    match kind.custom() {
+        Some(_) => Vec::from_iter(kind.group().rsplit('.').chain([kind.version(), kind.name()])).join("."),
+        None => public_name(kind.schema()),
+    }
+}
+
+/// The schema of a custom kind, with its descriptions.
+fn written(world: &World, kind: &Kind) -> Value {
+    let of_version = |custom: &crate::custom::CustomKind| {
+        let position = custom.definition().versions.iter().position(|version| version.name == kind.version())?;
+        let definition = meta::content(&*world.0.document_with(custom.definition().id)?);
+        Some(written_schema(&definition, position).clone())
+    };
+    kind.custom().and_then(of_version).unwrap_or_default()
+}
+
+/// Adds what the schema of every kind has.
+fn complete_resource(kind: &Kind, schema: &mut Value) {
+    schema["x-kubernetes-group-version-kind"] = json!([identity(kind)]);
+    let properties = &mut schema["properties"];
+    properties["apiVersion"] =
+        json!({"type": "string", "description": "APIVersion defines the group and the version."});
+    properties["kind"] = json!({"type": "string", "description": "The kind of the object."});
+    properties["metadata"] =
+        json!({"allOf": [{"$ref": reference(METADATA)}], "description": "Standard object's metadata."});
 }
 
 /// Adds a message and those that it refers to.
@@ -88,7 +133,8 @@ fn of_shape(shape: &Shape, schemas: &mut Map<String, Value>) -> Value {
             json!({"$ref": reference(name)})
         }
         Shape::Plain(letter) => match letter {
-            'i' | 'I' => json!({"type": "integer"}),
+            'A' | 'P' => of_shape(&Shape::Message(JSON_SCHEMA), schemas),
+            'i' | 'I' | 'l' | 'L' => json!({"type": "integer"}),
             'b' | 'B' => json!({"type": "boolean"}),
             'd' | 'D' => json!({"type": "number"}),
             'y' => json!({"type": "string", "format": "byte"}),
@@ -101,7 +147,7 @@ fn of_shape(shape: &Shape, schemas: &mut Map<String, Value>) -> Value {
 }
 
 fn reference(name: &str) -> String {
-    format!("#/components/schemas/{}", public_name(name))
+    format!("{SCHEMAS}{}", public_name(name))
 }
 
 /// `apps/v1.Deployment` is `io.k8s.api.apps.v1.Deployment` for clients.
@@ -120,11 +166,12 @@ fn public_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fake::Fake;
 
     #[test]
     fn a_document_has_every_schema_that_it_refers_to() {
         for kind in KINDS {
-            let document = document(kind.group, kind.version).unwrap();
+            let document = document(&Fake::default().world(), &[], kind.group(), kind.version()).unwrap();
             let (text, schemas) = (document.to_string(), &document["components"]["schemas"]);
             for name in text.split("#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next()) {
                 assert!(schemas[name].is_object(), "{name}");
@@ -134,7 +181,7 @@ mod tests {
 
     #[test]
     fn keys_of_lists_are_left_to_kubectl() {
-        let document = document("apps", "v1").unwrap();
+        let document = document(&Fake::default().world(), &[], "apps", "v1").unwrap();
         let path = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"];
         assert!(path["patch"]["requestBody"].is_null());
         assert_eq!(path["patch"]["parameters"][2]["name"], "fieldValidation");

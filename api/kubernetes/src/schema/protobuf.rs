@@ -6,12 +6,13 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value, json};
 
-use super::{Shape, message};
+use super::{JSON_SCHEMA, Shape, message};
 use crate::request::{MAX_VALUES, count_values};
 
 /// The prefix of every body. It is followed by an envelope with the type and the object.
 pub const MAGIC: &[u8] = b"k8s\0";
-const MAX_DEPTH: usize = 32;
+/// Of messages. The schemas of custom resources are the deepest.
+const MAX_DEPTH: usize = 60;
 
 enum Wire<'a> {
     Number(u64),
@@ -94,9 +95,13 @@ fn text(bytes: &[u8], wanted: u64) -> String {
 
 fn plain(letter: char, wire: &Wire<'_>) -> Option<Value> {
     Some(match (letter, wire) {
-        ('i' | 'I', Wire::Number(number)) => json!(number.cast_signed()),
+        ('i' | 'I' | 'l' | 'L', Wire::Number(number)) => json!(number.cast_signed()),
         ('b' | 'B', Wire::Number(number)) => json!(*number != 0),
-        ('d' | 'D', Wire::Number(number)) => json!(f64::from_bits(*number)),
+        ('d' | 'D', Wire::Number(bits)) => {
+            // Go writes a whole number without a fraction.
+            let number = f64::from_bits(*bits);
+            number.to_string().parse::<i64>().map_or_else(|_| json!(number), Value::from)
+        }
         ('s' | 'S', Wire::Bytes(bytes)) => json!(std::str::from_utf8(bytes).ok()?),
         ('y', Wire::Bytes(bytes)) => json!(BASE64_STANDARD.encode(bytes)),
         ('Q', Wire::Bytes(bytes)) => json!(text(bytes, 1)),
@@ -122,6 +127,15 @@ fn value(shape: &Shape, wire: &Wire<'_>, depth: usize, left: &mut usize) -> Opti
             let json = text(bytes, 1);
             *left = left.saturating_sub(count_values(json.as_bytes()));
             (*left > 0).then(|| serde_json::from_str(&json).unwrap_or_default())
+        }
+        // The schema is the first field of a schema or list, and the second of a boolean or schema.
+        (Shape::Plain(letter @ ('A' | 'P')), Wire::Bytes(bytes)) => {
+            let wanted = if *letter == 'A' { 1 } else { 2 };
+            match fields(bytes)?.into_iter().find(|(field, _)| *field == wanted) {
+                Some((_, schema)) => value(&Shape::Message(JSON_SCHEMA), &schema, depth, left),
+                None if *letter == 'A' => Some(json!([])),
+                None => Some(json!(number(bytes, 1) != 0)),
+            }
         }
         (Shape::Plain(letter), wire) => plain(*letter, wire),
         (Shape::Message(name), Wire::Bytes(bytes)) => read(name, bytes, depth + 1, left),
@@ -152,7 +166,7 @@ fn read(name: &str, bytes: &[u8], depth: usize, left: &mut usize) -> Option<Valu
             (shape, wire) => {
                 let value = value(shape, wire, depth, left)?;
                 let is_empty = value == "" || value == 0 || value == false || value.is_null();
-                let is_pointer = matches!(shape, Shape::Plain('S' | 'I' | 'B' | 'D' | 'O'));
+                let is_pointer = matches!(shape, Shape::Plain('S' | 'I' | 'L' | 'B' | 'D' | 'O' | 'P' | 'R'));
                 match value {
                     Value::Object(inner) if *name == "~" => object.extend(inner),
                     _ if is_empty && !is_pointer => {}

@@ -43,7 +43,10 @@ pub async fn answer(
     }
     let container = find(backend, target, query).await?;
     match target.sub.as_str() {
-        "log" => logs::answer(&container, LogOptions::read(query)?, (backend.clock)()).await,
+        "log" => {
+            let log = logs::answer(&container, LogOptions::read(query)?, (backend.clock)()).await?;
+            protocol::log(call, credential, log)
+        }
         "portforward" => protocol::forward(call, credential, container),
         sub => {
             let process = match sub {
@@ -63,7 +66,7 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<C
     let guest = world.pod_task(namespace, &guest::pod_name(name, &wanted));
     let guest = guest.filter(|pod| EphemeralContainer::of(&pod.task.service_labels).is_some());
     let Some(pod) = guest.or_else(|| world.pod_task(namespace, name)) else {
-        let exists = world.get(target.kind, namespace, name).is_some();
+        let exists = world.get(&target.kind, namespace, name).is_some();
         let waits = || Refusal::bad(format!("pod {name} has not been started yet"));
         return Err(if exists { waits() } else { Refusal::not_found(known("Pod"), name) });
     };

@@ -84,6 +84,11 @@ pub async fn run(process: Process, mut input: mpsc::Receiver<Input>, output: mps
     let _ = output.send((RESULT, Bytes::from(result(code).to_string()))).await;
 }
 
+/// Whether a message on the channel [`RESULT`] reports the exit code 0.
+pub fn is_success(message: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(message).is_ok_and(|status| status == result(0))
+}
+
 /// How a process ended, as a `Status`: kubectl exits with its code.
 fn result(code: i32) -> Value {
     if code == 0 {

@@ -30,6 +30,8 @@ enum Protocol {
     Spdy,
     Tunnel,
     Channels,
+    /// The first version of channels, which has no status.
+    Plain,
 }
 
 /// Connects the client to a process.
@@ -37,7 +39,8 @@ pub fn run(call: &mut Call, credential: Credential, process: Process) -> Result<
     upgrade(call, credential, "v4.channel.k8s.io", move |protocol, io| async move {
         match protocol {
             Protocol::Spdy | Protocol::Tunnel => spdy::serve(io, |streams| spdy::run(streams, process)).await,
-            Protocol::Channels => websocket::run(socket(io).await, process).await,
+            Protocol::Channels => websocket::run(socket(io).await, process, true).await,
+            Protocol::Plain => websocket::run(socket(io).await, process, false).await,
         }
     })
 }
@@ -58,8 +61,18 @@ pub fn forward(call: &mut Call, credential: Credential, container: Container) ->
                     spdy::serve(near, |streams| forward::by_streams(streams, container))
                 );
             }
-            Protocol::Channels => forward::by_channels(socket(io).await, container, &ports).await,
+            Protocol::Channels | Protocol::Plain => forward::by_channels(socket(io).await, container, &ports).await,
         }
+    })
+}
+
+/// Sends a log as the messages of a WebSocket, if the client asks for one.
+pub fn log(call: &mut Call, credential: Credential, response: Response<Body>) -> Result<Response<Body>, Refusal> {
+    if !call.header(header::UPGRADE).eq_ignore_ascii_case("websocket") {
+        return Ok(response);
+    }
+    upgrade(call, credential, "", move |_, io| async move {
+        websocket::send_all(socket(io).await, response.into_body()).await
     })
 }
 
@@ -100,7 +113,7 @@ fn choose(headers: &HeaderMap, spdy_protocol: &str) -> Result<(Protocol, Respons
     let (protocol, answer) = match text("upgrade").to_ascii_lowercase().as_str() {
         "websocket" => {
             let offered = text("sec-websocket-protocol");
-            let known = ["v5.channel.k8s.io", "v4.channel.k8s.io", TUNNEL];
+            let known = ["v5.channel.k8s.io", "v4.channel.k8s.io", TUNNEL, "channel.k8s.io", "binary.k8s.io"];
             let chosen = offered.split(',').map(str::trim).find(|offered| known.contains(offered));
             let Some(chosen) = chosen else {
                 return Err(Refusal::bad(format!(
@@ -110,7 +123,11 @@ fn choose(headers: &HeaderMap, spdy_protocol: &str) -> Result<(Protocol, Respons
             };
             let accept = derive_accept_key(text("sec-websocket-key").as_bytes());
             let answer = answer.header(header::UPGRADE, "websocket").header("Sec-WebSocket-Accept", accept);
-            let protocol = if chosen == TUNNEL { Protocol::Tunnel } else { Protocol::Channels };
+            let protocol = match chosen {
+                TUNNEL => Protocol::Tunnel,
+                _ if chosen.starts_with('v') => Protocol::Channels,
+                _ => Protocol::Plain,
+            };
             (protocol, answer.header("Sec-WebSocket-Protocol", chosen))
         }
         "spdy/3.1" => {

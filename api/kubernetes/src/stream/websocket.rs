@@ -1,6 +1,6 @@
 //! Channels in a WebSocket: the first byte of each message is the channel's number.
 
-use axum::body::Bytes;
+use axum::body::{Body, Bytes};
 use futures_util::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
 
 use super::container::Process;
-use super::process::{self, Input, QUEUE, RESIZE, STDIN};
+use super::process::{self, Input, QUEUE, RESIZE, RESULT, STDIN};
 
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
@@ -22,8 +22,26 @@ pub fn message(channel: u8, data: &[u8]) -> Message {
     Message::Binary([&[channel][..], data].concat().into())
 }
 
-/// Connects a process.
-pub async fn run(mut socket: Socket, process: Process) {
+/// Sends a body, and closes the socket.
+pub async fn send_all(mut socket: Socket, body: Body) {
+    let mut chunks = body.into_data_stream();
+    loop {
+        tokio::select! {
+        chunk = chunks.next() => match chunk {
+        Some(Ok(chunk)) if socket.send(Message::Binary(chunk.clone())).await.is_ok() => {}
+        _ => break,
+        },
+        received = socket.next() => if !matches!(received, Some(Ok(message)) if !message.is_close()) {
+        break;
+        },
+        }
+    }
+    let _ = socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await;
+}
+
+/// Connects a process. A client without `has_status` takes anything on the channel of the result for a failure.
+pub async fn run(mut socket: Socket, process: Process, has_status: bool) {
+    let is_sent = |channel: u8, data: &[u8]| has_status || channel != RESULT || !process::is_success(data);
     let (sender, input) = mpsc::channel(QUEUE);
     let (output, mut outgoing) = mpsc::channel::<(u8, Bytes)>(QUEUE);
     let mut running = std::pin::pin!(process::run(process, input, output));
@@ -50,7 +68,7 @@ pub async fn run(mut socket: Socket, process: Process) {
                             _ = sending.as_mut() => break,
                             () = running.as_mut(), if is_running => is_running = false,
                             Some((channel, data)) = outgoing.recv() => {
-                                if socket.send(message(channel, &data)).await.is_err() {
+                                if is_sent(channel, &data) && socket.send(message(channel, &data)).await.is_err() {
                                     return;
                                 }
                             }
@@ -59,7 +77,7 @@ pub async fn run(mut socket: Socket, process: Process) {
                 }
             }
             sent = outgoing.recv() => match sent {
-                Some((channel, data)) => if socket.send(message(channel, &data)).await.is_err() {
+                Some((channel, data)) => if is_sent(channel, &data) && socket.send(message(channel, &data)).await.is_err() {
                     return;
                 },
                 None => {

@@ -7,6 +7,7 @@ use skep_proto::model::{Document, ServiceMode};
 use super::World;
 use super::meta::{self, time, uid};
 use crate::kinds::known;
+use crate::metadata::Metadata;
 
 /// JSON pointer to a StatefulSet's claim templates.
 const TEMPLATES: &str = "/spec/volumeClaimTemplates";
@@ -50,6 +51,13 @@ impl World {
         all.map(claim).collect()
     }
 
+    /// The StatefulSet whose present member has this claim.
+    pub fn set_of_claim(&self, namespace: &str, name: &str) -> Option<std::sync::Arc<Document>> {
+        let has_it = |claim: &Value| claim["metadata"]["name"] == name;
+        let mut sets = self.documents(known("StatefulSet"), Some(namespace)).into_iter();
+        sets.find(|set| !Metadata::of(set).is_terminating() && self.claims_of_members(set, u64::MAX).iter().any(has_it))
+    }
+
     /// Of a PersistentVolume. One that a claim has had stays reserved for that claim's name.
     pub fn phase_of_volume(&self, volume: &Value) -> &'static str {
         let [namespace, name] =
@@ -63,7 +71,7 @@ impl World {
     }
 
     /// The volume is made by the node that uses it first, so there is always one, unless it is unknown which.
-    fn bound(&self, mut claim: Value) -> Value {
+    pub(super) fn bound(&self, mut claim: Value) -> Value {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (namespace, name) = (text(&claim["metadata"]["namespace"]), text(&claim["metadata"]["name"]));
         if claim["spec"]["volumeName"]

@@ -1,5 +1,7 @@
 //! Endpoints and EndpointSlices: the pods behind each Service.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::World;
@@ -15,7 +17,8 @@ struct Selected {
 
 impl World {
     fn selected_pods(&self, namespace: Option<&str>) -> Vec<Selected> {
-        let services = self.services(namespace);
+        let mut services = self.services(namespace);
+        services.retain(|service| service["spec"]["selector"].is_object() && service["spec"]["type"] != "ExternalName");
         let pods = if services.is_empty() { Vec::new() } else { self.pods(namespace) };
         let select = |service: Value| {
             let namespace = &service["metadata"]["namespace"];
@@ -35,15 +38,22 @@ impl World {
     pub fn endpoints(&self, namespace: Option<&str>) -> Vec<Value> {
         let show = |Selected { service, ready, waiting }: Selected| {
             let address = |pod: &Value| json!({"ip": pod["status"]["podIP"], "nodeName": pod["spec"]["nodeName"], "targetRef": reference(pod)});
-            let list = |pods: &[Value]| pods.iter().map(address).collect::<Vec<_>>();
-            let mut subset = json!({"ports": ports(&service, ready.iter().chain(&waiting).next())});
-            if !ready.is_empty() {
-                subset["addresses"] = json!(list(&ready));
+            // Pods may have different numbers for a named port.
+            let mut subsets: BTreeMap<String, Value> = BTreeMap::new();
+            for (list, pod) in
+                ready.iter().map(|pod| ("addresses", pod)).chain(waiting.iter().map(|pod| ("notReadyAddresses", pod)))
+            {
+                let ports = json!(ports(&service, Some(pod)));
+                if ports.get(0).is_none() && service["spec"]["ports"].get(0).is_some() {
+                    continue;
+                }
+                let subset = subsets.entry(ports.to_string()).or_insert_with(|| json!({"ports": ports}));
+                match &mut subset[list] {
+                    Value::Array(known) => known.push(address(pod)),
+                    none => *none = json!([address(pod)]),
+                }
             }
-            if !waiting.is_empty() {
-                subset["notReadyAddresses"] = json!(list(&waiting));
-            }
-            let subsets = if ready.is_empty() && waiting.is_empty() { json!([]) } else { json!([subset]) };
+            let subsets = Vec::from_iter(subsets.into_values());
             json!({"metadata": metadata(&service, &service["metadata"]["name"]), "subsets": subsets})
         };
         self.selected_pods(namespace).into_iter().map(show).collect()

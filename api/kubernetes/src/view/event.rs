@@ -1,4 +1,4 @@
-//! Events, derived from the states of tasks and volumes. Nothing is stored; the same state yields the same events.
+//! skep's own Events, derived from the states of tasks and volumes. Only those of clients are stored.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,28 @@ use crate::kinds::{known, named};
 
 /// Events are shown for at most this many of a service's newest tasks.
 const MAX_TASKS: usize = 1000;
+
+/// The fields that have other names in `events.k8s.io`.
+const RENAMED: [(&str, &str); 7] = [
+    ("involvedObject", "regarding"),
+    ("message", "note"),
+    ("reportingComponent", "reportingController"),
+    ("source", "deprecatedSource"),
+    ("firstTimestamp", "deprecatedFirstTimestamp"),
+    ("lastTimestamp", "deprecatedLastTimestamp"),
+    ("count", "deprecatedCount"),
+];
+
+/// Gives an Event the form of this kind's group. Any other object stays as it is.
+pub fn convert(kind: &crate::kinds::Kind, object: &mut Value) {
+    let Some(fields) = object.as_object_mut().filter(|_| kind.kind == "Event") else { return };
+    for (core, other) in RENAMED {
+        let (from, to) = if kind.group().is_empty() { (other, core) } else { (core, other) };
+        let value = fields.remove(from);
+        fields.extend(value.map(|value| (to.to_owned(), value)));
+    }
+    fields.insert("apiVersion".to_owned(), json!(kind.api_version()));
+}
 
 impl World {
     pub fn events(&self, namespace: Option<&str>) -> Vec<Value> {
@@ -168,12 +190,18 @@ fn failures(record: &ClusterVolume) -> Vec<(&'static str, &str, Timestamp)> {
 
 fn show(object: &Value, reason: &str, message: &str, (at, version): (Timestamp, Version), id: u128) -> Value {
     let is_warning = reason.starts_with("Failed") || matches!(reason, "NodeLost" | "BackOff");
+    // Clients select by the component that reports it in Kubernetes.
+    let source = match reason {
+        "Scheduled" | "FailedScheduling" => "default-scheduler",
+        _ if object["kind"] == "Pod" => "kubelet",
+        _ => "skep",
+    };
     let name = format!("{}.{:08x}{}", object["name"].as_str().unwrap_or_default(), id >> 96, reason.to_lowercase());
     json!({
         "metadata": {"name": name, "namespace": object["namespace"], "uid": uid(id ^ u128::from(reason.len() as u64)),
             "resourceVersion": version.0.to_string(), "creationTimestamp": time(at)},
         "involvedObject": object, "reason": reason, "message": message, "type": if is_warning { "Warning" } else { "Normal" },
-        "source": {"component": "skep"}, "reportingComponent": "skep", "reportingInstance": "",
+        "source": {"component": source}, "reportingComponent": "skep", "reportingInstance": "",
         "firstTimestamp": time(at), "lastTimestamp": time(at), "eventTime": null, "count": 1,
     })
 }

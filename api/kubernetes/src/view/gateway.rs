@@ -13,7 +13,7 @@ const MAX_ADDRESSES: usize = 16;
 impl World {
     /// A stored object, with its status if skep computes one.
     pub(super) fn with_status(&self, kind: &Kind, document: &Document) -> Value {
-        let mut object = meta::stored(document);
+        let mut object = meta::shown(kind, document);
         let status = match kind.kind {
             "Ingress" => Some(self.ingress_status(&object)),
             "HorizontalPodAutoscaler" => Some(self.autoscaler_status(document, &object).unwrap_or_else(|| {
@@ -37,7 +37,8 @@ impl World {
         let class = object["spec"]["ingressClassName"].as_str();
         let class = class.or(object["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str());
         if !skep_manifest::kube::is_served_class(class.unwrap_or_default()) {
-            return json!({"loadBalancer": {}});
+            // Its own controller writes it.
+            return object.get("status").cloned().unwrap_or_else(|| json!({"loadBalancer": {}}));
         }
         let nodes = self.0.nodes();
         let up =

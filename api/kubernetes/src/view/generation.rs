@@ -45,14 +45,14 @@ impl World {
     /// The record to store, if the present one is about another claim. One that cannot be read stays.
     pub fn missing_record(&self, claim: &Document, object: &Value) -> Option<Draft> {
         let (namespace, name) = (claim.namespace(), claim.name());
-        let (path, record) = (Kind::Claim.path(namespace, name), self.record(namespace, name).ok()?);
+        let (path, record) = (Kind::Claim.path(namespace, name), self.claim_record(namespace, name).ok()?);
         let generation = chosen(claim, object).or_else(|| self.generation(namespace, name).ok())?;
         let wanted = ClaimRecord { claim: claim.id.to_string(), highest: record.highest.max(generation) };
         (wanted != record).then(|| Draft::new(self.0.document(&path).as_deref(), path, wanted.content()))
     }
 
     fn generation(&self, namespace: &str, name: &str) -> Result<u32, Unreadable> {
-        let record = self.record(namespace, name)?;
+        let record = self.claim_record(namespace, name)?;
         let next = record.highest.saturating_add(1);
         let Some(claim) = self.document(known("PersistentVolumeClaim"), namespace, name) else { return Ok(next) };
         let own = if claim.id.to_string() == record.claim { record.highest } else { next };
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// The default is for a name that no claim has had.
-    fn record(&self, namespace: &str, name: &str) -> Result<ClaimRecord, Unreadable> {
+    fn claim_record(&self, namespace: &str, name: &str) -> Result<ClaimRecord, Unreadable> {
         let document = self.0.document(&Kind::Claim.path(namespace, name));
         document.map_or_else(|| Ok(ClaimRecord::default()), |document| document.read())
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use skep_proto::model::kube::guest::{EphemeralContainer, LABEL};
-use skep_proto::model::{Document, Task};
+use skep_proto::model::{Document, Task, Version};
 
 use super::{World, meta, pod_status};
 
@@ -27,9 +27,9 @@ impl World {
     /// Adds the ephemeral containers to the pod of a task.
     pub(super) fn add_guests(&self, task: &Task, namespace: &str, name: &str, pod: &mut Value) {
         let (mut containers, mut statuses) = (Vec::new(), Vec::new());
-        let mut version = task.meta.version;
+        let mut version = Version(meta::version_of(pod));
         for document in self.0.documents(&Document::path("pods", namespace, &pod_name(name, ""))) {
-            let object = meta::content(&document);
+            let object = meta::stored(&document);
             if of(&object).is_none_or(|guest| guest.host != task.id) {
                 continue;
             }

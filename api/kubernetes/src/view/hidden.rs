@@ -1,5 +1,5 @@
-//! What viewers and operators see of objects: the fields that `schema/fields.txt` marks. Of others they see at most that
-//! there is a value.
+//! What viewers and operators see of objects: the fields that `schema/fields.txt` marks, and the metadata of custom
+//! resources. Of other fields they see at most that there is a value.
 
 use serde_json::{Value, json};
 use skep_docker_json::visible::HIDDEN;
@@ -7,7 +7,7 @@ use skep_proto::model::protection::COMMAND_LABELS;
 
 use super::revision;
 use crate::kinds::Kind;
-use crate::schema::{Shape, message};
+use crate::schema::{METADATA, Shape, message};
 
 /// Annotations that repeat parts of the manifest.
 const COPIES: [&str; 3] = ["kubectl.kubernetes.io/last-applied-configuration", "skep.spec", "skep.networks"];
@@ -17,10 +17,18 @@ pub const HIDDEN_TEMPLATE: &str = skep_proto::labels::HIDDEN_TEMPLATE_ANNOTATION
 
 /// Whether roles below admin see objects of a kind at all.
 pub fn is_visible(kind: &Kind) -> bool {
-    message(&kind.schema()).is_some_and(|message| message.visible.contains("metadata"))
+    kind.custom().is_some() || message(kind.schema()).is_some_and(|message| message.visible.contains("metadata"))
 }
 
 pub fn hide(kind: &Kind, object: &mut Value) {
+    if kind.custom().is_some() {
+        // Nothing says which of its fields hold secrets. The owners of fields name the items of lists.
+        let mut metadata = object["metadata"].take();
+        metadata.as_object_mut().map(|metadata| metadata.remove("managedFields"));
+        reduce(METADATA, &mut metadata);
+        *object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata});
+        return;
+    }
     // Helm can keep its releases, with their Secrets, in ConfigMaps.
     if kind.kind == "ConfigMap" && object["metadata"]["labels"]["owner"] == "helm" {
         object["data"] = Value::Null;
@@ -31,7 +39,7 @@ pub fn hide(kind: &Kind, object: &mut Value) {
         template["$patch"] = json!("replace");
         *data = json!({"spec": {"template": template}});
     }
-    reduce(&kind.schema(), object);
+    reduce(kind.schema(), object);
 }
 
 /// Returns whether it hid anything.

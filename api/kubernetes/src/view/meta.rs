@@ -1,9 +1,12 @@
 //! Names, ids and times in the forms of Kubernetes.
 
 use serde_json::{Value, json};
-use skep_proto::model::{Document, Timestamp};
+use skep_proto::model::{Document, DocumentId, Timestamp};
 
 pub use skep_proto::model::id::uuid as uid;
+
+use crate::kinds::{self, Kind};
+use crate::schema::complete;
 
 /// RFC 3339 with whole seconds, as Go writes times of objects.
 pub fn time(at: Timestamp) -> String {
@@ -11,14 +14,49 @@ pub fn time(at: Timestamp) -> String {
     jiff::Timestamp::from_second(seconds).map(|time| time.to_string()).unwrap_or_default()
 }
 
-/// A document's object, with the store's metadata.
+/// The object of a built-in kind's document, with its defaults and the store's metadata.
 pub fn stored(document: &Document) -> Value {
-    let mut object = content(document);
+    identified(document, with_defaults(document, content(document)))
+}
+
+/// As [`stored`], for any kind.
+pub fn shown(kind: &Kind, document: &Document) -> Value {
+    identified(document, completed(kind, document))
+}
+
+/// The object as a write of this kind would store it today, in that kind's version.
+pub fn completed(kind: &Kind, document: &Document) -> Value {
+    let mut object = with_defaults(document, content(document));
+    kind.custom().inspect(|custom| custom.complete(&mut object));
+    super::event::convert(kind, &mut object);
+    object
+}
+
+/// `object` is the document's content.
+pub fn with_defaults(document: &Document, mut object: Value) -> Value {
+    let Some(kind) = kinds::of(document) else { return object };
+    complete(kind.schema(), &mut object);
+    let is_revision = super::revision::owner(&object).is_some();
+    if let Some(template) =
+        object.pointer_mut("/data/spec/template").filter(|template| is_revision && template.is_object())
+    {
+        complete("v1.PodTemplateSpec", template);
+        template["$patch"] = json!("replace");
+    }
+    object
+}
+
+pub fn identified(document: &Document, mut object: Value) -> Value {
     let meta = &mut object["metadata"];
     meta["uid"] = json!(uid(document.id.0));
     meta["resourceVersion"] = json!(document.meta.version.0.to_string());
     meta["creationTimestamp"] = json!(time(document.meta.created_at));
     object
+}
+
+/// 0 for an object without one.
+pub fn version_of(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// The object of a document as it is stored.
@@ -29,7 +67,16 @@ pub fn content(document: &Document) -> Value {
 /// Shows a document that cannot be read, so that it can be listed and deleted. It grants nothing; writes, evictions and
 /// the planner refuse to work with it.
 pub fn placeholder(document: &Document) -> Value {
-    json!({"metadata": {"name": document.name()}})
+    let mut object = json!({"metadata": {"name": document.name()}});
+    if !document.namespace().is_empty() {
+        object["metadata"]["namespace"] = json!(document.namespace());
+    }
+    object
+}
+
+/// The inverse of [`uid`].
+pub fn id_of(uid: &str) -> Option<DocumentId> {
+    u128::from_str_radix(&uid.replace('-', ""), 16).ok().map(DocumentId)
 }
 
 /// A text as a DNS label (RFC 1123), with dashes for other characters.
@@ -38,16 +85,6 @@ pub fn dns_label(text: &str) -> String {
     let plain: String = lower.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(63).collect();
     let trimmed = plain.trim_matches('-');
     if trimmed.is_empty() { "x".to_owned() } else { trimmed.to_owned() }
-}
-
-/// A DNS subdomain (RFC 1123).
-pub fn is_subdomain(name: &str) -> bool {
-    let is_edge = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    !name.is_empty()
-        && name.len() <= 253
-        && name.starts_with(is_edge)
-        && name.ends_with(is_edge)
-        && name.chars().all(|c| is_edge(c) || c == '-' || c == '.')
 }
 
 /// For an object that exists with and without a document.

@@ -5,7 +5,7 @@
 //! | `workload.rs`, `status.rs` | Deployments and their like, from their documents and from services of docker |
 //! | `revision.rs` | earlier templates of workloads, for `kubectl rollout undo` |
 //! | `run.rs` | runs of CronJobs as Jobs |
-//! | `pod.rs`, `template.rs` | tasks as pods |
+//! | `pod.rs`, `template.rs`, `record.rs` | tasks as pods, with what clients have written to them |
 //! | `claim.rs` | claims, those of StatefulSets' members included |
 //! | `generation.rs` | which volume a claim has |
 //! | `service.rs`, `endpoints.rs` | Services, and the pods behind them |
@@ -30,6 +30,8 @@ pub mod node;
 pub mod origin;
 pub mod pod;
 mod pod_status;
+pub mod ports;
+pub mod record;
 pub mod revision;
 pub mod run;
 pub mod service;
@@ -41,14 +43,15 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skep_backend::state::ClusterState;
-use skep_proto::model::{Document, Service};
+use skep_proto::model::kube::LIFE_CYCLE_VERSION;
+use skep_proto::model::{Document, NodeState, Service, Task};
 
-use crate::kinds::{Class, KINDS, Kind};
+use crate::kinds::{self, Class, Kind};
 use crate::selector::Selector;
 use origin::{Origin, service_names};
 
 /// The namespace of the nodes' leases.
-const LEASES: &str = "kube-node-lease";
+pub const LEASES: &str = "kube-node-lease";
 
 /// One version of the state.
 #[derive(Clone)]
@@ -56,32 +59,67 @@ pub struct World(pub Arc<dyn ClusterState>);
 
 impl World {
     pub fn document(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Document>> {
-        self.0.document(&Document::path(&kind.resource(), namespace, name))
+        self.0.document(&Document::path(&kind.stored_as(), namespace, name))
     }
 
     /// The documents of a kind, of one namespace or all.
     pub fn documents(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Document>> {
         let prefix = match namespace {
-            Some(namespace) => format!("{}/{namespace}/", kind.resource()),
-            None => format!("{}/", kind.resource()),
+            Some(namespace) => format!("{}/{namespace}/", kind.stored_as()),
+            None => format!("{}/", kind.stored_as()),
         };
         self.0.documents(&prefix)
     }
 
     /// The service that was made from a workload's document.
     pub fn service_of(&self, document: &Document) -> Option<Arc<Service>> {
-        let kind = KINDS.iter().find(|kind| kind.resource() == document.resource())?;
+        let kind = kinds::of(document).filter(|kind| kind.is_workload())?;
         let names = service_names(kind.kind, document.namespace(), document.name());
         let mut services = names.iter().filter_map(|name| self.0.service_named(name));
         services.find(|service| Origin::of(service).document == Some(document.id))
     }
 
-    pub fn get(&self, kind: &'static Kind, namespace: &str, name: &str) -> Option<Value> {
+    /// Whether a pod of a stored workload may still run, also after its service was removed.
+    pub fn has_running_pods(&self, document: &Document) -> bool {
+        let is_own = |service: &Arc<Service>| Origin::of(service).document == Some(document.id);
+        let service = self.service_of(document).or_else(|| self.0.services_being_removed().into_iter().find(is_own));
+        let may_run = |task: &Task| {
+            let node = task.node.and_then(|id| self.0.node(id));
+            !task.status.state.is_terminal() && node.is_some_and(|node| node.state != NodeState::Down)
+        };
+        service.is_some_and(|service| self.0.tasks_of(service.id).iter().any(may_run))
+    }
+
+    /// Whether every manager that may lead finishes deletions, and knows custom resources and the records of pods.
+    pub fn has_life_cycle(&self) -> bool {
+        self.0
+            .nodes()
+            .iter()
+            .all(|node| node.manager.is_none() || node.description.cluster_version >= LIFE_CYCLE_VERSION)
+    }
+
+    /// The object of a document, which need not be this version's.
+    pub fn show(&self, kind: &Kind, document: &Document) -> Value {
+        let object = match (kind.kind, kind.class) {
+            ("Pod", _) => self.bare_pod(document),
+            ("Namespace", _) => self.stored_namespace(document),
+            ("Service", _) => self.stored_service(document),
+            ("PersistentVolumeClaim", _) => self.bound(meta::stored(document)),
+            (_, Class::Workload) => self.stored_workload(kind, document),
+            _ => self.with_status(kind, document),
+        };
+        finished(kind, object)
+    }
+
+    pub fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Value> {
         let found = match (kind.kind, kind.class) {
             ("Pod", _) => self.pod(namespace, name),
             ("Namespace", _) => self.namespace(name),
             ("Node", _) => self.node(name),
             ("Service", _) => self.service(namespace, name),
+            ("Event", _) if self.document(kind, namespace, name).is_some() => {
+                self.document(kind, namespace, name).map(|document| meta::stored(&document))
+            }
             ("Event" | "Endpoints" | "EndpointSlice" | "PersistentVolumeClaim", _) => {
                 self.list(kind, Some(namespace)).into_iter().find(|object| object["metadata"]["name"] == name)
             }
@@ -96,7 +134,7 @@ impl World {
     }
 
     /// Objects of a kind by namespace and name.
-    pub fn some<'a>(&self, kind: &'static Kind, keys: impl Iterator<Item = &'a (String, String)>) -> Vec<Value> {
+    pub fn some<'a>(&self, kind: &Kind, keys: impl Iterator<Item = &'a (String, String)>) -> Vec<Value> {
         if kind.kind == "Pod" {
             return self.named_pods(keys).into_iter().map(|pod| finished(kind, pod)).collect();
         }
@@ -104,7 +142,7 @@ impl World {
     }
 
     /// The objects that a client wants to see.
-    pub fn matching(&self, kind: &'static Kind, namespace: Option<&str>, selector: &Selector) -> Vec<Value> {
+    pub fn matching(&self, kind: &Kind, namespace: Option<&str>, selector: &Selector) -> Vec<Value> {
         let mut objects = match (selector.name(), namespace) {
             (Some(name), Some(namespace)) => self.get(kind, namespace, name).into_iter().collect(),
             (Some(name), None) if !kind.namespaced => self.get(kind, "", name).into_iter().collect(),
@@ -115,25 +153,26 @@ impl World {
     }
 
     /// The objects of a kind, of one namespace or all, sorted by namespace and name.
-    pub fn list(&self, kind: &'static Kind, namespace: Option<&str>) -> Vec<Value> {
+    pub fn list(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Value> {
+        let stored = || self.documents(kind, namespace).into_iter().map(|document| self.with_status(kind, &document));
         let mut found = match (kind.kind, kind.class) {
             ("Pod", _) => self.pods(namespace),
             ("Namespace", _) => self.namespaces(),
             ("Node", _) => self.nodes(),
             ("Service", _) => self.services(namespace),
-            ("Event", _) => self.events(namespace),
-            ("Endpoints", _) => self.endpoints(namespace),
+            ("Event", _) => self.events(namespace).into_iter().chain(stored()).collect(),
+            ("Endpoints", _) => self.endpoints(namespace).into_iter().chain(stored()).collect(),
             ("EndpointSlice", _) => self.endpoint_slices(namespace),
             ("PersistentVolumeClaim", _) => self.claims(namespace),
             ("Lease", _) if namespace == Some(LEASES) => self.0.nodes().iter().map(|node| node::lease(node)).collect(),
             ("Job", _) => self.workloads(kind, namespace).into_iter().chain(self.runs(namespace)).collect(),
             (_, Class::Workload) => self.workloads(kind, namespace),
-            _ => self.documents(kind, namespace).iter().map(|document| self.with_status(kind, document)).collect(),
+            _ => stored().collect(),
         };
         found.extend(self.builtin(kind, namespace));
-        // The sort is stable, so a stored object hides the built-in one.
+        // The sort is stable, so of two objects with one name the first stays.
         found.sort_by_cached_key(key);
-        if matches!(kind.kind, "Service" | "ServiceAccount") {
+        if matches!(kind.kind, "Service" | "ServiceAccount" | "Endpoints") {
             found.dedup_by_key(|object| key(object));
         }
         found.into_iter().map(|object| finished(kind, object)).collect()
@@ -150,14 +189,14 @@ pub fn key(object: &Value) -> Key {
 
 /// Adds the fields common to all objects.
 pub fn finished(kind: &Kind, mut object: Value) -> Value {
+    event::convert(kind, &mut object);
     object["apiVersion"] = json!(kind.api_version());
-    object["kind"] = json!(kind.kind);
-    // Every document has a generation, but it is shown only for kinds that have one in Kubernetes.
-    if let Some(metadata) = object["metadata"].as_object_mut().filter(|_| !kind.is_workload()) {
+    object["kind"] = json!(kind.name());
+    if let Some(metadata) = object["metadata"].as_object_mut().filter(|_| !kind.shows_generation()) {
         metadata.remove("generation");
     }
     // Typed clients fail where a status is missing.
-    if kind.sub.contains(&"status") && object["status"].is_null() {
+    if kind.sub.contains(&"status") && kind.class != Class::Custom && object["status"].is_null() {
         object["status"] = json!({});
     }
     object

@@ -39,9 +39,10 @@ pub fn lease(node: &Node) -> Value {
     })
 }
 
-/// Whether the label is one that every node has.
+/// Whether skep sets this label.
 pub fn is_own_label(key: &str) -> bool {
-    key.starts_with("kubernetes.io/") || key.starts_with("node-role.kubernetes.io/")
+    ["kubernetes.io/hostname", "kubernetes.io/os", "kubernetes.io/arch", "node-role.kubernetes.io/control-plane"]
+        .contains(&key)
 }
 
 fn show(node: &Node) -> Value {

@@ -13,6 +13,7 @@ use skep_proto::model::{DocumentId, Labels, Service, ServiceMode, Task};
 use skep_proto::template::task::SHORT_ID;
 
 use super::meta::dns_label;
+use super::revision::TEMPLATE_LABEL;
 
 pub const DEFAULT: &str = "default";
 
@@ -24,6 +25,8 @@ pub struct Origin {
     pub name: String,
     /// The document that the service was made from; `None` for services of docker and `skep apply`.
     pub document: Option<DocumentId>,
+    /// Its workload was deleted with `--cascade=orphan`. Only its pods are shown, and a new workload takes it over.
+    pub is_orphan: bool,
 }
 
 impl Origin {
@@ -54,14 +57,20 @@ impl Origin {
         });
         let namespace = dns_label(stack.unwrap_or(DEFAULT));
         let document = labels.get(DOCUMENT_LABEL).and_then(|id| id.parse().ok());
+        let is_orphan = document.is_none() && written.is_some() && labels.contains_key(TEMPLATE_LABEL);
         match written {
             // The name of a service has no dots.
             Some((kind, of, name)) if of == DEFAULT || of == namespace => {
-                Self { kind, namespace, name: name.to_owned(), document }
+                Self { kind, namespace, name: name.to_owned(), document, is_orphan }
             }
-            Some((kind, ..)) => Self { kind, namespace, name: dns_label(own_name), document },
-            None => Self { kind: by_mode, namespace, name: dns_label(own_name), document },
+            Some((kind, ..)) => Self { kind, namespace, name: dns_label(own_name), document, is_orphan },
+            None => Self { kind: by_mode, namespace, name: dns_label(own_name), document, is_orphan },
         }
+    }
+
+    /// Whether the service is shown as a workload, although it has no document. A bare pod is its own pod.
+    pub fn is_of_docker(&self) -> bool {
+        self.document.is_none() && (!self.is_orphan || self.kind == "Pod")
     }
 
     /// The id of a task's pod. A bare pod is the same one with each of its tasks: a client that waits for it to start

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skep_proto::model::kube::namespace::{POD_INDEX_LABEL, POD_NAME_LABEL};
@@ -15,12 +16,13 @@ use skep_proto::template::task::SHORT_ID;
 use super::image::is_pinned_from;
 use super::meta::{self, time, uid};
 use super::origin::{Origin, service_names};
-use super::revision::{self, TEMPLATE_HASH, TEMPLATE_LABEL, kind_of};
+use super::revision::{self, REVISION_HASH, TEMPLATE_HASH, TEMPLATE_LABEL, kind_of};
 use super::run::run_name;
 use super::template::{self, SERVICE_LABEL};
 use super::workload::JOB_LABEL;
-use super::{Key, World, claim, pod_status, run};
+use super::{Key, World, claim, pod_status, record, run};
 use crate::kinds::known;
+use crate::metadata::Metadata;
 
 /// Where a task runs among those of its service: its slot, or the node of a global one.
 fn place(task: &Task) -> u128 {
@@ -64,7 +66,7 @@ impl Place<'_> {
     }
 }
 
-/// The tasks of pods by namespace and name; `None` for a bare pod that has none yet.
+/// The tasks of pods by namespace and name; `None` for a pod that is only stored.
 pub type PodNames = BTreeMap<Key, Option<TaskId>>;
 
 /// What pods have in common, by service and version of its spec.
@@ -99,7 +101,7 @@ impl World {
         let later = names.range((start, Bound::Unbounded));
         later.filter_map(move |((namespace, name), task)| match task.and_then(|id| self.0.task(id)) {
             Some(task) => Some(self.pod_of(&task, &mut shapes)),
-            None => self.document(known("Pod"), namespace, name).map(|document| waiting(&document)),
+            None => self.without_task(namespace, name),
         })
     }
 
@@ -116,7 +118,7 @@ impl World {
             let place = self.place_of(*service, tasks.iter().collect());
             for task in tasks.iter().filter(|task| place.is_shown(task)) {
                 let origin = Origin::of_task(task);
-                if namespace.is_none_or(|namespace| namespace == origin.namespace) {
+                if namespace.is_none_or(|namespace| namespace == origin.namespace) && !self.is_deleted(&origin) {
                     let (name, this) = (origin.pod_name(task), (task.meta.created_at, task.id));
                     let newest = named.entry((origin.namespace, name)).or_insert(this);
                     *newest = this.max(*newest);
@@ -124,7 +126,12 @@ impl World {
             }
         }
         let mut all: PodNames = named.into_iter().map(|(key, (_, id))| (key, Some(id))).collect();
-        for document in self.documents(known("Pod"), namespace) {
+        let held = self
+            .records(namespace)
+            .into_iter()
+            .filter(|record| record.ended_pod().is_some())
+            .map(|record| record.document);
+        for document in self.documents(known("Pod"), namespace).into_iter().chain(held) {
             all.entry((document.namespace().to_owned(), document.name().to_owned())).or_insert(None);
         }
         all
@@ -152,15 +159,56 @@ impl World {
 
     fn pod_like(&self, namespace: &str, name: &str, shapes: &mut Shapes) -> Option<Value> {
         let Some(PodTask { task }) = self.pod_task(namespace, name) else {
-            return self.document(known("Pod"), namespace, name).map(|document| waiting(&document));
+            return self.without_task(namespace, name);
         };
         Some(self.pod_of(&task, shapes))
     }
 
     fn pod_of(&self, task: &Task, shapes: &mut Shapes) -> Value {
         let origin = Origin::of_task(task);
-        let shape = self.shape(task, &origin, shapes);
-        self.show_pod(task, &origin, shape)
+        if let Some(document) = self.document_of_pod(&origin) {
+            return self.stored_pod(&document, Some(task));
+        }
+        let mut pod = self.shape(task, &origin, shapes);
+        identify(task, &origin, &mut pod);
+        self.add_state(task, &origin, &mut pod);
+        self.record(&origin.namespace, &origin.pod_name(task)).inspect(|record| record.add_to(&mut pod));
+        pod
+    }
+
+    fn without_task(&self, namespace: &str, name: &str) -> Option<Value> {
+        let stored = self.document(known("Pod"), namespace, name).map(|document| self.stored_pod(&document, None));
+        stored.or_else(|| self.record(namespace, name)?.ended_pod())
+    }
+
+    /// The document of a bare pod.
+    fn document_of_pod(&self, origin: &Origin) -> Option<Arc<Document>> {
+        self.0.document_with(origin.document.filter(|_| origin.kind == "Pod")?)
+    }
+
+    /// A bare pod ends with its document, even if its containers are still being stopped.
+    fn is_deleted(&self, origin: &Origin) -> bool {
+        origin.kind == "Pod" && origin.document.is_some() && self.document_of_pod(origin).is_none()
+    }
+
+    pub(super) fn bare_pod(&self, document: &Document) -> Value {
+        let task = self.pod_task(document.namespace(), document.name()).map(|pod| pod.task);
+        self.stored_pod(document, task.as_ref().filter(|task| Origin::of_task(task).document == Some(document.id)))
+    }
+
+    fn stored_pod(&self, document: &Document, task: Option<&Task>) -> Value {
+        let mut pod = meta::stored(document);
+        let of_clients = pod["status"].take();
+        template::complete(&mut pod["spec"]);
+        match task {
+            Some(task) => self.add_state(task, &Origin::of_task(task), &mut pod),
+            None => {
+                let phase = if Metadata::read(&pod).is_terminating() { "Unknown" } else { "Pending" };
+                pod["status"] = json!({"phase": phase, "qosClass": template::quality(&pod["spec"])});
+            }
+        }
+        record::add_status(&of_clients, &mut pod["status"]);
+        pod
     }
 
     fn place_of<'a>(&self, service: ServiceId, tasks: Vec<&'a Task>) -> Place<'a> {
@@ -184,7 +232,10 @@ impl World {
     pub fn pod_task(&self, namespace: &str, name: &str) -> Option<PodTask> {
         let is_it = |task: &Task| {
             let origin = Origin::of_task(task);
-            task.service.is_some() && origin.namespace == namespace && origin.pod_name(task) == name
+            task.service.is_some()
+                && origin.namespace == namespace
+                && origin.pod_name(task) == name
+                && !self.is_deleted(&origin)
         };
         // The end of most names is the start of the id of the pod's first task.
         let by_id = name.rsplit_once('-').filter(|(_, id)| id.len() == SHORT_ID).and_then(|(_, id)| {
@@ -199,8 +250,12 @@ impl World {
         let of_kind = |(kind, name): (&str, &str)| {
             service_names(kind, namespace, name).into_iter().chain([name.to_owned()]).collect::<Vec<_>>()
         };
-        let services = [("StatefulSet", owner), ("Pod", name)].into_iter().flat_map(of_kind);
-        let named: Vec<_> = services.filter_map(|name| self.0.service_named(&name)).collect();
+        let services = Vec::from_iter([("StatefulSet", owner), ("Pod", name)].into_iter().flat_map(of_kind));
+        let mut named: Vec<_> = services.iter().filter_map(|name| self.0.service_named(name)).collect();
+        if named.is_empty() {
+            named = self.0.services_being_removed();
+            named.retain(|service| services.contains(&service.spec.annotations.name));
+        }
         let tasks = named.iter().flat_map(|service| self.0.tasks_of(service.id)).filter(is_it);
         let newest = tasks.max_by_key(|task| task.meta.created_at)?;
         self.with_place(&newest, |place| place.is_shown(&newest)).then_some(PodTask { task: newest })
@@ -235,37 +290,28 @@ impl World {
             meta["labels"][JOB_LABEL] = json!(job);
             meta["labels"]["job-name"] = json!(job);
         }
-        if origin.kind != "Pod" {
+        if origin.kind != "Pod" && !service.as_deref().is_some_and(|service| Origin::of(service).is_orphan) {
             let (owner, hash) = self.owner(task, origin, service.as_deref());
             meta["ownerReferences"] = json!([owner]);
             if let Some(hash) = hash {
                 meta["labels"][TEMPLATE_HASH] = hash;
             }
         }
+        match (origin.kind, task.service_labels.get(TEMPLATE_LABEL)) {
+            ("StatefulSet", Some(hash)) => meta["labels"][REVISION_HASH] = json!(format!("{}-{hash}", origin.name)),
+            ("DaemonSet", Some(hash)) => meta["labels"][REVISION_HASH] = json!(hash),
+            _ => {}
+        }
         pod
     }
 
-    fn show_pod(&self, task: &Task, origin: &Origin, mut pod: Value) -> Value {
-        let name = origin.pod_name(task);
+    /// Adds the node and the status of a task, and the pod's one version: that of whatever changed last.
+    fn add_state(&self, task: &Task, origin: &Origin, pod: &mut Value) {
         let node = pod_status::bound_node(task).and_then(|id| self.0.node(id));
         if let Some(node) = &node {
             pod["spec"]["nodeName"] = json!(super::node::name(node));
         }
-        if origin.kind == "StatefulSet" {
-            claim::mount(&mut pod["spec"], &name);
-            pod["metadata"]["labels"][POD_NAME_LABEL] = json!(name);
-            pod["metadata"]["labels"][POD_INDEX_LABEL] = json!(task.slot.saturating_sub(1).to_string());
-        }
-        let grace = pod["spec"]["terminationGracePeriodSeconds"].clone();
-        let meta = &mut pod["metadata"];
-        meta["name"] = json!(name);
-        meta["uid"] = json!(uid(origin.pod_id(task)));
-        meta["resourceVersion"] = json!(task.meta.version.0.to_string());
-        meta["creationTimestamp"] = json!(time(pod_status::created_at(task)));
-        if task.desired >= TaskState::Shutdown && !task.status.state.is_terminal() {
-            meta["deletionTimestamp"] = json!(time(task.meta.updated_at));
-            meta["deletionGracePeriodSeconds"] = grace;
-        }
+        pod["metadata"]["resourceVersion"] = json!(meta::version_of(pod).max(task.meta.version.0).to_string());
         let host = node.and_then(|node| node.address.or_else(|| node.description.data_path.first().copied()));
         let service = task.service.and_then(|id| self.0.service(id));
         let context = pod_status::Context {
@@ -275,22 +321,19 @@ impl World {
         };
         pod["status"] = pod_status::of(task, &context);
         pod["status"]["qosClass"] = json!(template::quality(&pod["spec"]));
-        self.add_guests(task, &origin.namespace, &name, &mut pod);
-        pod
+        self.add_guests(task, &origin.namespace, &origin.pod_name(task), pod);
     }
 
     /// `metadata` and `spec` of the pod: those of the manifest that the task was created from, as far as that is known.
     fn template(&self, task: &Task, origin: &Origin, service: Option<&Service>) -> Value {
         if let Some(revision) = self.revision_of(task, origin) {
-            return revision::template(&meta::content(&revision));
+            return revision::template(&meta::stored(&revision));
         }
         let kind = crate::kinds::named(origin.kind);
         let current = service.filter(|service| origin.document.is_some() && service.spec_version == task.spec_version);
         let document = current.and_then(|_| self.document(kind?, &origin.namespace, &origin.name));
-        let object = document.map(|document| meta::content(&document));
+        let object = document.map(|document| meta::stored(&document));
         let template = object.and_then(|object| match origin.kind {
-            "Pod" => Some(json!({"metadata": {"labels": object["metadata"]["labels"],
-                "annotations": object["metadata"]["annotations"]}, "spec": object["spec"]})),
             "CronJob" => object.pointer("/spec/jobTemplate/spec/template").cloned(),
             _ => object.pointer("/spec/template").cloned(),
         });
@@ -306,7 +349,7 @@ impl World {
     }
 
     /// The revision of its workload that a task was created from.
-    fn revision_of(&self, task: &Task, origin: &Origin) -> Option<std::sync::Arc<Document>> {
+    fn revision_of(&self, task: &Task, origin: &Origin) -> Option<Arc<Document>> {
         let hash = task.service_labels.get(TEMPLATE_LABEL)?;
         let of = kind_of(known(origin.kind))?;
         self.document(of, &origin.namespace, &format!("{}-{hash}", origin.name))
@@ -339,9 +382,21 @@ impl World {
     }
 }
 
-/// A bare pod whose task does not exist yet.
-fn waiting(document: &Document) -> Value {
-    let mut pod = meta::stored(document);
-    pod["status"] = json!({"phase": "Pending", "qosClass": "BestEffort"});
-    pod
+/// Adds what tells the pod of a task from the others of its workload.
+fn identify(task: &Task, origin: &Origin, pod: &mut Value) {
+    let name = origin.pod_name(task);
+    if origin.kind == "StatefulSet" {
+        claim::mount(&mut pod["spec"], &name);
+        pod["metadata"]["labels"][POD_NAME_LABEL] = json!(name);
+        pod["metadata"]["labels"][POD_INDEX_LABEL] = json!(task.slot.saturating_sub(1).to_string());
+    }
+    let grace = pod["spec"]["terminationGracePeriodSeconds"].clone();
+    let meta = &mut pod["metadata"];
+    meta["name"] = json!(name);
+    meta["uid"] = json!(uid(origin.pod_id(task)));
+    meta["creationTimestamp"] = json!(time(pod_status::created_at(task)));
+    if task.desired >= TaskState::Shutdown && !task.status.state.is_terminal() {
+        meta["deletionTimestamp"] = json!(time(task.meta.updated_at));
+        meta["deletionGracePeriodSeconds"] = grace;
+    }
 }

@@ -38,8 +38,12 @@ pub fn of(task: &Task, context: &Context) -> Value {
     let step = task.status.pod.as_ref().filter(|_| !is_ended).map(|pod| pod.phase);
     let is_ready = task.is_ready();
     let is_initialized = state == TaskState::Running || step.is_some_and(|step| step != PodPhase::Initializing);
+    // A pod whose init container fails again and again has never run.
+    let is_stuck = |task: &Task| task.status.pod.as_ref().is_some_and(|pod| pod.phase == PodPhase::Initializing);
+    let is_stuck = !is_initialized && (is_stuck(task) || context.last_run.as_ref().is_some_and(is_stuck));
     let phase = match state {
         _ if is_initialized => "Running",
+        _ if is_stuck && (!is_ended || (!context.is_job && is_restarted(task))) => "Pending",
         // As in Kubernetes, also between two runs of its containers.
         _ if (!context.is_job && is_restarted(task)) || (restarts > 0 && !is_ended) => "Running",
         // It never started.
@@ -51,7 +55,7 @@ pub fn of(task: &Task, context: &Context) -> Value {
     let is_main = |spec: &ContainerSpec| spec.pod.as_ref().is_none_or(|pod| pod.role == Role::Main);
     let statuses = |wanted: bool| -> Vec<Value> {
         let all = task.spec.containers.iter().enumerate().filter(|(_, spec)| is_main(spec) == wanted);
-        let shown = Containers { task, last_run: context.last_run.as_ref(), step, is_initialized, restarts };
+        let shown = Containers { task, last_run: context.last_run.as_ref(), step, is_initialized, is_stuck, restarts };
         all.map(|(index, spec)| shown.status(index, spec, wanted)).collect()
     };
     let condition = |kind: &str, holds: bool| {
@@ -59,11 +63,22 @@ pub fn of(task: &Task, context: &Context) -> Value {
             "lastProbeTime": null})
     };
     let mut conditions = vec![
-        condition("Initialized", is_initialized || is_ended || restarts > 0),
+        condition("Initialized", !is_stuck && (is_initialized || is_ended || restarts > 0)),
         condition("Ready", is_ready),
         condition("ContainersReady", is_ready),
         condition("PodScheduled", bound_node(task).is_some()),
     ];
+    let incomplete = Vec::from_iter(task.spec.containers.iter().enumerate().filter_map(|(index, spec)| {
+let has_succeeded = matches!(reported(task, index).and_then(|own| own.state), Some(PodContainerState::Ended { run }) if run.exit_code == 0);
+(!is_main(spec) && !has_succeeded).then_some(spec.name.as_str())
+}));
+    if conditions[0]["status"] == "False" && !incomplete.is_empty() {
+        conditions[0]["reason"] = json!("ContainersNotInitialized");
+        conditions[0]["message"] = json!(format!("containers with incomplete status: [{}]", incomplete.join(" ")));
+    }
+    if state == TaskState::Complete {
+        conditions[..3].iter_mut().for_each(|condition| condition["reason"] = json!("PodCompleted"));
+    }
     if bound_node(task).is_none() && !task.status.message.is_empty() {
         conditions[3]["reason"] = json!("Unschedulable");
         conditions[3]["message"] =
@@ -125,6 +140,8 @@ struct Containers<'a> {
     /// `None` before the first container is started, and after the task's end.
     step: Option<PodPhase>,
     is_initialized: bool,
+    /// It has not got past its init containers, in this task or the one before.
+    is_stuck: bool,
     /// By earlier tasks of the pod.
     restarts: u32,
 }
@@ -135,8 +152,13 @@ impl Containers<'_> {
         let name = if spec.name.is_empty() { meta::dns_label(&own_name(task)) } else { spec.name.clone() };
         let (id, (image, image_id)) = (ContainerId::of_task(task.id, index), name_and_id(&spec.image));
         let reported = reported(task, index);
-        let live = reported.filter(|_| self.step.is_some());
-        let (state, is_started, is_ready) = match live.and_then(|own| Some((own, own.state?))) {
+        // After the end of a task, the report of a container that was stopped with it may be older.
+        let is_final = |own: &&PodContainerStatus| {
+            matches!(own.state, Some(PodContainerState::Ended { run }) if run.exit_code == 0 && !is_main)
+                || own.state == Some(PodContainerState::Waiting) && self.is_stuck
+        };
+        let live = reported.filter(|own| self.step.is_some() || is_final(own));
+        let (mut state, is_started, is_ready) = match live.and_then(|own| Some((own, own.state?))) {
             Some((own, state)) => {
                 let is_init = spec.pod.as_ref().is_some_and(|pod| pod.role == Role::Init);
                 let has_succeeded = matches!(state, PodContainerState::Ended { run } if run.exit_code == 0);
@@ -146,14 +168,23 @@ impl Containers<'_> {
             }
             None => (self.shared_state(index, is_main), self.is_initialized, task.is_ready()),
         };
-        let last_state = match (reported.and_then(|own| own.last_run), self.last_run) {
+        // The tasks before this one ended before they started this container.
+        let before = self.last_run.filter(|before| {
+            self::reported(before, index).is_none_or(|own| own.state != Some(PodContainerState::Waiting))
+        });
+        let mut last_state = match (reported.and_then(|own| own.last_run), before) {
             (Some(run), _) => terminated(run),
             (None, Some(before)) => ended(before, index),
             (None, None) => json!({}),
         };
+        if let Some(own) = reported.filter(|own| !own.message.is_empty()) {
+            let end = state.get_mut("terminated").or_else(|| last_state.get_mut("terminated"));
+            end.into_iter().for_each(|end| end["message"] = json!(own.message));
+        }
+        let earlier = if self.last_run.is_some() && before.is_none() { 0 } else { self.restarts };
         json!({"name": name, "image": image, "imageID": image_id, "containerID": format!("skep://{id}"),
             "ready": is_ready, "started": is_started, "state": state, "lastState": last_state,
-            "restartCount": self.restarts.saturating_add(reported.map_or(0, |own| own.restarts))})
+            "restartCount": earlier.saturating_add(reported.map_or(0, |own| own.restarts))})
     }
 
     fn own_state(&self, state: PodContainerState) -> Value {
@@ -183,6 +214,7 @@ impl Containers<'_> {
                     "finishedAt": at}})
             }
             _ if state.is_terminal() => ended(task, index),
+            _ if self.has_not_had_its_turn(index) => json!({"waiting": {"reason": "PodInitializing"}}),
             _ if restarts > 0 && state < TaskState::Starting => {
                 let name = Origin::of_task(task).pod_name(task);
                 let message = format!("back-off restarting failed containers of pod {name}");
@@ -190,6 +222,16 @@ impl Containers<'_> {
             }
             _ if state == TaskState::Starting => json!({"running": {"startedAt": at}}),
             _ => json!({"waiting": {"reason": "ContainerCreating"}}),
+        }
+    }
+
+    /// Whether it waits for an init container.
+    fn has_not_had_its_turn(&self, index: usize) -> bool {
+        let has_init =
+            || self.task.spec.containers.iter().any(|spec| spec.pod.as_ref().is_some_and(|pod| pod.role == Role::Init));
+        match self.last_run.and_then(|before| reported(before, index)) {
+            Some(own) => own.state == Some(PodContainerState::Waiting),
+            None => self.restarts == 0 && has_init(),
         }
     }
 
@@ -242,8 +284,10 @@ fn ended(task: &Task, index: usize) -> Value {
         },
     };
     let mut state = terminated(run);
-    if run.exit_code != 0 || status.pod.is_none() {
-        state["terminated"]["message"] = json!(status.error());
+    match reported(task, index).filter(|own| !own.message.is_empty()) {
+        Some(own) => state["terminated"]["message"] = json!(own.message),
+        None if run.exit_code != 0 || status.pod.is_none() => state["terminated"]["message"] = json!(status.error()),
+        None => {}
     }
     state
 }

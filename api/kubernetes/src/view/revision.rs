@@ -15,6 +15,9 @@ pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Label of ReplicaSets that kubectl leaves out when it compares templates.
 pub const TEMPLATE_HASH: &str = "pod-template-hash";
 
+/// Label of the pods of StatefulSets and DaemonSets.
+pub const REVISION_HASH: &str = "controller-revision-hash";
+
 /// The kind of a workload's revisions; `None` for kinds without a history.
 pub fn kind_of(workload: &Kind) -> Option<&'static Kind> {
     match workload.kind {
@@ -116,7 +119,9 @@ pub fn number(object: &Value) -> u64 {
 /// The workload that an object is a revision of, by kind and name.
 pub fn owner(object: &Value) -> Option<(&str, &str)> {
     let owner = object["metadata"]["ownerReferences"].as_array()?.iter().find(|owner| owner["controller"] == true)?;
-    Some((owner["kind"].as_str()?, owner["name"].as_str()?))
+    // Other controllers own such objects too.
+    let kind = crate::kinds::named(owner["kind"].as_str()?).filter(|kind| owner["apiVersion"] == kind.api_version())?;
+    (object["kind"] == kind_of(kind)?.kind).then_some((kind.kind, owner["name"].as_str()?))
 }
 
 impl World {

@@ -47,7 +47,7 @@ impl World {
         found
     }
 
-    fn stored_service(&self, document: &Document) -> Value {
+    pub fn stored_service(&self, document: &Document) -> Value {
         let mut object = meta::stored(document);
         let selected = self.selected(document.namespace(), &object["spec"]["selector"]);
         if Self::needs_address(&object) {
@@ -61,7 +61,8 @@ impl World {
         object["status"] = json!({"loadBalancer": {}});
         let Some(service) = selected.first() else { return object };
         let kind = object["spec"]["type"].as_str().unwrap_or_default().to_owned();
-        for port in object["spec"]["ports"].as_array_mut().into_iter().flatten() {
+        // Earlier releases left the choice of a node port to the workload. The planner stores what is shown here.
+        for port in object["spec"].get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
             let target = port["targetPort"].as_u64().or_else(|| port["port"].as_u64());
             let is_named = port["targetPort"].is_string();
             let published = service.endpoint.ports.iter().find(|published| {

@@ -163,8 +163,9 @@ pub struct Run {
     name: String,
 }
 
-/// `generation` is the one that the workload's service has.
-pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revision: &str) -> Status {
+/// `generation` is the one that the workload's service has. `revisions` are those of its oldest pod and of its template.
+pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revisions: [String; 2]) -> Status {
+    let [current_revision, update_revision] = revisions;
     let Counts { desired, live, updated, ready, .. } = counts;
     match kind {
         "Deployment" => Status::Deployment {
@@ -181,11 +182,11 @@ pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revisi
             replicas: live,
             ready_replicas: ready,
             available_replicas: ready,
-            current_replicas: live,
+            current_replicas: if updated == live { live } else { live - updated },
             updated_replicas: updated,
             // While they differ, `kubectl rollout status` waits.
-            current_revision: if updated == live { revision.to_owned() } else { format!("{revision}-before") },
-            update_revision: revision.to_owned(),
+            current_revision,
+            update_revision,
         },
         "DaemonSet" => Status::DaemonSet {
             observed_generation: generation,

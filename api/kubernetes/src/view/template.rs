@@ -7,6 +7,7 @@ use skep_proto::model::pod::Role;
 use skep_proto::model::{ContainerSpec, Labels, TaskSpec};
 
 use super::meta::dns_label;
+use crate::names::{is_label_value, is_qualified};
 
 /// `metadata` and `spec` of a pod.
 pub fn of_task(name: &str, service: &str, task: &TaskSpec) -> Value {
@@ -70,15 +71,8 @@ pub fn quality(spec: &Value) -> &'static str {
 
 /// Labels that Kubernetes allows, without those of Docker.
 pub fn shown_labels(labels: &Labels) -> Map<String, Value> {
-    let is_word = |text: &str| {
-        let is_edge = |c: char| c.is_ascii_alphanumeric();
-        text.len() <= 63
-            && (text.is_empty() || (text.starts_with(is_edge) && text.ends_with(is_edge)))
-            && text.chars().all(|c| is_edge(c) || "-_.".contains(c))
-    };
     let is_shown = |key: &str, value: &str| {
-        let name = key.rsplit_once('/').map_or(key, |(_, name)| name);
-        !key.starts_with("com.docker.") && !key.starts_with("io.skep.") && is_word(name) && is_word(value)
+        !key.starts_with("com.docker.") && !key.starts_with("io.skep.") && is_qualified(key) && is_label_value(value)
     };
     labels.iter().filter(|(key, value)| is_shown(key, value)).map(|(key, value)| (key.clone(), json!(value))).collect()
 }

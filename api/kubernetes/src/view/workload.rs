@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use skep_proto::labels::{SCHEDULE_LABEL, SUSPENDED_LABEL};
-use skep_proto::model::{ContainerSpec, Document, Service, ServiceMode};
+use skep_proto::model::{ContainerSpec, Document, Service, ServiceMode, TaskState};
 
 use super::image::is_pinned_from;
 use super::meta::{self, time, uid};
 use super::origin::Origin;
-use super::revision::{self, REVISION};
+use super::revision::{self, REVISION, TEMPLATE_LABEL};
 use super::status::{self, Counts};
 use super::template::{self, SERVICE_LABEL};
 use super::{World, finished};
@@ -26,7 +26,7 @@ pub fn is_suspended_job(object: &Value) -> bool {
 }
 
 impl World {
-    pub fn workload(&self, kind: &'static Kind, namespace: &str, name: &str) -> Option<Value> {
+    pub fn workload(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Value> {
         if let Some(document) = self.document(kind, namespace, name) {
             return Some(self.stored_workload(kind, &document));
         }
@@ -42,19 +42,19 @@ impl World {
     ) -> Option<(std::sync::Arc<Service>, Origin)> {
         let found = self.0.services().into_iter().find_map(|service| {
             let origin = Origin::of(&service);
-            let is_it = origin.document.is_none()
+            let is_it = origin.is_of_docker()
                 && (origin.kind, origin.namespace.as_str(), origin.name.as_str()) == (kind.kind, namespace, name);
             is_it.then_some((service, origin))
         });
         found.filter(|_| self.document(kind, namespace, name).is_none())
     }
 
-    pub fn workloads(&self, kind: &'static Kind, namespace: Option<&str>) -> Vec<Value> {
+    pub fn workloads(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Value> {
         let documents = self.documents(kind, namespace);
         let mut found: Vec<Value> = documents.iter().map(|document| self.stored_workload(kind, document)).collect();
         for service in self.0.services() {
             let origin = Origin::of(&service);
-            let is_wanted = origin.document.is_none()
+            let is_wanted = origin.is_of_docker()
                 && origin.kind == kind.kind
                 && namespace.is_none_or(|namespace| namespace == origin.namespace);
             if is_wanted && self.document(kind, &origin.namespace, &origin.name).is_none() {
@@ -64,8 +64,10 @@ impl World {
         found
     }
 
-    fn stored_workload(&self, kind: &'static Kind, document: &Document) -> Value {
-        let mut object = meta::stored(document);
+    pub(super) fn stored_workload(&self, kind: &Kind, document: &Document) -> Value {
+        let written = meta::content(document);
+        let hash = revision::hash(&written["spec"]["template"]);
+        let mut object = meta::identified(document, meta::with_defaults(document, written));
         if kind.kind == "ReplicaSet" && revision::owner(&object).is_some() {
             return self.replica_set(document);
         }
@@ -73,7 +75,6 @@ impl World {
             // As Kubernetes makes one: clients find the pods of a Job by it.
             object["spec"]["selector"] = json!({"matchLabels": {JOB_LABEL: document.name()}});
         }
-        let hash = revision::hash(&object["spec"]["template"]);
         if kind.kind == "Deployment" {
             let revisions = self.revisions(kind, document.namespace(), document.name());
             let name = format!("{}-{hash}", document.name());
@@ -98,8 +99,17 @@ impl World {
             // Before its tasks exist it would count as ready.
             counts.desired = self.0.nodes_for(&service);
         }
-        let name = format!("{}-{hash}", document.name());
-        object["status"] = json!(status::of(kind.kind, &service, counts, applied.generation, &name));
+        if object["spec"]["strategy"]["type"] == "Recreate" && counts.updated < counts.live {
+            // The new pods are prepared, but none starts before the old ones have ended.
+            (counts.live, counts.updated) = (counts.live - counts.updated, 0);
+        }
+        let older =
+            tasks.iter().filter(|task| task.desired <= TaskState::Running && task.spec_version != service.iteration());
+        let older = older
+            .min_by_key(|task| task.slot)
+            .map(|task| task.service_labels.get(TEMPLATE_LABEL).map_or("before", String::as_str));
+        let revisions = [older.unwrap_or(&hash), &hash].map(|hash| format!("{}-{hash}", document.name()));
+        object["status"] = json!(status::of(kind.kind, &service, counts, applied.generation, revisions));
         let versions = tasks.iter().map(|task| task.meta.version.0);
         let version = versions.chain([document.meta.version.0, service.meta.version.0]).max();
         object["metadata"]["resourceVersion"] = json!(version.unwrap_or_default().to_string());
@@ -112,7 +122,8 @@ impl World {
         let counts = Counts::of(service, &tasks, service.iteration());
         let versions = tasks.iter().map(|task| task.meta.version.0).chain([service.meta.version.0]);
         let template = template::of_task(&origin.name, &annotations.name, &service.spec.task);
-        let selector = json!({"matchLabels": {SERVICE_LABEL: template["metadata"]["labels"][SERVICE_LABEL]}});
+        let labels = json!({SERVICE_LABEL: template["metadata"]["labels"][SERVICE_LABEL]});
+        let selector = if origin.kind == "ReplicationController" { labels } else { json!({"matchLabels": labels}) };
         let mut spec = json!({"selector": selector, "template": template});
         match service.spec.mode {
             ServiceMode::Replicated { replicas } => spec["replicas"] = json!(replicas),
@@ -132,7 +143,8 @@ impl World {
             }
             _ => {}
         }
-        let status = status::of(origin.kind, service, counts, service.spec_version, &origin.name);
+        let status =
+            status::of(origin.kind, service, counts, service.spec_version, [(); 2].map(|()| origin.name.clone()));
         json!({
             "metadata": {
                 "name": origin.name, "namespace": origin.namespace, "uid": uid(service.id.0),

@@ -7,13 +7,15 @@ use serde_json::Value;
 use skep_backend::state::{Changed, ObjectId};
 use skep_proto::model::{Document, DocumentId, NodeId, ServiceId, TaskId};
 
-use crate::kinds::{KINDS, Kind, known};
+use crate::kinds::{self, Kind, known};
 use crate::view::builtin::DEFAULT_ACCOUNT;
 use crate::view::meta;
 use crate::view::node;
 use crate::view::origin::{Origin, service_names};
 use crate::view::revision::{self, TEMPLATE_LABEL};
 use crate::view::{Key, World, guest, key};
+
+const RECORDS: &str = skep_proto::model::document::Kind::Pod.resource();
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Affected {
@@ -27,7 +29,7 @@ type Worlds<'a> = [&'a World; 2];
 
 impl Affected {
     /// `None`: everything may have changed.
-    pub fn by(kind: &'static Kind, changed: Option<&Changed>, worlds: Worlds<'_>) -> Self {
+    pub fn by(kind: &Kind, changed: Option<&Changed>, worlds: Worlds<'_>) -> Self {
         let mut affected = Self::default();
         let Some(Changed::Some(objects)) = changed else {
             affected.all = true;
@@ -57,7 +59,7 @@ impl Affected {
     }
 
     /// These objects in one version.
-    pub fn objects(&self, kind: &'static Kind, world: &World) -> BTreeMap<Key, Value> {
+    pub fn objects(&self, kind: &Kind, world: &World) -> BTreeMap<Key, Value> {
         let listed = match self.all {
             true => world.list(kind, None),
             false => self.namespaces.iter().flat_map(|namespace| world.list(kind, Some(namespace))).collect(),
@@ -138,16 +140,18 @@ impl Affected {
         let versions = worlds.map(|world| world.0.document_with(id));
         let Some(document) = versions.iter().flatten().next() else { return };
         let (namespace, name) = (document.namespace().to_owned(), document.name().to_owned());
-        let Some(of) = KINDS.iter().find(|of| of.resource() == document.resource()) else {
-            // Why a workload has no service.
-            if kind.kind == "Event" {
-                self.namespaces.insert(namespace);
-            }
-            return;
-        };
-        if kind == of {
+        if document.resource() == kind.stored_as() || (kind.kind == "Pod" && document.resource() == RECORDS) {
             self.keys.insert((namespace.clone(), name.clone()));
         }
+        let Some(of) = kinds::of(document) else {
+            // Why a workload has no service, and the labels of pods.
+            let is_read = match document.resource() {
+                RECORDS => matches!(kind.kind, "Endpoints" | "EndpointSlice" | "PodDisruptionBudget"),
+                _ => kind.kind == "Event" && document.is_own(),
+            };
+            self.namespaces.extend(is_read.then_some(namespace));
+            return;
+        };
         let is_service = of.kind == "Service";
         match kind.kind {
             "Pod" if of.is_workload() => self.template(&versions, document, worlds),
@@ -161,13 +165,19 @@ impl Affected {
             "ServiceAccount" if of.kind == "Namespace" => drop(self.keys.insert((name, DEFAULT_ACCOUNT.to_owned()))),
             "Job" if of.kind == "CronJob" => drop(self.namespaces.insert(namespace)),
             "ReplicaSet" if of.kind == "Deployment" => {
-                let origin = Origin { kind: "Deployment", namespace, name, document: None };
+                let origin = Origin { kind: "Deployment", namespace, name, document: None, is_orphan: false };
                 self.workload(kind, &origin, worlds);
             }
             // The Deployment shows the newest ReplicaSet's revision number, and the others have no replicas.
             "Deployment" | "ReplicaSet" if of.kind == "ReplicaSet" => {
                 if let Some((_, owner)) = revision::owner(&meta::content(document)) {
-                    let origin = Origin { kind: "Deployment", namespace, name: owner.to_owned(), document: None };
+                    let origin = Origin {
+                        kind: "Deployment",
+                        namespace,
+                        name: owner.to_owned(),
+                        document: None,
+                        is_orphan: false,
+                    };
                     self.workload(kind, &origin, worlds);
                 }
             }

@@ -10,7 +10,9 @@ use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::delta::{self, Entry};
+use crate::custom::CustomKind;
 use crate::kinds::Kind;
+use crate::metadata::Metadata;
 use crate::view::World;
 
 /// Maximum lag of a watcher, in steps. A slower watcher is closed, and its client lists again.
@@ -28,9 +30,9 @@ pub struct Step {
     pub entries: Vec<Entry>,
 }
 
-/// The feeds of all kinds that somebody watches, by their plural and group.
+/// The feeds of all kinds that somebody watches, by their [`name`].
 #[derive(Clone, Default)]
-pub struct Feeds(Arc<Mutex<HashMap<(&'static str, &'static str), Feed>>>);
+pub struct Feeds(Arc<Mutex<HashMap<String, Feed>>>);
 
 struct Feed {
     steps: broadcast::Sender<Arc<Step>>,
@@ -47,12 +49,12 @@ pub struct Joined {
 }
 
 impl Feeds {
-    pub fn join(&self, kind: &'static Kind, control: &dyn ControlPlane) -> Joined {
+    pub fn join(&self, kind: &Kind, control: &dyn ControlPlane) -> Joined {
         let mut feeds = self.lock();
         let feed = feeds.entry(name(kind)).or_insert_with(|| {
             let followed = control.follow();
             let latest = Arc::clone(&followed.state);
-            tokio::spawn(run(self.clone(), kind, followed));
+            tokio::spawn(run(self.clone(), kind.clone(), followed));
             let since = latest.index();
             Feed { steps: broadcast::Sender::new(QUEUE), latest, recent: VecDeque::new(), since }
         });
@@ -60,7 +62,7 @@ impl Feeds {
     }
 
     /// What changed after a version and up to another; `None` when that is no longer known.
-    pub fn changed(&self, kind: &'static Kind, from: u64, to: u64) -> Option<Changed> {
+    pub fn changed(&self, kind: &Kind, from: u64, to: u64) -> Option<Changed> {
         let feeds = self.lock();
         let feed = feeds.get(&name(kind)).filter(|feed| feed.since <= from)?;
         let steps = feed.recent.iter().skip_while(|(index, _)| *index <= from);
@@ -72,11 +74,11 @@ impl Feeds {
         Some(Changed::Some(all))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<(&'static str, &'static str), Feed>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Feed>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn has_watchers(&self, kind: &'static Kind) -> bool {
+    fn has_watchers(&self, kind: &Kind) -> bool {
         self.lock().get(&name(kind)).is_some_and(|feed| feed.steps.receiver_count() > 0)
     }
 
@@ -84,7 +86,7 @@ impl Feeds {
     /// has joined since, nothing is published and the result is false: the caller must compute them.
     fn publish(
         &self,
-        kind: &'static Kind,
+        kind: &Kind,
         changed: &Arc<Changed>,
         state: &Arc<dyn ClusterState>,
         entries: Option<Vec<Entry>>,
@@ -109,7 +111,7 @@ impl Feeds {
     }
 
     /// Removes a feed, unless a watcher has just joined.
-    fn end(&self, kind: &'static Kind, even_if_used: bool) -> bool {
+    fn end(&self, kind: &Kind, even_if_used: bool) -> bool {
         let mut feeds = self.lock();
         let is_used = feeds.get(&name(kind)).is_some_and(|feed| feed.steps.receiver_count() > 0);
         let ends = even_if_used || !is_used;
@@ -120,11 +122,24 @@ impl Feeds {
     }
 }
 
-fn name(kind: &'static Kind) -> (&'static str, &'static str) {
-    (kind.plural, kind.group)
+/// A custom kind gets another feed when its definition changes.
+fn name(kind: &Kind) -> String {
+    let definition = kind.custom().map(|custom| (custom.definition().id.0, custom.definition().generation));
+    format!("{}/{} {definition:?}", kind.api_version(), kind.plural())
 }
 
-async fn run(feeds: Feeds, kind: &'static Kind, Followed { mut state, mut changes }: Followed) {
+/// Whether the definition of a custom kind is gone or has another spec. Clients then watch again.
+fn is_outdated(kind: &Kind, changed: &Changed, state: &dyn ClusterState) -> bool {
+    let Some(definition) = kind.custom().map(CustomKind::definition) else { return false };
+    let is_touched =
+        !matches!(changed, Changed::Some(objects) if !objects.contains(&ObjectId::Document(definition.id)));
+    // The deletion of a definition counts as a generation, but its watchers must see its objects go.
+    let is_same = |now: Metadata| now.generation == definition.generation || now.is_terminating();
+    is_touched && !state.document_with(definition.id).is_some_and(|stored| is_same(Metadata::of(&stored)))
+}
+
+async fn run(feeds: Feeds, kind: Kind, Followed { mut state, mut changes }: Followed) {
+    let kind = &kind;
     use futures_util::StreamExt;
     let mut used_at = Instant::now();
     loop {
@@ -145,11 +160,15 @@ async fn run(feeds: Feeds, kind: &'static Kind, Followed { mut state, mut change
         let (old, new, by) = (World(state), World(Arc::clone(&change.state)), Arc::clone(&changed));
         state = change.state;
         if is_used || !feeds.publish(kind, &changed, &state, None) {
-            let compute = move || delta::between(kind, &old, &new, Some(&by));
+            let kind_of_step = kind.clone();
+            let compute = move || delta::between(&kind_of_step, &old, &new, Some(&by));
             let Ok(entries) = tokio::task::spawn_blocking(compute).await else {
                 break;
             };
             feeds.publish(kind, &changed, &state, Some(entries));
+        }
+        if is_outdated(kind, &changed, &*state) {
+            break;
         }
         // So that watchers never take more than half of one CPU. Changes gather meanwhile.
         sleep(began.elapsed().min(MAX_PAUSE)).await;

@@ -8,6 +8,8 @@ use std::time::Duration;
 use skep_backend::state::ClusterState;
 use tokio::time::Instant;
 
+use crate::kinds::Kind;
+
 type State = Arc<dyn ClusterState>;
 
 /// How long a version is kept from which a watch can begin.
@@ -31,6 +33,13 @@ impl History {
     /// Retains a version that is sent to a client.
     pub fn keep(&self, state: &Arc<dyn ClusterState>) {
         self.change(state, |_| {});
+    }
+
+    /// As [`Self::keep`], unless watches of the kind begin from the log of changes alone.
+    pub fn keep_for(&self, kind: &Kind, state: &Arc<dyn ClusterState>) {
+        if !kind.is_plain() {
+            self.keep(state);
+        }
     }
 
     /// Retains the two ends of several events. A client that is cut off between them continues from the earlier one.

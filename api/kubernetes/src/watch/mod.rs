@@ -2,8 +2,9 @@
 //!
 //! | file | does |
 //! |---|---|
-//! | `history.rs` | keeps the versions of the state that clients know, so that a watch can begin there |
-//! | `affected.rs`, `delta.rs` | compare two versions: only what the changes can have touched |
+//! | `delta.rs` | reads the writes from the store's log; for kinds with computed parts it also compares two versions |
+//! | `affected.rs` | limits that comparison to what the changes can have touched |
+//! | `history.rs` | keeps the versions of the state that clients know, so that a watch of such a kind can begin there |
 //! | `feed.rs` | does that once for all watchers of a kind |
 //!
 //! Selectors see both sides of each change: an object that no longer matches is deleted for its watcher. Events are ordered
@@ -17,7 +18,6 @@ mod history;
 #[cfg(test)]
 pub mod tests;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,25 +25,25 @@ use axum::body::{Body, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http::{HeaderValue, Response, header};
-use serde_json::{Value, json};
+use serde_json::json;
 use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
-use skep_proto::model::Clock;
-use skep_proto::model::role::Role;
+use skep_proto::model::{Clock, Document};
+
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout_at};
 
 pub use feed::Feeds;
 pub use history::History;
 
-use crate::kinds::{Class, Kind};
+use crate::kinds::Kind;
 use crate::options::WatchOptions;
 use crate::refusal::Refusal;
 use crate::request::{Form, Target};
 use crate::selector::Selector;
 use crate::table;
-use crate::view::hidden::hide;
-use crate::view::{Key, World};
+use crate::view::meta::version_of;
+use crate::view::{Key, LEASES, World};
 use delta::{Entry, Object};
 use feed::{Joined, Step};
 
@@ -51,6 +51,8 @@ use feed::{Joined, Step};
 const BOOKMARK: Duration = Duration::from_secs(30);
 /// The longest watch, when the client names no other.
 const MAX_WATCH: Duration = Duration::from_secs(3600);
+/// The size up to which events are sent together.
+const PIECE_BYTES: usize = 16 << 10;
 /// How long to wait for a version that the client has already received from another manager.
 const CATCH_UP: Duration = Duration::from_secs(3);
 
@@ -63,7 +65,7 @@ pub struct Shared {
 
 /// What a watcher wants to see.
 struct Watcher {
-    kind: &'static Kind,
+    kind: Kind,
     namespace: Option<String>,
     selector: Selector,
     form: Form,
@@ -83,8 +85,9 @@ pub async fn watch(
     form: Form,
 ) -> Result<Response<Body>, Refusal> {
     target.name.iter().for_each(|name| selector.only(name));
-    let watcher = Watcher { kind: target.kind, namespace: target.namespace.clone(), selector, form, bookmarks, shared };
-    let Joined { mut state, mut steps } = watcher.shared.feeds.join(target.kind, control);
+    let watcher =
+        Watcher { kind: target.kind.clone(), namespace: target.namespace.clone(), selector, form, bookmarks, shared };
+    let Joined { mut state, mut steps } = watcher.shared.feeds.join(&target.kind, control);
     // The feed, or this manager, may be behind what the client has read.
     let deadline = Instant::now() + CATCH_UP;
     while let Some(from) = from.filter(|from| state.index() < *from) {
@@ -94,17 +97,16 @@ pub async fn watch(
             Ok(Err(RecvError::Closed)) | Err(_) => return Err(Refusal::too_new(from, state.index())),
         }
     }
-    let mut first = match (initial_events, from) {
-        (Some(true), _) | (None, None) => watcher.list(&state).await?,
-        (_, Some(from)) => watcher.since(from, &state).await?,
-        (Some(false), None) => Vec::new(),
+    let watcher = Arc::new(watcher);
+    let first = match (initial_events, from) {
+        (Some(true), _) | (None, None) => Arc::clone(&watcher).list(&state).await?,
+        (_, Some(from)) => stream::iter(watcher.since(from, &state).await?).boxed(),
+        (Some(false), None) => stream::empty().boxed(),
     };
-    if initial_events == Some(true) {
-        first.push(watcher.bookmark(&state, true));
-    }
-    watcher.shared.history.keep(&state);
+    let first = first.chain(stream::iter((initial_events == Some(true)).then(|| watcher.bookmark(&state, true))));
+    watcher.shared.history.keep_for(&watcher.kind, &state);
     let seconds = seconds.map_or(MAX_WATCH, Duration::from_secs).min(MAX_WATCH);
-    let lines = stream::iter(first).chain(watcher.follow(Joined { state, steps }, Instant::now() + seconds));
+    let lines = first.chain(watcher.follow(Joined { state, steps }, Instant::now() + seconds));
     let mut response = Response::new(Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>)));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json;stream=watch"));
     Ok(response)
@@ -121,16 +123,43 @@ pub async fn computed<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 's
 
 impl Watcher {
     /// The existing objects, as events.
-    async fn list(&self, state: &Arc<dyn ClusterState>) -> Result<Vec<Bytes>, Refusal> {
-        let (kind, namespace, selector) = (self.kind, self.namespace.clone(), self.selector.clone());
-        let world = World(Arc::clone(state));
-        let mut objects = computed(move || world.matching(kind, namespace.as_deref(), &selector)).await?;
+    async fn list(self: Arc<Self>, state: &Arc<dyn ClusterState>) -> Result<BoxStream<'static, Bytes>, Refusal> {
+        let (watcher, world) = (Arc::clone(&self), World(Arc::clone(state)));
+        if self.kind.is_plain() && self.selector.name().is_none() && self.namespace.as_deref() != Some(LEASES) {
+            // One at a time, as the client reads them: many clients may watch many objects.
+            let mut documents = world.documents(&self.kind, self.namespace.as_deref());
+            documents.sort_by_key(|document| document.meta.version);
+            let added = move |document: Arc<Document>| {
+                let object = Some(world.show(&self.kind, &document)).filter(|object| self.selector.matches(object))?;
+                Some(self.event("ADDED", &Object::new(object), None))
+            };
+            return Ok(stream::iter(documents.into_iter().filter_map(added)).boxed());
+        }
+        let mut objects =
+            computed(move || world.matching(&watcher.kind, watcher.namespace.as_deref(), &watcher.selector)).await?;
         objects.sort_by_cached_key(version_of);
-        Ok(objects.into_iter().map(|object| self.event("ADDED", &Object::new(object), None)).collect())
+        Ok(stream::iter(Vec::from_iter(
+            objects.into_iter().map(|object| self.event("ADDED", &Object::new(object), None)),
+        ))
+        .boxed())
     }
 
     /// The events after the version that the client has.
     async fn since(&self, from: u64, now: &Arc<dyn ClusterState>) -> Result<Vec<Bytes>, Refusal> {
+        if self.kind.is_plain() {
+            let (kind, world) = (self.kind.clone(), World(Arc::clone(now)));
+            let logged = move || {
+                [from.saturating_sub(1), from].into_iter().find_map(|after| delta::logged(&kind, after, &world))
+            };
+            let entries = computed(logged).await?.ok_or_else(Refusal::expired)?;
+            // Of several writes with the client's version, it may have got only the first. The others are sent again.
+            let is_seen = |entry: &Entry| {
+                let mut objects = entry.before.iter().chain(&entry.after);
+                entry.version == from && objects.any(|object| self.is_wanted(&entry.key, object))
+            };
+            let rest = entries.iter().position(is_seen).map_or(0, |first| first + 1);
+            return Ok(self.events(&entries[rest..], now, now, from));
+        }
         if from == now.index() {
             return Ok(Vec::new());
         }
@@ -139,14 +168,12 @@ impl Watcher {
         let next = next.filter(|next| next.index() < now.index()).unwrap_or_else(|| Arc::clone(now));
         let mut events = Vec::new();
         for (old, new) in [(&known, &next), (&next, now)].into_iter().filter(|(old, new)| old.index() < new.index()) {
-            let (kind, worlds) = (self.kind, [old, new].map(|state| World(Arc::clone(state))));
-            let changed = self.shared.feeds.changed(kind, old.index(), new.index());
-            let mut entries = computed(move || delta::between(kind, &worlds[0], &worlds[1], changed.as_ref())).await?;
-            // Other objects can change without a version of their own, so they are sent again.
-            if matches!(kind.class, Class::Kept(_)) || matches!(kind.kind, "ConfigMap" | "Secret") {
-                entries.retain(|entry| entry.version > from || entry.after.is_none());
-            }
-            events.extend(self.events(&entries, old, new, from));
+            let (kind, worlds) = (self.kind.clone(), [old, new].map(|state| World(Arc::clone(state))));
+            let changed = self.shared.feeds.changed(&kind, old.index(), new.index());
+            let mut entries = computed(move || delta::between(&kind, &worlds[0], &worlds[1], changed.as_ref())).await?;
+            // Computed parts can change without a version of their own, so they are sent again.
+            entries.retain(|entry| entry.version > from || !entry.is_logged);
+            events.extend(self.events(&entries, old, new, from.max(old.index())));
         }
         Ok(events)
     }
@@ -164,7 +191,7 @@ impl Watcher {
         least: u64,
     ) -> Vec<Bytes> {
         let mut found: Vec<(&str, &Object, u64)> = Vec::new();
-        for Entry { key, version, before, after } in entries {
+        for Entry { key, version, before, after, .. } in entries {
             let [before, after] =
                 [before, after].map(|object| object.as_ref().filter(|object| self.is_wanted(key, object)));
             match (before, after) {
@@ -179,17 +206,21 @@ impl Watcher {
             }
         }
         match found.len() {
+            _ if self.kind.is_plain() => {}
             0 => {}
             1 => self.shared.history.keep(new),
             _ => self.shared.history.keep_batch(self.kind.kind, old, new),
         }
-        let (mut pieces, mut last): (Vec<Vec<u8>>, u64) = (Vec::new(), least.max(old.index()));
+        // A piece ends with a version, and holds several while they are small: each piece costs a write.
+        let (mut pieces, mut last): (Vec<Vec<u8>>, u64) = (Vec::new(), least);
         for (at, (kind, object, version)) in found.iter().enumerate() {
             // A client that has the version of a later event would not ask for that event again.
-            let is_early = *kind == "DELETED" && found.get(at + 1).is_some_and(|(_, _, next)| next == version);
+            let is_early = *kind == "DELETED"
+                && !self.kind.is_plain()
+                && found.get(at + 1).is_some_and(|(_, _, next)| next == version);
             let version = last.max(version - u64::from(is_early));
             let line = self.event(kind, object, Some(version).filter(|version| *version != version_of(&object.value)));
-            match pieces.last_mut().filter(|_| version == last) {
+            match pieces.last_mut().filter(|piece| version == last || piece.len() < PIECE_BYTES) {
                 Some(piece) => piece.extend(line),
                 None => pieces.push(line.into()),
             }
@@ -198,14 +229,14 @@ impl Watcher {
         pieces.into_iter().map(Bytes::from).collect()
     }
 
-    fn follow(self, joined: Joined, end: Instant) -> BoxStream<'static, Bytes> {
-        let next = move |(watcher, Joined { mut state, mut steps }, mut due): (Self, Joined, Instant)| async move {
+    fn follow(self: Arc<Self>, joined: Joined, end: Instant) -> BoxStream<'static, Bytes> {
+        let next = move |(watcher, Joined { mut state, mut steps }, mut due): (Arc<Self>, Joined, Instant)| async move {
             let mut events = Vec::new();
             match timeout_at(end.min(due), steps.recv()).await {
                 _ if Instant::now() >= end => return None,
                 Ok(Ok(step)) => {
                     let Step { state: new, entries } = &*step;
-                    events = watcher.events(entries, &state, new, 0);
+                    events = watcher.events(entries, &state, new, state.index());
                     state = Arc::clone(new);
                 }
                 // The client is too slow: it watches again from the last event that it got, or lists.
@@ -216,7 +247,7 @@ impl Watcher {
             if Instant::now() >= due {
                 due = Instant::now() + BOOKMARK;
                 if watcher.bookmarks {
-                    watcher.shared.history.keep(&state);
+                    watcher.shared.history.keep_for(&watcher.kind, &state);
                     events.push(watcher.bookmark(&state, false));
                 }
             }
@@ -228,21 +259,20 @@ impl Watcher {
     /// `version` replaces that of the object.
     fn event(&self, kind: &str, object: &Object, version: Option<u64>) -> Bytes {
         let line = |text: &str| Bytes::from(format!("{{\"type\":\"{kind}\",\"object\":{text}}}\n"));
-        let Form { table, role } = self.form;
-        let mut value = Cow::Borrowed(&object.value);
+        if version.is_none() && self.form.is_whole() {
+            return line(object.text());
+        }
+        let mut value = object.value.clone();
         if let Some(version) = version {
-            value.to_mut()["metadata"]["resourceVersion"] = json!(version.to_string());
+            value["metadata"]["resourceVersion"] = json!(version.to_string());
         }
-        if role < Role::Admin {
-            hide(self.kind, value.to_mut());
-        }
-        match (table, &value) {
-            (Some(include), _) => {
+        let value = self.form.reduce(&self.kind, value);
+        match self.form.table {
+            Some(include) => {
                 let version = version_of(&value).to_string();
-                line(&table::table(self.kind, &value, include, &version, (self.shared.clock)()).to_string())
+                line(&table::table(&self.kind, &value, include, &version, (self.shared.clock)()).to_string())
             }
-            (None, Cow::Owned(changed)) => line(&changed.to_string()),
-            (None, Cow::Borrowed(_)) => line(object.text()),
+            None => line(&value.to_string()),
         }
     }
 
@@ -252,12 +282,9 @@ impl Watcher {
             // Without it clients that asked for initial events wait until their timeout.
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
-        let event = json!({"type": "BOOKMARK", "object": {"kind": self.kind.kind, "apiVersion": self.kind.api_version(),
-            "metadata": metadata, "spec": {}, "status": {}}});
-        Bytes::from(format!("{event}\n"))
+        let object = json!({"kind": self.kind.name(), "apiVersion": self.kind.api_version(), "metadata": metadata,
+            "spec": {}, "status": {}});
+        let object = if self.form.is_metadata { table::metadata_of(&object) } else { object };
+        Bytes::from(format!("{}\n", json!({"type": "BOOKMARK", "object": object})))
     }
-}
-
-fn version_of(object: &Value) -> u64 {
-    object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }

@@ -1,7 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value;
 use skep_backend::state::{Changed, ObjectId};
 use skep_proto::model::Timestamp;
+use skep_proto::model::role::Role;
 
 use super::*;
 use crate::fake::Fake;
@@ -22,10 +24,10 @@ impl Picture {
         let objects = world.matching(kind, None, &selector);
         let objects = objects.into_iter().map(|object| (key(&object), object)).collect();
         let watcher = Watcher {
-            kind,
+            kind: kind.clone(),
             namespace: None,
             selector,
-            form: Form { table: None, role: Role::Admin },
+            form: Form { table: None, is_metadata: false, role: Role::Admin },
             bookmarks: true,
             shared,
         };
@@ -36,8 +38,8 @@ impl Picture {
     pub fn follow(&mut self, world: &World, is_elsewhere: bool) {
         let changed = (!is_elsewhere).then(|| Changed::Some(changes(&self.state, &world.0)));
         let old = World(Arc::clone(&self.state));
-        let entries = delta::between(self.watcher.kind, &old, world, changed.as_ref());
-        for event in parsed(&self.watcher.events(&entries, &old.0, &world.0, 0)) {
+        let entries = delta::between(&self.watcher.kind, &old, world, changed.as_ref());
+        for event in parsed(&self.watcher.events(&entries, &old.0, &world.0, old.0.index())) {
             assert!((old.0.index()..=world.0.index()).contains(&version_of(&event["object"])), "{event}");
             self.learn(&event);
         }
@@ -55,7 +57,7 @@ impl Picture {
 
     /// A fresh list and the client's cache, both without versions: a change of version alone produces no event.
     pub fn compare(&self, world: &World) -> [Vec<Value>; 2] {
-        let listed = world.matching(self.watcher.kind, None, &self.watcher.selector);
+        let listed = world.matching(&self.watcher.kind, None, &self.watcher.selector);
         let mut both = [listed, self.objects.values().cloned().collect()];
         for object in both.iter_mut().flatten() {
             object["metadata"]["resourceVersion"] = Value::Null;
@@ -92,29 +94,33 @@ fn summary(pieces: &[Bytes]) -> Vec<String> {
     parsed(pieces).iter().map(|event| text(event).replace('"', "")).collect()
 }
 
-fn config_map(name: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})
+#[tokio::test]
+async fn a_client_gets_each_write_after_any_version() {
+    for kind in ["ConfigMap", "ServiceAccount"] {
+        let mut fake = Fake::default();
+        let watcher = Picture::new(known(kind), "", &fake.world()).watcher;
+        watcher.shared.history.keep_for(&watcher.kind, &fake.world().0);
+        let object = |name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
+        ["a", "a", "b"].into_iter().for_each(|name| fake.put(object(name)));
+        fake.remove(kind, "a");
+        fake.put(object("a"));
+        let all = ["ADDED a 1", "MODIFIED a 2", "ADDED b 3", "DELETED a 4", "ADDED a 5"];
+        for from in 0..=all.len() {
+            assert_eq!(summary(&watcher.since(from as u64, &fake.world().0).await.unwrap()), all[from..], "{kind}");
+        }
+    }
 }
 
 #[tokio::test]
-async fn a_client_continues_from_the_version_of_any_event() {
+async fn a_client_that_was_cut_off_within_a_step_gets_its_other_writes() {
     let mut fake = Fake::default();
-    fake.put(config_map("old"));
     let watcher = Picture::new(known("ConfigMap"), "", &fake.world()).watcher;
-    watcher.shared.history.keep(&fake.world().0);
-    fake.put(config_map("z"));
-    fake.remove("ConfigMap", "old");
-    fake.put(config_map("m"));
-    // Another client lists.
-    watcher.shared.history.keep(&fake.world().0);
-    fake.put(config_map("a"));
-    let since = async |version, fake: &Fake| summary(&watcher.since(version, &fake.world().0).await.unwrap());
-    assert_eq!(since(1, &fake).await, ["ADDED z 2", "ADDED m 4", "DELETED old 4", "ADDED a 5"]);
-    assert_eq!(since(4, &fake).await, ["DELETED old 4", "ADDED a 5"]);
-    assert_eq!(since(5, &fake).await, [""; 0]);
-    fake.remove("ConfigMap", "z");
-    assert_eq!(since(5, &fake).await, ["DELETED z 6"]);
-    assert_eq!(since(2, &fake).await, ["DELETED old 3", "ADDED m 4", "ADDED a 5", "DELETED z 6"]);
+    for name in ["a", "b"] {
+        fake.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}));
+    }
+    ["a", "b"].into_iter().for_each(|name| fake.remove("ConfigMap", name));
+    fake.join_writes();
+    assert_eq!(summary(&watcher.since(4, &fake.world().0).await.unwrap()), ["DELETED b 4"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,7 +128,8 @@ async fn bookmarks_come_while_other_objects_change() {
     let world = Fake::default().world();
     let (sender, steps) = tokio::sync::broadcast::channel(4);
     let watcher = Picture::new(known("Secret"), "", &world).watcher;
-    let lines = watcher.follow(Joined { state: Arc::clone(&world.0), steps }, Instant::now() + Duration::from_secs(70));
+    let lines = Arc::new(watcher)
+        .follow(Joined { state: Arc::clone(&world.0), steps }, Instant::now() + Duration::from_secs(70));
     let changes = async move {
         for _ in 0..8 {
             tokio::time::sleep(Duration::from_secs(9)).await;

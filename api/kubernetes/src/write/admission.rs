@@ -4,38 +4,49 @@ use serde_json::Value;
 use skep_manifest::ProblemKind;
 use skep_manifest::kube::PROVISIONER;
 use skep_manifest::kube::objects::{Finding, Read};
-use skep_proto::model::protection::is_reserved;
 
-use crate::kinds::{Class, Kind};
+use crate::custom;
+use crate::kinds::{Class, DEFINITION, Kind};
+use crate::metadata::Metadata;
+use crate::names::{is_label, is_subdomain};
 use crate::options::Validation;
 use crate::planner::{Inputs, read_shared};
 use crate::rbac;
 use crate::refusal::Refusal;
-use crate::schema::check;
+use crate::schema::check::{self, Empty};
+use crate::schema::rules::{self, Causes};
+use crate::schema::{METADATA, Path};
 use crate::view::World;
 use crate::view::hidden::HIDDEN_TEMPLATE;
-use crate::view::meta::is_subdomain;
-use crate::view::revision::without_empty;
+
 use crate::view::workload::is_suspended_job;
 
 /// Bytes of all values of a ConfigMap or Secret, as in Kubernetes.
 const MAX_DATA: usize = 1 << 20;
 
-/// Checks what a client sent, before defaults are added, and removes its status and unknown keys. Returns warnings.
+/// Checks what a client sent, before defaults are added, and removes its unknown keys. Returns warnings.
 ///
 /// # Errors
 /// 400 for values of a wrong type, and for unknown keys when the client wants that.
-pub fn check_form(kind: &Kind, object: &mut Value, validation: Validation) -> Result<Vec<String>, Refusal> {
-    if let Some(map) = object.as_object_mut() {
-        map.remove("status");
+pub fn check_form(
+    kind: &Kind,
+    object: &mut Value,
+    validation: Validation,
+    empty: Empty,
+) -> Result<Vec<String>, Refusal> {
+    if !object.is_object() {
+        return Err(Refusal::bad("the result is no object"));
     }
-    let findings = check::check(&kind.schema(), object);
+    let findings = match kind.custom() {
+        Some(custom) => custom.prune(object, empty),
+        None => check::check_at(kind.schema(), object, &Path::Root, empty),
+    };
     if let Some((field, text)) = findings.wrong.first() {
         return Err(Refusal::bad(format!(
             "{} in version \"{}\" cannot be handled as a {}: {field} is {text}",
-            kind.kind,
+            kind.name(),
             kind.api_version(),
-            kind.kind
+            kind.name()
         )));
     }
     let lines: Vec<String> = findings.unknown.iter().map(|field| format!("unknown field \"{field}\"")).collect();
@@ -66,16 +77,14 @@ pub fn admit(
         let text = "needs release 0.3.0 on all nodes, and a free subnet for pods in the cluster's address pools";
         return invalid("kind", format!("{} {text}", kind.kind));
     }
-    // Names in RBAC need only be a segment of a path.
-    let is_segment = !["", ".", ".."].contains(&name)
-        && name.len() <= 253
-        && name.chars().all(|c| c.is_ascii_graphic() && !"/%".contains(c));
-    if !(is_subdomain(name) || (kind.group == rbac::GROUP && is_segment)) {
-        let text = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.'";
-        return invalid("metadata.name", format!("Invalid value: {name:?}: {text}"));
+    let mut causes = Causes::default();
+    let warnings = validate(world, kind, old, object, &mut causes);
+    if !causes.0.is_empty() {
+        return Err(Refusal::invalid(kind, name, &causes.0));
     }
-    if kind.kind == "Namespace" && (name.contains('.') || name.len() > 63) {
-        return invalid("metadata.name", format!("Invalid value: {name:?}: a lowercase RFC 1123 label is needed"));
+    // A terminating object is no longer planned, and must get rid of its finalizers whatever it holds.
+    if kind.custom().is_some() || Metadata::read(object).is_terminating() {
+        return Ok(warnings);
     }
     if matches!(kind.kind, "ConfigMap" | "Secret") && data_bytes(kind, object) > MAX_DATA {
         return invalid("data", format!("Too long: may not be more than {MAX_DATA} bytes"));
@@ -85,20 +94,12 @@ pub fn admit(
         let text = "this copy was read by a viewer or operator, and lacks values: read it with the role admin";
         return invalid("spec.template", text.to_owned());
     }
-    if let Some(old) = old {
-        if is_suspended_job(object) && !is_suspended_job(old) {
-            let text = "a Job can be suspended only from its creation on: delete it to stop its pods";
-            return invalid("spec.suspend", text.to_owned());
-        }
-        let is_frozen = old["immutable"] == true;
-        for field in if is_frozen { &["/data", "/binaryData", "/immutable"] } else { immutable(kind.kind) } {
-            // Earlier releases set `completions` of every Job.
-            let is_dropped = *field == "/spec/completions" && object.pointer(field).is_none();
-            if essence(old.pointer(field)) != essence(object.pointer(field)) && !is_dropped {
-                let field = field.trim_start_matches('/').replace('/', ".");
-                return invalid(&field, "field is immutable: delete the object and create it again".to_owned());
-            }
-        }
+    if is_suspended_job(object) && old.is_some_and(|old| !is_suspended_job(old)) {
+        let text = "a Job can be suspended only from its creation on: delete it to stop its pods";
+        return invalid("spec.suspend", text.to_owned());
+    }
+    if kind.kind == "Endpoints" && object.get("subsets").is_some() {
+        return Ok(vec!["subsets: these addresses get no connections: use a Service of type ExternalName".to_owned()]);
     }
     if rbac::is_binding(kind.kind)
         && object["roleRef"]["kind"] != "ClusterRole"
@@ -111,8 +112,7 @@ pub fn admit(
     if let (Class::Kept(reason), false) = (kind.class, is_own_class) {
         return Ok(vec![format!("the {} is kept without an effect: {reason}", kind.kind)]);
     }
-    let is_revision = crate::view::revision::owner(object).is_some() && kind.kind == "ReplicaSet";
-    if !(kind.is_read() || is_shared) || is_revision {
+    if !(kind.is_read() || is_shared) || crate::view::revision::owner(object).is_some() {
         return Ok(Vec::new());
     }
     let inputs = Inputs::of(world, namespace);
@@ -145,6 +145,58 @@ pub fn admit(
     }
 }
 
+/// Checks what Kubernetes checks. What was wrong in `old` too is let pass, since an earlier release may have stored it.
+/// Returns warnings.
+pub fn validate(world: &World, kind: &Kind, old: Option<&Value>, object: &Value, causes: &mut Causes) -> Vec<String> {
+    let by_rules = |object: &Value| {
+        let mut found = Causes::default();
+        match kind.custom() {
+            Some(_) => {
+                rules::validate(METADATA, &object["metadata"], &Path::Field(&Path::Root, "metadata"), &mut found)
+            }
+            None => rules::validate(kind.schema(), object, &Path::Root, &mut found),
+        }
+        found.0
+    };
+    causes.0 = by_rules(object);
+    match old {
+        Some(old) => {
+            let known = if causes.0.is_empty() { Vec::new() } else { by_rules(old) };
+            causes.0.retain(|cause| !known.contains(cause));
+            super::immutable::check(kind, old, object, causes);
+        }
+        None => check_name(kind, &object["metadata"]["name"], causes),
+    }
+    if kind.kind == DEFINITION {
+        custom::admission::check(world, old, object, causes);
+    }
+    kind.custom().map(|custom| custom.validate(object, old, causes)).unwrap_or_default()
+}
+
+fn check_name(kind: &Kind, value: &Value, causes: &mut Causes) {
+    let name = value.as_str().unwrap_or_default();
+    let is_segment = || {
+        ![".", ".."].contains(&name)
+            && name.len() <= 253
+            && name.chars().all(|c| c.is_ascii_graphic() && !"/%".contains(c))
+    };
+    let (is_valid, form) = match kind.kind {
+        _ if name.is_empty() => return causes.add("metadata.name", "Required value: name or generateName is required"),
+        "Namespace" | "Service" => (is_label(name), "a lowercase RFC 1123 label is needed"),
+        // Events are named after their objects.
+        other if kind.group() == rbac::GROUP || other == "Event" => {
+            (is_segment(), "may not be '.' or '..', or contain '/' or '%'")
+        }
+        _ => (
+            is_subdomain(name),
+            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.'",
+        ),
+    };
+    if !is_valid {
+        causes.invalid("metadata.name", value, form);
+    }
+}
+
 fn data_bytes(kind: &Kind, object: &Value) -> usize {
     let texts = |key: &str| object[key].as_object().into_iter().flatten().filter_map(|(_, value)| value.as_str());
     let decoded = |text: &str| text.trim_end_matches('=').len() * 3 / 4;
@@ -152,28 +204,12 @@ fn data_bytes(kind: &Kind, object: &Value) -> usize {
     data.chain(texts("binaryData").map(decoded)).sum()
 }
 
-/// A field without what typed clients add to it or drop from it, and without the backups and standbys of claim
-/// templates, which may change.
-fn essence(field: Option<&Value>) -> Option<Value> {
-    let mut field = field?.clone();
-    let claims = field.as_array_mut().into_iter().flatten();
-    for metadata in claims.filter_map(|claim| claim.get_mut("metadata")?.as_object_mut()) {
-        let mut annotations = metadata.remove("annotations").unwrap_or_default();
-        annotations.as_object_mut().into_iter().for_each(|all| all.retain(|key, _| !is_reserved(key)));
-        if annotations.as_object().is_some_and(|all| !all.is_empty()) {
-            metadata.insert("annotations".to_owned(), annotations);
-        }
-    }
-    let mut field = without_empty(&field);
-    for claim in field.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-        claim.retain(|key, _| !["apiVersion", "kind", "status"].contains(&key.as_str()));
-    }
-    Some(field)
-}
-
 /// Fields without an effect that defaulting or most charts set, so that a warning would say nothing. The manual lists
 /// them.
-const USUAL: [&str; 9] = [
+const USUAL: [&str; 12] = [
+    "reclaimPolicy",
+    "spec.successfulJobsHistoryLimit",
+    "spec.failedJobsHistoryLimit",
     "spec.revisionHistoryLimit",
     "spec.progressDeadlineSeconds",
     "spec.sessionAffinity",
@@ -184,15 +220,3 @@ const USUAL: [&str; 9] = [
     ".terminationMessagePath",
     ".terminationMessagePolicy",
 ];
-
-/// Fields that cannot change, as JSON pointers.
-fn immutable(kind: &str) -> &'static [&'static str] {
-    match kind {
-        "Deployment" | "ReplicaSet" | "DaemonSet" => &["/spec/selector"],
-        "StatefulSet" => &["/spec/selector", "/spec/serviceName", "/spec/volumeClaimTemplates"],
-        "RoleBinding" | "ClusterRoleBinding" => &["/roleRef/kind", "/roleRef/name"],
-        "PersistentVolume" => &["/spec/hostPath/path", "/spec/local/path", "/spec/nfs/path", "/spec/nfs/server"],
-        "Job" => &["/spec/template", "/spec/completions"],
-        _ => &[],
-    }
-}

@@ -66,7 +66,7 @@ pub fn persistent_volume(world: &World, namespace: &str, name: &str, object: &mu
     }
     volume["spec"]["claimRef"] = json!({"apiVersion": "v1", "kind": kind.kind, "namespace": namespace, "name": name});
     object["spec"]["volumeName"] = json!(document.name());
-    to_document(of_volumes, ("", document.name()), Some(&document), &volume).map(Binding::New)
+    to_document(of_volumes, ("", document.name()), Some(&document), volume).map(Binding::New)
 }
 
 /// Keeps `spec.volumeName` only where a new claim asks for an earlier or later volume of its own name. Returns a warning
@@ -99,9 +99,7 @@ pub fn bind(world: &World, namespace: &str, name: &str, object: &mut Value) -> R
 /// # Errors
 /// 403 with what to do.
 pub fn check_unused(world: &World, namespace: &str, name: &str) -> Result<(), Refusal> {
-    let sets = world.documents(known("StatefulSet"), Some(namespace));
-    let has_it = |claim: &Value| claim["metadata"]["name"] == name;
-    match sets.iter().find(|set| world.claims_of_members(set, u64::MAX).iter().any(has_it)) {
+    match world.set_of_claim(namespace, name) {
         Some(set) => Err(Refusal::forbidden(format!(
             "persistentvolumeclaims \"{name}\" is in use by the StatefulSet {}: scale that down, or delete it first",
             set.name()

@@ -1,20 +1,20 @@
-//! Removes objects. A workload's service ends when the planner finds no document for it; pods are replaced.
+//! Deletions and evictions by clients. A stored object takes the path of [`Deletion`]; a workload's pod is replaced.
 
 use serde_json::{Map, Value, json};
-use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_backend::stacks::Step;
 use skep_proto::model::role::Role;
 use skep_proto::model::{Document, TaskState};
 
 use super::claim;
 use super::object::to_document;
 use super::store::{Answer, Decision, Store, Write};
-use crate::kinds::Class;
-use crate::kinds::known;
+use crate::collector::deletion::Deletion;
+use crate::kinds::{Class, known};
 use crate::options::{DeleteOptions, Propagation};
+use crate::planner::released;
 use crate::refusal::Refusal;
 use crate::request::Target;
-use crate::selector::Selector;
-use crate::selector::matches_label_selector;
+use crate::selector::{Selector, matches_label_selector};
 use crate::view::World;
 use crate::view::budget::{Budget, is_healthy};
 use crate::view::builtin::is_builtin;
@@ -25,7 +25,7 @@ use crate::view::origin::Origin;
 /// Removes an object. The answer is the object if it is still terminating, otherwise a `Status`.
 pub fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let DeleteOptions { grace_seconds, uid, version, propagation, role } = options;
-    let (kind, namespace, name) = (target.kind, target.namespace(), target.name());
+    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
     let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let document = world.document(kind, namespace, name);
     if *role < Role::Admin && (kind.kind != "Pod" || document.is_some()) {
@@ -38,12 +38,9 @@ pub fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result
         return Err(Refusal::conflict(kind, name));
     }
     let mut warnings = Vec::new();
-    if kind.kind == "Pod" && grace_seconds.is_some_and(|seconds| seconds >= 0) {
+    if kind.kind == "Pod" && grace_seconds.is_some_and(|seconds| seconds > 0 || (seconds == 0 && document.is_none())) {
         warnings
             .push("gracePeriodSeconds has no effect: a pod stops within its terminationGracePeriodSeconds".to_owned());
-    }
-    if *propagation == Propagation::Foreground && kind.is_workload() && kind.kind != "Pod" {
-        warnings.push("the pods stop in the background, after the workload is gone".to_owned());
     }
     if kind.kind == "PersistentVolumeClaim" {
         claim::check_unused(world, namespace, name)?;
@@ -54,36 +51,71 @@ pub fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result
     if kind.kind == "StorageClass" {
         warnings.extend(claim::left_unprotected(world, &live));
     }
-    let orphans = *propagation == Propagation::Orphan && kind.kind != "Pod";
     let write = match (kind.kind, &document) {
-        ("Pod", None) => return Ok(Decision::new([stop_pod(world, target)?], live, warnings)),
+        ("Pod", None) => return Ok(Decision::new(stop_pod(world, target)?, live, warnings)),
         ("Namespace", _) if is_permanent(name) => {
             let text = format!("namespaces \"{name}\" is forbidden: this namespace may not be deleted");
             return Err(Refusal::forbidden(text));
         }
-        // The planner removes what is in the namespace, then the record of it.
-        ("Namespace", _) => return Ok(Decision::new([mark(world, target, document.as_deref())?], live, warnings)),
+        // A stack that docker made has no document yet.
+        ("Namespace", None) => {
+            let metadata = json!({"name": name, "deletionTimestamp": time(world.0.now())});
+            Write::Put(to_document(
+                kind,
+                ("", name),
+                None,
+                json!({"apiVersion": "v1", "kind": kind.kind, "metadata": metadata}),
+            )?)
+        }
         ("Node", _) => Write::RemoveNode(world.node_named(name).ok_or_else(|| Refusal::not_found(kind, name))?.id),
         // Kubernetes creates it again. Without the uid in the answer, kubectl does not wait until it is gone.
         (_, None) if is_builtin(kind, namespace, name) => {
             return Ok(Decision::new([], done(target, &json!({"metadata": {"uid": ""}})), warnings));
         }
         (_, None) => match world.docker_service(kind, namespace, name).filter(|_| kind.class == Class::Workload) {
-            Some(_) if orphans => {
+            Some(_) if *propagation == Some(Propagation::Orphan) => {
                 return Err(Refusal::bad(format!("{name} is a service of docker, which cannot go without its pods")));
             }
             Some((service, _)) => Write::RemoveService(service.id),
-            None => return Err(Refusal::no_method(format!("{} {name} goes with what it is made from", kind.kind))),
+            None => return Err(Refusal::no_method(format!("{} {name} goes with what it is made from", kind.name()))),
         },
-        (_, Some(document)) => Write::RemoveDocument(document.id, document.meta.version),
+        (_, Some(document)) => {
+            let deletion = Deletion { propagation: *propagation, grace_seconds: *grace_seconds };
+            return Ok(answered(target, stored(world, target, document, deletion), live, warnings));
+        }
     };
-    let left = document.as_ref().filter(|_| orphans).and_then(|document| leave_service(world, document));
-    // An object with finalizers ends when its controllers have removed them.
-    if document.is_some() && live["metadata"]["finalizers"].as_array().is_some_and(|all| !all.is_empty()) {
-        let marked = mark(world, target, document.as_deref())?;
-        return Ok(Decision::new(left.into_iter().chain([marked]), live, warnings).rereading(name));
+    Ok(answered(target, vec![write], live, warnings))
+}
+
+fn stored(world: &World, target: &Target, document: &Document, mut deletion: Deletion) -> Vec<Write> {
+    let mut writes = Vec::new();
+    // A leader of an earlier release would not finish the deletion.
+    let propagation = deletion.propagation.take_if(|_| !world.has_life_cycle() || target.kind.kind == "Namespace");
+    let service =
+        world.service_of(document).filter(|_| propagation == Some(Propagation::Orphan) && target.kind.kind != "Pod");
+    writes.extend(
+        service.map(|service| Write::UpdateService(service.id, service.meta.version, Box::new(released(&service)))),
+    );
+    match deletion.step(world, document) {
+        Some(Step::Put(draft)) => writes.push(Write::Put(draft.into_document())),
+        Some(_) => writes.push(Write::RemoveDocument(document.id, document.meta.version)),
+        None => {}
     }
-    Ok(Decision::new(left.into_iter().chain([write]), done(target, &live), warnings))
+    writes
+}
+
+fn answered(target: &Target, writes: Vec<Write>, live: Value, warnings: Vec<String>) -> Decision {
+    match writes.last() {
+        Some(Write::Put(marked)) => {
+            let (mut object, marked) = (live, meta::content(marked));
+            for key in ["deletionTimestamp", "deletionGracePeriodSeconds", "finalizers"] {
+                marked["metadata"].get(key).inspect(|value| object["metadata"][key] = (*value).clone());
+            }
+            Decision::new(writes, object, warnings).rereading(target.name())
+        }
+        None => Decision::new(writes, live, warnings),
+        Some(_) => Decision::new(writes, done(target, &live), warnings),
+    }
 }
 
 /// Removes all objects that a selector matches.
@@ -96,7 +128,7 @@ pub async fn all(
     if options.role < Role::Admin {
         return Err(for_admins());
     }
-    let kind = target.kind;
+    let kind = &target.kind;
     let found = store.current().await?.matching(kind, target.namespace.as_deref(), selector);
     let mut warnings = Vec::new();
     for object in &found {
@@ -107,22 +139,21 @@ pub async fn all(
             (Target { namespace: text("namespace"), name: text("name"), ..target.clone() }, options.clone());
         match store.settle(&one, move |world, one| decide(world, one, &options)).await {
             Ok(answer) => warnings = answer.warnings,
-            // Removed with another one.
-            Err(refusal) if refusal.code == 404 => {}
+            // Removed with another one, or computed.
+            Err(refusal) if refusal.code == 404 || (refusal.code == 405 && kind.class != Class::Computed) => {}
             Err(refusal) => return Err(refusal),
         }
     }
-    let object =
-        json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": {}, "items": found});
+    let object = json!({"kind": kind.list_name(), "apiVersion": kind.api_version(), "metadata": {}, "items": found});
     Ok(Answer { object, is_new: false, warnings })
 }
 
 /// Stops a pod; its workload gets another one on a node that takes pods. Nothing replaces a bare pod, here as in Kubernetes.
 pub fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
-    let pod = world.get(target.kind, target.namespace(), target.name());
+    let pod = world.get(&target.kind, target.namespace(), target.name());
     // `kubectl drain` continues where a pod is gone.
     let pod = pod.filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")));
-    let pod = pod.ok_or_else(|| Refusal::not_found(target.kind, target.name()))?;
+    let pod = pod.ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?;
     let Decision { writes, answer, reread: _ } = decide(world, target, options)?;
     let writes = [charge_budgets(world, target.namespace(), &pod)?, writes].concat();
     Ok(Decision { writes, answer: Answer { object: done(target, &pod), is_new: true, ..answer }, reread: None })
@@ -161,7 +192,7 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
         }
         pending.insert(pod["metadata"]["name"].as_str().unwrap_or_default().to_owned(), pod["metadata"]["uid"].clone());
         object["status"] = json!({"evicted": pending});
-        writes.push(Write::Put(to_document(kind, (namespace, document.name()), Some(document), &object)?));
+        writes.push(Write::Put(to_document(kind, (namespace, document.name()), Some(document), object)?));
     }
     Ok(writes)
 }
@@ -170,38 +201,19 @@ fn for_admins() -> Refusal {
     Refusal::forbidden("operators stop single pods of a workload, which are replaced; the rest needs the role admin")
 }
 
-fn stop_pod(world: &World, target: &Target) -> Result<Write, Refusal> {
+/// `None` for a pod that only its finalizers hold.
+fn stop_pod(world: &World, target: &Target) -> Result<Option<Write>, Refusal> {
     let name = target.name();
-    let pod = world.pod_task(target.namespace(), name).ok_or_else(|| Refusal::not_found(target.kind, name))?;
+    let Some(pod) = world.pod_task(target.namespace(), name) else { return Ok(None) };
     // The job counts completions by its task records.
     if pod.task.status.state == TaskState::Complete && Origin::of_task(&pod.task).kind == "Job" {
         return Err(Refusal::forbidden(format!("pod {name} has completed, and goes with its Job: delete that")));
     }
-    Ok(Write::StopTask(pod.task.id))
-}
-
-/// With `--cascade=orphan` the service remains as a plain Docker service.
-fn leave_service(world: &World, document: &Document) -> Option<Write> {
-    let service = world.service_of(document)?;
-    let mut spec = service.spec.clone();
-    spec.annotations.labels.remove(DOCUMENT_LABEL);
-    spec.annotations.labels.remove(crate::planner::APPLIED_LABEL);
-    Some(Write::UpdateService(service.id, service.meta.version, Box::new(spec)))
-}
-
-/// Stores that an object is terminating. A stack that docker made has no document yet.
-fn mark(world: &World, target: &Target, document: Option<&Document>) -> Result<Write, Refusal> {
-    let (kind, name) = (target.kind, target.name());
-    let new = || json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name}});
-    let mut object = document.map_or_else(new, meta::content);
-    if object["metadata"].get("deletionTimestamp").is_none() {
-        object["metadata"]["deletionTimestamp"] = json!(time(world.0.now()));
-    }
-    to_document(kind, (target.namespace(), name), document, &object).map(Write::Put)
+    Ok(Some(Write::StopTask(pod.task.id)))
 }
 
 fn done(target: &Target, live: &Value) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
-        "details": {"name": target.name(), "group": target.kind.group, "kind": target.kind.plural,
+        "details": {"name": target.name(), "group": target.kind.group(), "kind": target.kind.plural(),
             "uid": live["metadata"]["uid"]}})
 }

@@ -17,10 +17,16 @@ use crate::view::guest::{TARGET, pod_name};
 const FORBIDDEN: [&str; 6] = ["ports", "resources", "lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let (kind, namespace, name) = (target.kind, target.namespace(), target.name());
+    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
     let invalid = |text: String| Refusal::invalid(kind, name, &[("spec.ephemeralContainers".to_owned(), text)]);
     let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
-    let (wanted, warnings) = changed(kind, name, Some(&live), change, options)?;
+    let (mut wanted, warnings) = changed(target, name, Some(&live), change, options)?;
+    for container in wanted.pointer_mut("/spec/ephemeralContainers").and_then(Value::as_array_mut).into_iter().flatten()
+    {
+        let target = container.as_object_mut().and_then(|fields| fields.remove("targetContainerName"));
+        crate::schema::complete("v1.Container", container);
+        target.into_iter().for_each(|name| container["targetContainerName"] = name);
+    }
     let list = |pod: &Value, key: &str| pod["spec"][key].as_array().cloned().unwrap_or_default();
     let (known, wanted) = (list(&live, "ephemeralContainers"), list(&wanted, "ephemeralContainers"));
     if let Some(gone) = known.iter().find(|container| !wanted.contains(container)) {

@@ -4,17 +4,20 @@
 mod admission;
 mod change;
 mod claim;
-mod defaults;
+
 mod delete;
 mod docker;
 mod guest;
+mod immutable;
 mod node;
 mod object;
 mod operate;
+mod pod;
 mod pod_security;
 mod scale;
 mod service;
 mod store;
+mod template;
 #[cfg(test)]
 mod tests;
 
@@ -47,8 +50,8 @@ pub async fn answer(
         (Verb::Delete, _) | (_, "eviction") => remove(cluster, call, target).await?,
         _ => change(cluster, call, verb, target).await?,
     };
-    if call.user.role < Role::Admin && answer.object["kind"] == target.kind.kind {
-        hide(target.kind, &mut answer.object);
+    if call.user.role < Role::Admin && answer.object["kind"] == target.kind.name() {
+        hide(&target.kind, &mut answer.object);
     }
     Ok(answer)
 }
@@ -62,7 +65,7 @@ async fn remove(cluster: &(impl Source + Sink), call: &mut Call, target: &Target
     match (is_eviction, &target.name) {
         (true, _) => store.settle(target, move |world, target| delete::evict(world, target, &options)).await,
         (false, Some(_)) => store.settle(target, move |world, target| delete::decide(world, target, &options)).await,
-        (false, None) => delete::all(&store, target, &call.query.selector(Some(target.kind))?, &options).await,
+        (false, None) => delete::all(&store, target, &call.query.selector(Some(&target.kind))?, &options).await,
     }
 }
 
@@ -77,12 +80,12 @@ async fn change(
     let store = Store::new(cluster, dry_run);
     let body: Value = call.body().await?;
     let change = match verb {
-        Verb::Patch => Change::Patch(body, PatchKind::read(call.media_type())?),
+        Verb::Patch => Change::Patch(body, PatchKind::read(&target.kind, call.media_type())?),
         Verb::Update => Change::Replace(body),
         Verb::Create | Verb::Get | Verb::Delete => Change::Create(body),
     };
     match target.sub.as_str() {
-        "status" => store.settle(target, object::status).await,
+        "status" if !target.kind.stores_status() => store.settle(target, object::computed_status).await,
         "ephemeralcontainers" => {
             store.settle(target, move |world, target| guest::decide(world, target, &change, &options)).await
         }
@@ -94,7 +97,7 @@ async fn change(
                 if let Some(account) = &account {
                     let object = &decision.answer.object;
                     let live = world.get(
-                        target.kind,
+                        &target.kind,
                         target.namespace(),
                         object["metadata"]["name"].as_str().unwrap_or_default(),
                     );
@@ -102,10 +105,10 @@ async fn change(
                     if live.is_none() {
                         account.authorize(
                             world,
-                            &review::of_objects(Verb::Create, target, target.kind.plural, (false, "")),
+                            &review::of_objects(Verb::Create, target, target.kind.plural(), (false, "")),
                         )?;
                     }
-                    escalation::check(world, account, target.kind, (live.as_ref(), object))?;
+                    escalation::check(world, account, &target.kind, (live.as_ref(), object))?;
                 }
                 Ok(decision)
             };

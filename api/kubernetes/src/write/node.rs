@@ -10,18 +10,29 @@ use super::store::{Decision, Write};
 use crate::options::WriteOptions;
 use crate::refusal::Refusal;
 use crate::request::Target;
+use crate::schema::rules::Causes;
 use crate::view::World;
 use crate::view::node::is_own_label;
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let (kind, name) = (target.kind, target.name());
+    let (kind, name) = (&target.kind, target.name());
     if matches!(change, Change::Create(_)) {
         return Err(Refusal::no_method("a node comes with docker swarm join"));
     }
     let node = world.node_named(name).ok_or_else(|| Refusal::not_found(kind, name))?;
     let live = world.get(kind, "", name).ok_or_else(|| Refusal::not_found(kind, name))?;
-    let (mut object, mut warnings) = changed(kind, name, Some(&live), change, options)?;
-    let mut taints = Vec::new();
+    let (mut object, mut warnings) = changed(target, name, Some(&live), change, options)?;
+    let (mut causes, mut taints) = (Causes::default(), Vec::new());
+    super::admission::validate(world, kind, Some(&live), &object, &mut causes);
+    let [old, new] = [&live, &object].map(|node| &node["metadata"]["labels"]);
+    for (key, value) in
+        new.as_object().into_iter().flatten().filter(|(key, value)| is_own_label(key) && old[key] != **value)
+    {
+        causes.invalid(format_args!("metadata.labels[{key}]"), value, "skep sets this label");
+    }
+    if !causes.0.is_empty() {
+        return Err(Refusal::invalid(kind, name, &causes.0));
+    }
     for taint in object["spec"]["taints"]
         .as_array()
         .into_iter()
@@ -49,7 +60,7 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
     if options.role < Role::Admin && spec.annotations != node.spec.annotations {
         return Err(Refusal::forbidden("operators cordon and drain nodes; labels and taints need the role admin"));
     }
-    if object["metadata"]["annotations"] != live["metadata"]["annotations"] {
+    if object["metadata"].get("annotations").is_some() {
         warnings.push("metadata.annotations: nodes keep no annotations: use labels".to_owned());
     }
     object["status"] = live["status"].clone();

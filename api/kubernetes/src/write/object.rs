@@ -6,84 +6,61 @@ use skep_proto::model::role::Role;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta};
 
-use super::change::{Change, PatchKind, changed, check_version, clean, name_of, set_generation};
+use super::change::{Change, PatchKind, changed, check_version, clean, field_manager, name_of, set_generation};
 use super::claim::Binding;
-use super::service;
 use super::store::{Decision, Write};
-use super::{admission, claim, defaults, docker, node, operate};
-use crate::kinds::{Class, Kind, known};
-use crate::options::{Validation, WriteOptions};
-use crate::patch;
+use super::{admission, claim, docker, node, operate, pod, pod_security, service, template};
+use crate::collector::deletion::lingers;
+use crate::kinds::{Class, DEFINITION, Kind, known};
+use crate::metadata::Metadata;
+use crate::options::WriteOptions;
+use crate::patch::{self, Layout};
 use crate::rbac::{self, ENFORCED};
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::builtin::is_builtin;
 use crate::view::revision::REVISION;
-use crate::view::{World, finished, meta};
+use crate::view::{World, event, finished, meta};
+use crate::{custom, schema};
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let kind = target.kind;
+    let kind = &target.kind;
     match (kind.kind, kind.class) {
         ("Node", _) => node::decide(world, target, change, options),
-        ("Event", _) => event(target, change),
-        (_, Class::Computed) => Err(Refusal::no_method(format!("{} are made by skep from the Services", kind.plural))),
+        (_, Class::Computed) => {
+            Err(Refusal::no_method(format!("{} are made by skep from the Services", kind.plural())))
+        }
+        (DEFINITION, _) if !world.has_life_cycle() => Err(Refusal::needs_upgrade("a CustomResourceDefinition")),
         _ => stored(world, target, change, options),
     }
 }
 
-/// A write to `…/status`.
-pub fn status(world: &World, target: &Target) -> Result<Decision, Refusal> {
-    let live = world.get(target.kind, target.namespace(), target.name());
+/// A write to the `…/status` of a kind that stores none.
+pub fn computed_status(world: &World, target: &Target) -> Result<Decision, Refusal> {
+    let live = world.get(&target.kind, target.namespace(), target.name());
     let warning = "the status is computed by skep: the write has no effect".to_owned();
-    Ok(Decision::new([], live.ok_or_else(|| Refusal::not_found(target.kind, target.name()))?, vec![warning]))
+    Ok(Decision::new([], live.ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?, vec![warning]))
 }
 
 fn stored(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
-    let (kind, namespace) = (target.kind, target.namespace());
+    let (kind, namespace) = (&target.kind, target.namespace());
     let name = name_of(target, change)?;
-    let (live, document) = (world.get(kind, namespace, &name), world.document(kind, namespace, &name));
+    let document = world.document(kind, namespace, &name);
     // A patch would store the placeholder that is shown for it.
     document.as_ref().map(|document| document.object()).transpose()?;
-    let (mut object, mut warnings) = match options.role {
-        Role::Admin => changed(kind, &name, live.as_ref(), change, options)?,
-        Role::Operator | Role::Viewer => operate::changed(world, target, live.as_ref(), change, options)?,
-    };
-    place(world, target, &name, live.is_some(), &mut object)?;
-    check_version(kind, &name, change, live.as_ref(), document.as_deref())?;
-    if let (Some(_), None) = (&live, &document) {
-        check_changeable(world, target, &name)?;
-    }
-    let is_apply = matches!(change, Change::Patch(_, PatchKind::Apply)) && options.role == Role::Admin;
-    if let Some(live) = live.as_ref().filter(|_| !is_apply) {
-        patch::track(live, &mut object, &options.manager)?;
-    }
-    // A pod is shown with its node and with defaults. As a change of its spec they would replace it.
-    if let (Some(live), Some(document), "Pod") = (&live, &document, kind.kind)
-        && live["spec"] == object["spec"]
-    {
-        object["spec"] = meta::content(document)["spec"].take();
-    }
-    let mut earlier = None;
-    match kind.kind {
-        "Service" => warnings.extend(service::allocate(world, live.as_ref(), &mut object)?),
-        "PersistentVolumeClaim" => match claim::persistent_volume(world, namespace, &name, &mut object)? {
-            Binding::None => warnings.extend(claim::bind(world, namespace, &name, &mut object)?),
-            Binding::Kept => {}
-            Binding::New(volume) => earlier = Some(Write::Put(volume)),
-        },
-        binding if rbac::is_binding(binding) && object["metadata"]["annotations"].get(ENFORCED).is_none() => {
-            object["metadata"]["annotations"][ENFORCED] = json!("true");
-            if live.as_ref().is_some_and(|live| !rbac::is_enforced(live)) {
-                warnings.push(
-                    "an earlier release stored this binding without an effect: from now on pods have its rights"
-                        .to_owned(),
-                );
-            }
-        }
+    // No client writes an Event of skep's own, and looking for one would compute them all.
+    let live = (kind.kind != "Event" || document.is_some()).then(|| world.get(kind, namespace, &name)).flatten();
+    let (mut object, mut warnings) =
+        asked(world, target, &name, (live.as_ref(), document.as_deref()), change, options)?;
+    match (&live, &document) {
+        (Some(live), None) if kind.kind == "Pod" => return pod::record(world, target, live, object, warnings),
+        (Some(_), None) => check_changeable(world, target, &name)?,
+        (Some(live), Some(document)) if kind.kind == "Pod" => pod::update(target, live, document, &mut object)?,
         _ => {}
     }
+    let before = document.as_ref().map(|document| meta::completed(kind, document));
+    let earlier = follow_kind(world, target, (live.as_ref(), before.as_ref()), &mut object, &mut warnings)?;
     clean(kind, &mut object);
-    defaults::add(kind.kind, &mut object);
     if let (None, Some(live)) = (&document, &live)
         && let Some((service, _)) = world.docker_service(kind, namespace, &name)
     {
@@ -94,38 +71,112 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
             docker::Outcome::TakeOver(dropped) => warnings.extend(dropped),
         }
     }
-    let before = document.as_ref().map(|document| meta::content(document));
-    // Only a deletion sets it.
-    let deleted_at = before.as_ref().and_then(|before| before["metadata"].get("deletionTimestamp"));
-    deleted_at.iter().for_each(|at| object["metadata"]["deletionTimestamp"] = (*at).clone());
-    warnings.extend(super::pod_security::admit(world, kind, namespace, before.as_ref(), &object)?);
+    complete(world, kind, before.as_ref(), &mut object);
+    warnings.extend(pod_security::admit(world, kind, namespace, before.as_ref(), &object)?);
     warnings.extend(admission::admit(world, kind, namespace, before.as_ref(), &object)?);
-    set_generation(before.as_ref(), live.as_ref(), &mut object);
     if before.as_ref() == Some(&object) {
         return Ok(Decision::new([], live.unwrap_or_default(), warnings));
     }
-    let is_ended = deleted_at.is_some() && object["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty);
-    let write = match document {
-        Some(document) if is_ended && kind.kind != "Namespace" => {
+    let (answer, metadata) = (shown(kind, object.clone(), live.as_ref()), Metadata::read(&object));
+    let write = match document.as_deref() {
+        Some(document) if metadata.is_terminating() && metadata.finalizers.is_empty() && !lingers(world, document) => {
             Write::RemoveDocument(document.id, document.meta.version)
         }
-        known => Write::Put(to_document(kind, (namespace, &name), known.as_deref(), &object)?),
+        known => {
+            known.zip(before.as_ref()).inspect(|before| template::keep_stored(world, kind, *before, &mut object));
+            Write::Put(to_document(kind, (namespace, &name), known, object)?)
+        }
     };
-    let mut decision = Decision::new(earlier.into_iter().chain([write]), shown(kind, object, live.as_ref()), warnings)
-        .rereading(&name);
+    let mut decision = Decision::new(earlier.into_iter().chain([write]), answer, warnings).rereading(&name);
     decision.answer.is_new = live.is_none();
     Ok(decision)
 }
 
+/// The object that the client asks for, with the owners of its fields, and warnings about its form.
+fn asked(
+    world: &World,
+    target: &Target,
+    name: &str,
+    (live, document): (Option<&Value>, Option<&Document>),
+    change: &Change,
+    options: &WriteOptions,
+) -> Result<(Value, Vec<String>), Refusal> {
+    let (mut object, warnings) = match options.role {
+        Role::Admin => changed(target, name, live, change, options)?,
+        Role::Operator | Role::Viewer => operate::changed(world, target, live, change, options)?,
+    };
+    place(world, target, name, live.is_some(), &mut object)?;
+    let Some(live) = live else { return Ok((object, warnings)) };
+    let record = (target.kind.kind == "Pod").then(|| world.record(target.namespace(), name)).flatten();
+    check_version(&target.kind, change, &object, live, document.or(record.as_ref().map(|record| &*record.document)))?;
+    if !matches!(change, Change::Patch(_, PatchKind::Apply)) || options.role < Role::Admin {
+        patch::track(Layout::of(&target.kind), live, &mut object, field_manager(target, options))?;
+    }
+    Ok((object, warnings))
+}
+
+/// Applies the rules of single kinds. Returns a write that must come first.
+fn follow_kind(
+    world: &World,
+    target: &Target,
+    (live, before): (Option<&Value>, Option<&Value>),
+    object: &mut Value,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Write>, Refusal> {
+    let (namespace, name) = crate::view::key(object);
+    match target.kind.kind {
+        "Service" => warnings.extend(service::allocate(world, live, object)?),
+        "PersistentVolumeClaim" => match claim::persistent_volume(world, &namespace, &name, object)? {
+            Binding::None => warnings.extend(claim::bind(world, &namespace, &name, object)?),
+            Binding::Kept => {}
+            Binding::New(volume) => return Ok(Some(Write::Put(volume))),
+        },
+        // The status that is shown may be skep's.
+        "Ingress" if target.sub != "status" => {
+            patch::merge(object, &json!({"status": null}));
+            patch::merge(object, &json!({"status": before.map(|before| &before["status"])}));
+        }
+        binding if rbac::is_binding(binding) && object["metadata"]["annotations"].get(ENFORCED).is_none() => {
+            object["metadata"]["annotations"][ENFORCED] = json!("true");
+            if live.is_some_and(|live| !rbac::is_enforced(live)) {
+                warnings.push(
+                    "an earlier release stored this binding without an effect: from now on pods have its rights"
+                        .to_owned(),
+                );
+            }
+        }
+        _ => {}
+    }
+    Ok(None)
+}
+
+/// Adds the defaults, and what the server writes.
+fn complete(world: &World, kind: &Kind, before: Option<&Value>, object: &mut Value) {
+    match kind.custom() {
+        Some(custom) => custom.complete(object),
+        None => schema::complete(kind.schema(), object),
+    }
+    if kind.kind == DEFINITION {
+        custom::admission::set_status(world, object);
+    }
+    // Only a deletion sets them.
+    for key in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+        before
+            .and_then(|before| before["metadata"].get(key))
+            .inspect(|value| object["metadata"][key] = (*value).clone());
+    }
+    set_generation(kind, before, object);
+}
+
 /// Gives an object the name and namespace of the request.
 fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut Value) -> Result<(), Refusal> {
-    let (kind, namespace) = (target.kind, target.namespace());
+    let (kind, namespace) = (&target.kind, target.namespace());
     let differs =
         |key: &str, wanted: &str| object["metadata"][key].as_str().is_some_and(|own| !["", wanted].contains(&own));
     if (kind.namespaced && differs("namespace", namespace)) || differs("name", name) {
         return Err(Refusal::bad("the name or namespace of the object does not match the one of the request"));
     }
-    if (&object["apiVersion"], &object["kind"]) != (&json!(kind.api_version()), &json!(kind.kind)) {
+    if (&object["apiVersion"], &object["kind"]) != (&json!(kind.api_version()), &json!(kind.name())) {
         return Err(Refusal::bad("the kind and apiVersion of an object cannot change"));
     }
     object["metadata"]["name"] = json!(name);
@@ -134,6 +185,15 @@ fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut 
         if !exists && !world.has_namespace(namespace) {
             return Err(Refusal::not_found(known("Namespace"), namespace));
         }
+        if !exists && world.is_ending(namespace) {
+            return Err(Refusal::namespace_ends(kind, namespace, name));
+        }
+    }
+    let is_defined = |custom: &custom::CustomKind| {
+        !custom.definition().is_terminating && world.0.document_with(custom.definition().id).is_some()
+    };
+    if !exists && !kind.custom().is_none_or(is_defined) {
+        return Err(Refusal::no_method("create not allowed while custom resource definition is terminating"));
     }
     Ok(())
 }
@@ -141,8 +201,8 @@ fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut 
 /// For an object that is shown but not stored.
 fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Refusal> {
     let advice = match target.kind.kind {
-        "Pod" => "belongs to its workload: change the template there",
-        "Service" if is_builtin(target.kind, target.namespace(), name) => "leads to this API, and cannot be changed",
+        "Endpoints" => "lists the pods that its Service selects: change that",
+        "Service" if is_builtin(&target.kind, target.namespace(), name) => "leads to this API, and cannot be changed",
         "Service" => "is one of docker: change it with docker service update",
         "PersistentVolumeClaim" => "belongs to its StatefulSet: change the template there",
         "Job" if world.run(target.namespace(), name).is_some() => "is a run of its CronJob: change that",
@@ -158,11 +218,15 @@ fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Re
 pub fn to_document(
     kind: &Kind,
     (namespace, name): (&str, &str),
-    known: Option<&Document>,
-    object: &Value,
+    stored: Option<&Document>,
+    mut object: Value,
 ) -> Result<Document, Refusal> {
+    kind.custom().inspect(|custom| custom.to_storage(&mut object));
+    if kind.kind == "Event" {
+        event::convert(known("Event"), &mut object);
+    }
     let content = object.to_string();
-    if content.len() > DOCUMENT_BYTES || patch::measure(object).1 > patch::MAX_DEPTH {
+    if content.len() > DOCUMENT_BYTES || patch::measure(&object).1 > patch::MAX_DEPTH {
         return Err(Refusal::too_large(format!(
             "{} \"{name}\" has {} bytes with its annotations and managed fields; an object has at most {DOCUMENT_BYTES}, \
              nested at most {} levels deep",
@@ -171,24 +235,13 @@ pub fn to_document(
             patch::MAX_DEPTH
         )));
     }
-    let (id, meta) = known.map_or_else(|| (DocumentId::random(&mut rand::rng()), Meta::default()), |d| (d.id, d.meta));
+    let (id, meta) = stored.map_or_else(|| (DocumentId::random(&mut rand::rng()), Meta::default()), |d| (d.id, d.meta));
     Ok(Document {
         id,
         meta,
-        path: Document::path(&kind.resource(), namespace, name),
+        path: Document::path(&kind.stored_as(), namespace, name),
         content: SecretData(content.into()),
     })
-}
-
-/// Acknowledges a client's Event without storing it.
-fn event(target: &Target, change: &Change) -> Result<Decision, Refusal> {
-    let (Change::Create(object) | Change::Replace(object) | Change::Patch(object, _)) = change;
-    let mut object = object.clone();
-    let warnings = admission::check_form(target.kind, &mut object, Validation::Warn)?;
-    object["metadata"]["namespace"] = json!(target.namespace());
-    let mut decision = Decision::new([], object, warnings);
-    decision.answer.is_new = true;
-    Ok(decision)
 }
 
 /// An object that was not stored, as the client would see it.
@@ -197,7 +250,7 @@ fn shown(kind: &Kind, mut object: Value, live: Option<&Value>) -> Value {
         for key in ["uid", "resourceVersion", "creationTimestamp"] {
             object["metadata"][key] = live["metadata"][key].clone();
         }
-        if let Some(status) = live.get("status") {
+        if let Some(status) = live.get("status").filter(|_| !kind.is_plain()) {
             object["status"] = status.clone();
         }
     }

@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 
 use super::change::{self, Change};
-use super::defaults;
+use super::template::with_defaults;
 use crate::kinds::Kind;
 use crate::options::WriteOptions;
 use crate::patch;
@@ -38,7 +38,7 @@ pub fn changed(
     change: &Change,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
-    let (kind, name) = (target.kind, target.name());
+    let (kind, name) = (&target.kind, target.name());
     let refused = |what: &str| {
         Refusal::forbidden(format!(
             "{} \"{name}\": operators change replicas and images, restart, pause and undo; {what} needs the role admin",
@@ -48,7 +48,7 @@ pub fn changed(
     let mut real = live.ok_or_else(|| refused("creating it"))?.clone();
     let mut seen = real.clone();
     hide(kind, &mut seen);
-    let (mut asked, warnings) = change::changed(kind, name, Some(&seen), change, options)?;
+    let (mut asked, warnings) = change::changed(target, name, Some(&seen), change, options)?;
     if let Some(template) = undone(world, target, &seen, &asked) {
         // kubectl replaces the annotations by those of the revision.
         let cause = asked["metadata"]["annotations"][CHANGE_CAUSE].clone();
@@ -68,8 +68,8 @@ pub fn changed(
 /// The earlier template that the client asks for, as it is stored.
 fn undone(world: &World, target: &Target, seen: &Value, asked: &Value) -> Option<Value> {
     let wanted = without_empty(&asked["spec"]["template"]);
-    let revisions = world.revisions(target.kind, target.namespace(), target.name());
-    let mut templates = revisions.iter().map(|(_, old)| without_hash(revision::template(old)));
+    let revisions = world.revisions(&target.kind, target.namespace(), target.name());
+    let mut templates = revisions.iter().map(|(_, old)| with_defaults(&without_hash(revision::template(old))));
     let is_wanted = |template: &Value| {
         let mut shown = template.clone();
         hide_template(&mut shown);
@@ -124,7 +124,7 @@ pub fn operated(kind: &Kind, live: &Value, asked: &Value) -> Result<Value, Strin
 fn comparable(kind: &Kind, object: &Value) -> Value {
     let mut object = object.clone();
     change::clean(kind, &mut object);
-    defaults::add(kind.kind, &mut object);
+    crate::schema::complete(kind.schema(), &mut object);
     patch::merge(&mut object, &json!({"metadata": {"managedFields": null, "annotations": {LAST_APPLIED: null}}}));
     without_empty(&object)
 }

@@ -50,7 +50,7 @@ pub fn admit(
         (!found.is_empty()).then(|| format!("PodSecurity \"{level}:latest\": {}", found.join(", ")))
     };
     match violated("enforce") {
-        Some(text) => Err(Refusal::forbidden(format!("{} \"{name}\" is forbidden: violates {text}", kind.plural))),
+        Some(text) => Err(Refusal::forbidden(format!("{} \"{name}\" is forbidden: violates {text}", kind.plural()))),
         None => Ok(violated("warn").map(|text| format!("would violate {text}")).into_iter().collect()),
     }
 }

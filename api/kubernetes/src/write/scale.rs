@@ -6,11 +6,15 @@ use serde_json::{Value, json};
 use super::change::{Change, PatchKind};
 use super::object;
 use super::store::{Answer, Store};
+use crate::custom::definition::{ScalePaths, at};
+use crate::kinds::Kind;
 use crate::options::{WriteOptions, typed};
 use crate::patch;
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::World;
+
+const REPLICAS: &str = ".spec.replicas";
 
 /// What a client may set. The rest of a `Scale` is ignored, as in Kubernetes.
 #[derive(Default, Deserialize)]
@@ -40,8 +44,8 @@ struct Status {
 }
 
 pub fn get_scale(world: &World, target: &Target) -> Result<Value, Refusal> {
-    let object = world.get(target.kind, target.namespace(), target.name());
-    Ok(show(&object.ok_or_else(|| Refusal::not_found(target.kind, target.name()))?))
+    let object = world.get(&target.kind, target.namespace(), target.name());
+    Ok(show(&target.kind, &object.ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?))
 }
 
 /// `PUT` of a `Scale`, or a patch of it.
@@ -59,14 +63,21 @@ pub async fn set(store: &Store<'_>, target: &Target, change: Change, options: Wr
         }
         let WantedScale { metadata: Precondition { resource_version }, spec } = typed("the scale", scale)?;
         let spec = spec.ok_or_else(|| Refusal::bad("spec.replicas is a whole number"))?;
-        let patch = json!({"metadata": {"resourceVersion": resource_version}, "spec": spec});
+        let path = paths(&target.kind).map_or(REPLICAS, |paths| &paths.spec_replicas_path);
+        let mut patch =
+            path.rsplit('.').filter(|key| !key.is_empty()).fold(json!(spec.replicas), |value, key| json!({key: value}));
+        patch["metadata"] = json!({"resourceVersion": resource_version});
         object::decide(world, target, &Change::Patch(patch, PatchKind::Merge), &options)
     };
     let answer = store.settle(target, decide).await?;
-    Ok(Answer { object: show(&answer.object), ..answer })
+    Ok(Answer { object: show(&target.kind, &answer.object), ..answer })
 }
 
-fn show(object: &Value) -> Value {
+fn paths(kind: &Kind) -> Option<&ScalePaths> {
+    kind.custom()?.version().scale.as_ref()
+}
+
+fn show(kind: &Kind, object: &Value) -> Value {
     let selector = &object["spec"]["selector"];
     let labels = selector.get("matchLabels").unwrap_or(selector).as_object();
     let selector: Vec<String> = labels
@@ -75,10 +86,17 @@ fn show(object: &Value) -> Value {
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();
     let meta = &object["metadata"];
-    let replicas = |of: &str| object[of]["replicas"].as_u64().unwrap_or(0);
+    let (wanted, present, selector) = match paths(kind) {
+        Some(paths) => {
+            let selector = at(object, &paths.label_selector_path).as_str().unwrap_or_default();
+            (&*paths.spec_replicas_path, &*paths.status_replicas_path, selector.to_owned())
+        }
+        None => (REPLICAS, ".status.replicas", selector.join(",")),
+    };
+    let replicas = |path: &str| at(object, path).as_u64().unwrap_or(0);
     json!({"kind": "Scale", "apiVersion": "autoscaling/v1",
         "metadata": {"name": meta["name"], "namespace": meta["namespace"], "uid": meta["uid"],
             "resourceVersion": meta["resourceVersion"], "creationTimestamp": meta["creationTimestamp"]},
-        "spec": Spec { replicas: replicas("spec") },
-        "status": Status { replicas: replicas("status"), selector: selector.join(",") }})
+        "spec": Spec { replicas: replicas(wanted) },
+        "status": Status { replicas: replicas(present), selector }})
 }

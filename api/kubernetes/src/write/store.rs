@@ -14,7 +14,7 @@ use skep_backend::stacks::Draft;
 use skep_operations::Backend;
 use skep_proto::model::{Document, DocumentId, NodeId, NodeSpec, ServiceId, ServiceSpec, TaskId, Version};
 
-use crate::kinds::named;
+use crate::kinds;
 use crate::options::DryRun;
 use crate::planner::missing_revision;
 use crate::refusal::Refusal;
@@ -23,7 +23,7 @@ use crate::view::{World, meta};
 use crate::watch::computed;
 
 /// Maximum attempts on conflict.
-const TRIES: usize = 5;
+const TRIES: usize = 20;
 
 /// A change of the cluster, with the version that it was decided on.
 #[derive(Debug, Clone)]
@@ -111,13 +111,13 @@ impl<'a> Store<'a> {
                 }
             }
             if let Some(object) =
-                reread.and_then(|name| self.source.latest().get(target.kind, target.namespace(), &name))
+                reread.and_then(|name| self.source.latest().get(&target.kind, target.namespace(), &name))
             {
                 answer.object = object;
             }
             return Ok(answer);
         }
-        Err(Refusal::conflict(target.kind, target.name()))
+        Err(Refusal::conflict(&target.kind, target.name()))
     }
 }
 
@@ -168,7 +168,8 @@ impl Sink for Managers {
 }
 
 fn revision_of(world: &World, stored: &Document) -> Option<Document> {
+    let kind = kinds::of(stored).filter(|kind| kind.is_workload())?;
     let object = meta::content(stored);
-    let known = world.revisions(named(object["kind"].as_str()?)?, stored.namespace(), stored.name());
+    let known = world.revisions(kind, stored.namespace(), stored.name());
     missing_revision(stored, &object, &known).map(Draft::into_document)
 }

@@ -2,6 +2,10 @@
 
 mod claims;
 mod concepts;
+mod custom;
+mod deletion;
+mod objects;
+mod pods;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,25 +16,28 @@ use serde_json::{Value, json};
 use skep_backend::ControlError;
 use skep_backend::stacks::Draft;
 use skep_operations::access::Token;
-use skep_proto::model::Timestamp;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::role::Role;
+use skep_proto::model::{Document, Timestamp};
 
 use super::store::{Sink, Source, Write};
 use super::{Answer, answer};
+use crate::custom::Definitions;
 use crate::fake::Fake;
-use crate::kinds::{Class, KINDS, Kind, known};
+use crate::kinds::{Class, DEFINITION, KINDS, Kind, known};
 use crate::planner::Step;
 use crate::refusal::Refusal;
 use crate::request::{Call, Target};
 use crate::view::World;
 use crate::view::hidden::hide;
+use crate::view::revision::TEMPLATE_LABEL;
 
 const WEB: &str = "/apis/apps/v1/namespaces/shop/deployments/web";
 const MERGE: &str = "PATCH application/merge-patch+json";
 
 struct Cluster {
-    fake: Fake,
+    /// With the documents that the request has written so far.
+    fake: Mutex<Fake>,
     writes: Mutex<Vec<Write>>,
 }
 
@@ -41,16 +48,23 @@ impl Source for Cluster {
     }
 
     fn latest(&self) -> World {
-        self.fake.world()
+        self.fake.lock().expect("no test panics with it").world()
     }
 }
 
 #[async_trait]
 impl Sink for Cluster {
     async fn write(&self, write: Write) -> Result<(), ControlError> {
+        if let Write::Put(document) = &write {
+            self.fake.lock().expect("no test panics with it").apply(put(document));
+        }
         self.writes.lock().expect("no test panics with it").push(write);
         Ok(())
     }
+}
+
+fn put(document: &Document) -> Step {
+    Step::Put(Draft::new(Some(document), document.path.clone(), document.content.clone()))
 }
 
 /// The answer and the writes of a request. `method` may be followed by a media type.
@@ -59,10 +73,11 @@ async fn send(fake: &Fake, role: Role, method: &str, uri: &str, body: &Value) ->
     let request = http::Request::builder().method(method).uri(uri).header("content-type", media_type);
     let user = Token { name: "test".into(), role, created: Timestamp(0), expires: None, stacks: Vec::new() };
     let mut call = Call::new(user, request.body(Body::from(body.to_string())).expect("a request"));
-    let target = Target::read(&call.path).ok_or_else(|| Refusal::bad("no such path"))?;
+    let custom = || Target::read_with(&call.path, |name| Definitions::default().find(&fake.world(), name));
+    let target = Target::read(&call.path).or_else(custom).ok_or_else(|| Refusal::bad("no such path"))?;
     let verb = target.verb(&call.method)?;
     crate::review::authorize(&call.user, verb, &target)?;
-    let cluster = Cluster { fake: fake.clone(), writes: Mutex::default() };
+    let cluster = Cluster { fake: Mutex::new(fake.clone()), writes: Mutex::default() };
     let answer = answer(&cluster, &mut call, verb, &target).await;
     let writes = cluster.writes.into_inner().expect("no test panics with it");
     assert!(answer.is_ok() || writes.is_empty(), "{method} {uri} is refused after {writes:?}");
@@ -74,9 +89,7 @@ async fn store(fake: &mut Fake, role: Role, method: &str, uri: &str, body: &Valu
     let (answer, writes) = send(fake, role, method, uri, body).await.expect("it is accepted");
     for write in writes {
         match write {
-            Write::Put(document) => {
-                fake.apply(Step::Put(Draft::new(Some(&document), document.path.clone(), document.content.clone())))
-            }
+            Write::Put(document) => fake.apply(put(&document)),
             Write::UpdateService(id, at, spec) => fake.apply(Step::UpdateService(id, at, *spec)),
             Write::RemoveDocument(id, at) => fake.apply(Step::RemoveDocument(id, at)),
             other => panic!("{other:?}"),
@@ -86,15 +99,39 @@ async fn store(fake: &mut Fake, role: Role, method: &str, uri: &str, body: &Valu
     answer
 }
 
+const APPLY: &str = "PATCH application/apply-patch+yaml";
+
+/// An admin's request that is accepted; returns its object.
+async fn accepted(fake: &mut Fake, method: &str, uri: &str, body: Value) -> Value {
+    store(fake, Role::Admin, method, uri, &body).await.object
+}
+
+/// The code and message with which an admin's request is refused.
+async fn refused(fake: &Fake, method: &str, uri: &str, body: Value) -> (u16, String) {
+    let refusal = send(fake, Role::Admin, method, uri, &body).await.map(drop).expect_err("it is refused");
+    (refusal.code, refusal.message)
+}
+
+/// An object of a built-in kind in `shop`; null if there is none.
+fn get(fake: &Fake, kind: &str, name: &str) -> Value {
+    let kind = known(kind);
+    fake.world().get(kind, if kind.namespaced { "shop" } else { "" }, name).unwrap_or_default()
+}
+
 fn example(kind: &Kind, name: &str) -> Value {
-    let restart = if kind.group == "batch" { "Never" } else { "Always" };
+    let restart = if kind.group() == "batch" { "Never" } else { "Always" };
     let pod = json!({"restartPolicy": restart,
         "containers": [{"name": "a", "image": "x:1", "args": ["secret"], "env": [{"name": "A", "value": "secret"}]}]});
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod});
     let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name}});
     if crate::rbac::is_binding(kind.kind) {
-        object["roleRef"] = json!({"apiGroup": kind.group, "kind": "ClusterRole", "name": "view"});
+        object["roleRef"] = json!({"apiGroup": kind.group(), "kind": "ClusterRole", "name": "view"});
         return object;
+    }
+    match kind.kind {
+        "RuntimeClass" => object["handler"] = json!("runc"),
+        DEFINITION => return custom::definition(name, &json!({"type": "object"})),
+        _ => {}
     }
     object["spec"] = match kind.kind {
         "Pod" => pod,
@@ -115,15 +152,15 @@ fn example(kind: &Kind, name: &str) -> Value {
         }
         "HorizontalPodAutoscaler" => json!({"scaleTargetRef": {"kind": "Deployment", "name": name}, "maxReplicas": 2}),
         _ if kind.is_workload() => json!({"selector": {"matchLabels": {"app": name}}, "template": template}),
-        _ => return json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name}}),
+        _ => return object,
     };
     object
 }
 
 fn collection(kind: &Kind) -> String {
-    let root = if kind.group.is_empty() { "api" } else { "apis" };
+    let root = if kind.group().is_empty() { "api" } else { "apis" };
     let namespace = if kind.namespaced { "namespaces/shop/" } else { "" };
-    format!("/{root}/{}/{namespace}{}", kind.api_version(), kind.plural)
+    format!("/{root}/{}/{namespace}{}", kind.api_version(), kind.plural())
 }
 
 /// A node, the Deployment `web` with a pod, and the service `shop_db` of docker.
@@ -137,7 +174,7 @@ async fn shop() -> Fake {
     }
     fake.start("shop_web");
     fake.update("shop_db", |spec| {
-        spec.annotations.labels.remove(DOCUMENT_LABEL);
+        spec.annotations.labels.retain(|key, _| key != DOCUMENT_LABEL && key != TEMPLATE_LABEL);
         spec.task.containers[0].user = "1000".into();
     });
     fake.remove("Deployment", "db");
@@ -174,7 +211,9 @@ async fn a_dry_run_of_any_verb_and_kind_is_answered_like_the_write_and_writes_no
     let (mut fake, mut written) = (shop().await, BTreeSet::new());
     fake.add_pod_network();
     for kind in KINDS.iter().filter(|kind| kind.class != Class::Computed) {
-        store(&mut fake, Role::Admin, "POST", &collection(kind), &example(kind, &kind.kind.to_lowercase())).await;
+        // Both kinds of Event share their names.
+        let name = format!("{}{}", kind.kind.to_lowercase(), kind.group().len());
+        store(&mut fake, Role::Admin, "POST", &collection(kind), &example(kind, &name)).await;
     }
     for kind in KINDS {
         let all = collection(kind);

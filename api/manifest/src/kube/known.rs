@@ -21,6 +21,8 @@ pub struct ClusterContext {
     pub gateway: (Vec<u16>, bool),
     /// The address of each route, and its service.
     pub routes: Vec<(String, String)>,
+    /// Whether all managers have cluster version 14.
+    pub has_life_cycle: bool,
 }
 
 /// How a pod template becomes a task. A workload changes its model only when its pods are replaced anyway.
@@ -32,6 +34,8 @@ pub enum Model {
     Second {
         /// The address on the shared network is the pod's. Pods of the first model could not reach that.
         shared_first: bool,
+        /// Containers have termination messages, and the files with a bare pod's labels follow them.
+        has_life_cycle: bool,
     },
 }
 
@@ -46,7 +50,10 @@ impl ClusterContext {
             return Model::First;
         }
         let key = (workload.kind.as_str().to_owned(), workload.meta.name.clone());
-        self.models.get(&key).copied().unwrap_or(Model::Second { shared_first: true })
+        self.models
+            .get(&key)
+            .copied()
+            .unwrap_or(Model::Second { shared_first: true, has_life_cycle: self.has_life_cycle })
     }
 }
 

@@ -12,6 +12,7 @@ pub fn workload(workload: &Workload, service: &str, pod: &Pod, context: &Context
     let is_same_for_all = |(_, value): &(String, String)| !value.contains("{{");
     let added = context.added_labels.clone().into_iter().filter(is_same_for_all);
     namespace::Workload {
+        relabelled: std::collections::BTreeMap::new(),
         service: service.to_owned(),
         labels: workload.template.meta.labels.clone().into_iter().chain(added).collect(),
         ports: pod.ports.iter().filter(|port| !port.name.is_empty()).cloned().collect(),

@@ -103,7 +103,7 @@ impl Networks {
         namespace: &str,
         model: Model,
     ) -> Vec<NetworkAttachmentSpec> {
-        let (Model::Second { shared_first }, Some(subnet)) = (model, self.subnet) else { return own };
+        let (Model::Second { shared_first, .. }, Some(subnet)) = (model, self.subnet) else { return own };
         let range = halves(subnet).map(|(pods, _)| pods.into());
         let spec = NetworkSpec {
             annotations: Annotations { name: POD_NETWORK.to_owned(), labels: BTreeMap::new() },

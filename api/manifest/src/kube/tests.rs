@@ -234,5 +234,5 @@ fn nulls_and_zero_values_ask_for_nothing() {
         (&String::new(), &vec![String::new()])
     );
     let labelled = manifest(["", "securityContext: {seLinuxOptions: {level: s0}},", "", "", "", ""]);
-    assert!(read(&labelled).unwrap_err().contains("nodes do not label processes"));
+    assert_eq!(read(&labelled).unwrap().warnings.len(), plain.warnings.len() + 1);
 }

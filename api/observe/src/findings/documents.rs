@@ -55,6 +55,7 @@ fn consequences(document: &Document) -> (&'static str, &'static str) {
         Some(Kind::Routes) => {
             ("Rules of its Ingress that lack something may not answer 503.", "; skep then writes it again")
         }
+        Some(Kind::Pod) => ("No change reaches the workloads of its namespace.", ", and label the pod again"),
         Some(Kind::Problem) => ("`kubectl describe` does not show why the workload is not deployed.", ""),
         Some(Kind::Setting) => ("The Kubernetes API is off.", ", and run `skep kubeconfig` again"),
         Some(Kind::Token) => ("The token is refused.", ", and create the token again"),

@@ -112,7 +112,10 @@ impl Source {
     /// `None` for a missing one.
     fn content(&self, view: &dyn ClusterView) -> Result<Option<FileContent>, Unreadable> {
         let values = match self {
-            Self::Document(path) => view.document_at(path).map(|document| data::of_document(&document)).transpose()?,
+            Self::Document(path) => {
+                let read = if data::is_pod(path) { data::of_pod } else { data::of_document };
+                view.document_at(path).map(|document| read(&document)).transpose()?
+            }
             Self::Identity(task) => view.cluster().and_then(|cluster| {
                 let key = Bytes::copy_from_slice(&token::keys(&cluster, *task).next()?);
                 Some(

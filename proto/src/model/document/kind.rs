@@ -9,6 +9,7 @@ use super::{Document, Stored, Unreadable};
 use crate::model::certificate::{AcmeAccount, CertificateRecord};
 use crate::model::kube::data;
 use crate::model::kube::namespace::Namespace;
+use crate::model::kube::record::PodRecord;
 use crate::model::route::ingress::IngressRoutes;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +20,7 @@ pub enum Kind {
     Claim,
     SessionKey,
     Namespace,
+    Pod,
     Problem,
     Routes,
     Setting,
@@ -40,13 +42,14 @@ impl Stored for TargetOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::AcmeAccount,
         Self::Apply,
         Self::Certificate,
         Self::Claim,
         Self::SessionKey,
         Self::Namespace,
+        Self::Pod,
         Self::Problem,
         Self::Routes,
         Self::Setting,
@@ -69,6 +72,7 @@ impl Kind {
             Self::Claim => "claims.skep",
             Self::SessionKey => "keys.skep",
             Self::Namespace => "networks.skep",
+            Self::Pod => "pods.skep",
             Self::Problem => "problems.skep",
             Self::Routes => "routes.skep",
             Self::Setting => "settings.skep",
@@ -107,6 +111,7 @@ impl Document {
             Some(Kind::Claim) => self.read::<ClaimRecord>().map(drop),
             Some(Kind::SessionKey) => self.read::<SessionKey>().map(drop),
             Some(Kind::Namespace) => self.read::<Namespace>().map(drop),
+            Some(Kind::Pod) => self.read::<PodRecord>().map(drop),
             Some(Kind::Problem) => self.read::<WorkloadProblem>().map(drop),
             Some(Kind::Routes) => self.read::<IngressRoutes>().map(drop),
             Some(Kind::Setting) => self.read::<ApiSetting>().map(drop),

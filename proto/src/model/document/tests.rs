@@ -44,6 +44,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Claim => again::<ClaimRecord>(&sample),
                 Kind::SessionKey => again::<SessionKey>(&sample),
                 Kind::Namespace => again::<Namespace>(&sample),
+                Kind::Pod => again::<crate::model::kube::record::PodRecord>(&sample),
                 Kind::Problem => again::<WorkloadProblem>(&sample),
                 Kind::Routes => again::<crate::model::route::ingress::IngressRoutes>(&sample),
                 Kind::Setting => again::<ApiSetting>(&sample),

@@ -1,4 +1,4 @@
-//! Values by key, as nodes are sent them for pods: of a ConfigMap, a Secret, or the identity of a task.
+//! Values by key, as nodes are sent them for pods: of a ConfigMap, a Secret, a pod's metadata, or the identity of a task.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,50 @@ pub const ROOTS: &str = "roots";
 
 pub type Values = BTreeMap<String, Bytes>;
 
+type Texts = Option<BTreeMap<String, Option<String>>>;
+
 /// The id of the document at this path, which need not exist.
 pub fn id(path: &str) -> FileId {
     let hash = Sha256::digest(path);
     FileId::Data(*hash.first_chunk().expect("a hash has 32 bytes"))
 }
 
-/// Whether pods can read a document at this path.
+/// Whether the document at this path is a ConfigMap or Secret.
 pub fn is_data(path: &str) -> bool {
     path.starts_with("configmaps/") || path.starts_with("secrets/")
+}
+
+/// Whether the document at this path is a bare pod.
+pub fn is_pod(path: &str) -> bool {
+    path.starts_with("pods/")
+}
+
+/// The labels and annotations of a stored pod by their field paths, as the downward API writes them.
+///
+/// # Errors
+/// [`Unreadable`].
+pub fn of_pod(document: &Document) -> Result<Values, Unreadable> {
+    #[derive(Deserialize)]
+    struct Object {
+        metadata: Metadata,
+    }
+    #[derive(Deserialize)]
+    struct Metadata {
+        labels: Texts,
+        annotations: Texts,
+    }
+    let Metadata { labels, annotations } = document.parse::<Object>()?.metadata;
+    let mut values = Values::new();
+    for (path, texts) in [("metadata.labels", labels), ("metadata.annotations", annotations)] {
+        let mut lines = Vec::new();
+        for (key, text) in texts.into_iter().flatten() {
+            let text = text.unwrap_or_default();
+            lines.push(format!("{key}={text:?}\n"));
+            values.insert(format!("{path}['{key}']"), text.into());
+        }
+        values.insert(path.to_owned(), lines.concat().into());
+    }
+    Ok(values)
 }
 
 /// The values of a stored ConfigMap or Secret, without the rest of the object.
@@ -35,7 +70,6 @@ pub fn is_data(path: &str) -> bool {
 /// # Errors
 /// [`Unreadable`], also for a single value: a pod must not start with a part of them.
 pub fn of_document(document: &Document) -> Result<Values, Unreadable> {
-    type Texts = Option<BTreeMap<String, Option<String>>>;
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Object {

@@ -11,7 +11,7 @@ use crate::model::{ContainerSpec, Document, TaskSpec};
 /// Where clients look for the credentials of a pod's service account.
 pub const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Only `variables`, `folders`, `non_root` and `stdin_once` differ between the containers of a pod.
+/// Only `variables`, `folders`, `non_root`, `stdin_once` and `termination` differ between the containers of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a field of Kubernetes")]
@@ -39,6 +39,19 @@ pub struct PodDetails {
     pub pod_affinity: Vec<PodTerm>,
     /// It does not start beside a pod of any of these, nor such a pod beside it.
     pub pod_anti_affinity: Vec<PodTerm>,
+    /// `None` for a pod whose template is older than cluster version 14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub termination: Option<TerminationMessage>,
+}
+
+/// Where a container leaves the message that its status shows after its end.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TerminationMessage {
+    /// Absolute path of a file in the container.
+    pub path: String,
+    /// After a failure, the end of the log replaces an empty file.
+    pub falls_back_to_log: bool,
 }
 
 /// A variable with a value, with one key of `from`, or for each key of `from`.
@@ -87,6 +100,18 @@ pub struct Projection {
     pub from: Option<DataRef>,
     /// The lifetime of a token.
     pub seconds: u32,
+    /// A text that follows the stored pod. `value` is the text until that has arrived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub field: Option<PodField>,
+}
+
+/// The labels or annotations of a bare pod, or one of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PodField {
+    pub pod: String,
+    /// `metadata.labels`, or `metadata.labels['KEY']`.
+    pub path: String,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,7 +141,8 @@ impl PodDetails {
     pub fn documents(&self) -> BTreeSet<String> {
         let of_variables = self.variables.iter().map(|variable| &variable.from);
         let all = of_variables.chain(self.projections().map(|file| &file.from));
-        all.flatten().map(|data| data.path(&self.namespace)).collect()
+        let pods = self.projections().filter_map(|file| Some(file.field.as_ref()?.document(&self.namespace)));
+        all.flatten().map(|data| data.path(&self.namespace)).chain(pods).collect()
     }
 
     /// Whether the container gets a token or the cluster's roots.
@@ -126,6 +152,12 @@ impl PodDetails {
 
     fn projections(&self) -> impl Iterator<Item = &Projection> {
         self.folders.iter().flat_map(|folder| &folder.files)
+    }
+}
+
+impl PodField {
+    pub fn document(&self, namespace: &str) -> String {
+        Document::path("pods", namespace, &self.pod)
     }
 }
 

@@ -3,6 +3,7 @@
 //! The planner stores it as JSON in a document, and nodes are sent that. Selectors are evaluated on the nodes, so a new
 //! pod changes no document.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
@@ -13,7 +14,7 @@ use super::selector::Selector;
 use crate::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use crate::model::document::{Kind, Stored};
 use crate::model::service::Protocol;
-use crate::model::{Labels, Service};
+use crate::model::{Labels, Service, TaskId};
 
 /// The name of the document in its namespace.
 const NAME: &str = "pods";
@@ -37,6 +38,9 @@ pub struct Namespace {
     pub services: Vec<KubeService>,
     pub policies: Vec<Policy>,
     pub budgets: Vec<Budget>,
+    /// The node ports of its Services. They are reserved also while no workload publishes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_ports: Vec<(Protocol, u16)>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +56,9 @@ pub struct Workload {
     /// The Service below whose name the pods have their host names, or empty.
     pub subdomain: String,
     pub has_members: bool,
+    /// The labels of the pods that clients have labelled, by the id of their task. They replace all others.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub relabelled: BTreeMap<String, Labels>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,6 +178,11 @@ impl Namespace {
 }
 
 impl Workload {
+    /// `None` if the pod of the task has the labels of its template.
+    pub fn own_labels(&self, task: TaskId) -> Option<&Labels> {
+        (!self.relabelled.is_empty()).then(|| self.relabelled.get(&task.to_string()))?
+    }
+
     /// `None` for a name that the pods do not have.
     pub fn port(&self, target: &TargetPort, protocol: Protocol) -> Option<u16> {
         match target {

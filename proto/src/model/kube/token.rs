@@ -28,7 +28,7 @@ pub struct Claims {
     /// Seconds since 1970, like `exp`.
     pub iat: u64,
     pub exp: u64,
-    /// The id of the task.
+    /// The id of the task; in a requested token the uid of the account.
     pub jti: String,
 }
 
@@ -39,8 +39,17 @@ pub fn user(namespace: &str, account: &str) -> String {
 
 /// The keys of a task, the one for new tokens first. There are two while the root is rotated.
 pub fn keys(cluster: &Cluster, task: TaskId) -> impl Iterator<Item = [u8; 32]> {
+    derived_keys(cluster, format!("tokens of task {task}"))
+}
+
+/// The keys for the tokens that clients request for an account. No node is sent them.
+pub fn account_keys(cluster: &Cluster) -> impl Iterator<Item = [u8; 32]> {
+    derived_keys(cluster, "tokens of accounts".to_owned())
+}
+
+fn derived_keys(cluster: &Cluster, purpose: String) -> impl Iterator<Item = [u8; 32]> {
     let roots = cluster.rotation.iter().map(|rotation| &rotation.root).chain([&cluster.root_ca]);
-    roots.map(move |root| mac(root.key.as_bytes(), &format!("tokens of task {task}")).finalize().into_bytes().into())
+    roots.map(move |root| mac(root.key.as_bytes(), &purpose).finalize().into_bytes().into())
 }
 
 impl Claims {
@@ -65,12 +74,26 @@ impl Claims {
 
     /// The claims and the task of a token that this cluster has signed and that has not expired.
     pub fn verify(token: &str, cluster: &Cluster, now: Timestamp) -> Option<(Self, TaskId)> {
+        let task = Self::split(token)?.0.jti.parse().ok()?;
+        Some((Self::check(token, keys(cluster, task), now)?, task))
+    }
+
+    /// As [`Self::verify`], for a token that a client has requested.
+    pub fn verify_requested(token: &str, cluster: &Cluster, now: Timestamp) -> Option<Self> {
+        Self::check(token, account_keys(cluster), now)
+    }
+
+    fn check(token: &str, mut keys: impl Iterator<Item = [u8; 32]>, now: Timestamp) -> Option<Self> {
+        let (claims, signed, signature) = Self::split(token)?;
+        let is_signed = keys.any(|key| mac(&key, signed).verify_slice(&signature).is_ok());
+        (is_signed && now.0 / 1000 < claims.exp).then_some(claims)
+    }
+
+    /// The unchecked claims, the signed text and the signature.
+    fn split(token: &str) -> Option<(Self, &str, Vec<u8>)> {
         let (signed, signature) = token.rsplit_once('.')?;
         let claims = BASE64.decode(signed.strip_prefix(HEADER)?.strip_prefix('.')?).ok()?;
-        let (claims, signature) = (serde_json::from_slice::<Self>(&claims).ok()?, BASE64.decode(signature).ok()?);
-        let task = claims.jti.parse().ok()?;
-        let is_signed = keys(cluster, task).any(|key| mac(&key, signed).verify_slice(&signature).is_ok());
-        (is_signed && now.0 / 1000 < claims.exp).then_some((claims, task))
+        Some((serde_json::from_slice(&claims).ok()?, signed, BASE64.decode(signature).ok()?))
     }
 }
 

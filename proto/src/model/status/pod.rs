@@ -34,6 +34,8 @@ pub struct PodContainerStatus {
     pub restarts: u32,
     /// The latest run after which it was, or will be, restarted within this task.
     pub last_run: Option<ContainerRun>,
+    /// The termination message of a container that has ended and is not started again yet.
+    pub message: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,9 @@ use super::error::At;
 use super::field::{Field, choice, message, record, required};
 use crate::objects as wire;
 use crate::objects::action::{Action as Kind, Exec, TcpSocket};
-use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
+use skep_proto::model::kube::details::{
+    DataRef, Folder, PodDetails, PodField, Projection, ProjectionKind, TerminationMessage, Variable,
+};
 use skep_proto::model::kube::placement::{PodTerm, Toleration};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::pod::{Action, Header, HttpGet, PodContainer, PortRedirect, Probe, Pull, Role};
@@ -26,12 +28,15 @@ record!(PodDetails {
     stdin_once,
     pod_affinity,
     pod_anti_affinity,
+    termination,
 });
 record!(PodTerm { pods, namespaces, namespace_selector, topology_key, same_revision });
 record!(Variable { name, value, from });
 record!(DataRef { is_secret, name, optional });
 record!(Folder { target, sub_path, gid, files });
-record!(Projection { kind, path, mode, value, from, seconds });
+record!(Projection { kind, path, mode, value, from, seconds, field });
+record!(PodField { pod, path });
+record!(TerminationMessage { path, falls_back_to_log });
 choice!(ProjectionKind { Text, Data, Token, Roots });
 record!(Selector { requirements });
 record!(Requirement { key, operator, values });

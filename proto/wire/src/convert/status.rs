@@ -95,7 +95,7 @@ choice!(Filter {
 });
 record!(PodStatus { phase, containers });
 choice!(PodPhase { Ready, Initializing, Unready, BackingOff });
-record!(PodContainerStatus { state, is_started, is_ready, restarts, last_run });
+record!(PodContainerStatus { state, is_started, is_ready, restarts, last_run, message });
 variants! { PodContainerState in pod_container_state:
     Waiting {}
     Running { started_at }

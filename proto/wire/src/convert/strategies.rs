@@ -16,7 +16,9 @@ use skep_proto::model::container::*;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::isolation::DeviceMapping;
-use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
+use skep_proto::model::kube::details::{
+    DataRef, Folder, PodDetails, PodField, Projection, ProjectionKind, TerminationMessage, Variable,
+};
 use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::kube::placement::{PodTerm, Toleration};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
@@ -233,7 +235,7 @@ structs! {
     MissingDriver { kind, name }
     NodeNames { names, has_more }
     PodStatus { phase, containers }
-    PodContainerStatus { state, is_started, is_ready, restarts, last_run }
+    PodContainerStatus { state, is_started, is_ready, restarts, last_run, message }
     ContainerRun { exit_code, is_out_of_memory, started_at, finished_at }
     NetworkAttachment { network, addresses, aliases }
     ContainerSpec {
@@ -248,13 +250,15 @@ structs! {
     PodContainer { role, startup, readiness, liveness, pre_stop, post_start, limits, pull, details }
     PodDetails {
         namespace, account, domain, variables, folders, non_root, host_pid, host_ipc, shares_processes, affinity,
-        tolerations, stdin_once, pod_affinity, pod_anti_affinity
+        tolerations, stdin_once, pod_affinity, pod_anti_affinity, termination
     }
+    TerminationMessage { path, falls_back_to_log }
+    PodField { pod, path }
     PodTerm { pods, namespaces, namespace_selector, topology_key, same_revision }
     Variable { name, value, from }
     DataRef { is_secret, name, optional }
     Folder { target, sub_path, gid, files }
-    Projection { kind, path, mode, value, from, seconds }
+    Projection { kind, path, mode, value, from, seconds, field }
     Selector { requirements }
     Requirement { key, operator, values }
     Toleration { key, value, effect }

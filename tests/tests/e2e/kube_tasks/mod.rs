@@ -2,6 +2,7 @@
 
 mod access;
 mod network;
+mod objects;
 mod placement;
 mod pods;
 mod workloads;

@@ -43,7 +43,7 @@ struct Pod {
     workload: usize,
     /// Empty if it has none of its own.
     hostname: String,
-    /// Only for a member of a StatefulSet; the others have those of their workload.
+    /// Only for a member of a StatefulSet, and a pod that was labelled; the others have those of their workload.
     labels: Option<Labels>,
     /// On all networks that this node has.
     addresses: Vec<IpAddr>,
@@ -148,6 +148,7 @@ impl Pod {
             let own = own.map(|(key, value)| (key.to_owned(), value));
             pod.labels = Some(workload.labels.clone().into_iter().chain(own).collect());
         }
+        pod.labels = workload.own_labels(task.task).cloned().or(pod.labels);
         pod
     }
 }

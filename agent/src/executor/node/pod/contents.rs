@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use skep_proto::model::kube::data::{self, Values};
-use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, Projection, ProjectionKind, Variable};
+use skep_proto::model::kube::details::{DataRef, Folder, PodDetails, PodField, Projection, ProjectionKind, Variable};
 use skep_proto::model::kube::token::Claims;
 use skep_proto::model::kube::variables::{Environment, is_variable};
 use skep_proto::model::session::FileId;
@@ -78,7 +78,7 @@ impl Sources<'_> {
 
     pub fn tree(&self, pod: &PodDetails, folder: &Folder) -> Result<Tree, ExecutorError> {
         let mut tree = Tree::new();
-        for Projection { kind, path, mode, value, from, seconds } in &folder.files {
+        for Projection { kind, path, mode, value, from, seconds, field } in &folder.files {
             let content = match (kind, from) {
                 (ProjectionKind::Data, Some(from)) => {
                     let named = |key| if path.is_empty() { key } else { path.clone() };
@@ -87,7 +87,16 @@ impl Sources<'_> {
                     );
                     continue;
                 }
-                (ProjectionKind::Text | ProjectionKind::Data, _) => value.clone().into(),
+                (ProjectionKind::Text | ProjectionKind::Data, _) => {
+                    let current = |field: &PodField| {
+                        Some(
+                            self.get(data::id(&field.document(&pod.namespace)))?
+                                .remove(&field.path)
+                                .unwrap_or_default(),
+                        )
+                    };
+                    field.as_ref().and_then(current).unwrap_or_else(|| value.clone().into())
+                }
                 (ProjectionKind::Roots, _) => self.of_identity(data::ROOTS)?,
                 (ProjectionKind::Token, _) => {
                     let claims = Claims::new(self.task, pod, value, (*seconds).into(), self.now);

@@ -20,7 +20,7 @@ use std::time::Duration;
 use skep_proto::model::engine::{Container, ContainerState, ContainerStatus};
 use skep_proto::model::pod::Role;
 use skep_proto::model::status::ContainerRun;
-use skep_proto::model::task::RestartCondition;
+use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{ContainerSpec, HealthStatus, TaskSpec, Timestamp};
 
 use crate::executor::{Containers, Exit, Running};
@@ -54,7 +54,7 @@ pub struct Member {
     pub probed: Probed,
 }
 
-/// When a main container that has ended is restarted in its task, if the policy is to restart always.
+/// When a main container that has ended is restarted in its task. All but the last are for the policy to restart always.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InPlace {
     /// If it ran for [`RAN_WELL`], and another container still runs.
@@ -63,13 +63,18 @@ pub enum InPlace {
     AfterGoodRun,
     /// Another task would lack the content of the pod's `emptyDir`.
     Always,
+    /// The same for a pod that is restarted after failures. Not for a job, whose failures are counted by task.
+    AfterFailure,
 }
 
 impl InPlace {
     /// For a pod with details.
     pub fn of(task: &TaskSpec) -> Self {
         let mut mounts = task.containers.iter().flat_map(|container| &container.mounts);
+        let is_retried =
+            |policy: &RestartPolicy| policy.condition == RestartCondition::OnFailure && policy.max_attempts.is_none();
         match mounts.any(|mount| mount.volume.as_ref().is_some_and(|volume| volume.scratch)) {
+            true if task.restart.as_ref().is_some_and(is_retried) => Self::AfterFailure,
             true => Self::Always,
             false => Self::AfterGoodRun,
         }
@@ -149,6 +154,7 @@ fn is_restarted(index: usize, members: &[Member], restart: RestartCondition) -> 
     match members[index].role {
         Role::Init => false,
         Role::Sidecar => continues(),
+        Role::Main if in_place == InPlace::AfterFailure => members[index].is_live() || members[index].has_failed(),
         Role::Main => {
             restart == RestartCondition::Any
                 && (members[index].is_live() || ran >= RAN_WELL || in_place == InPlace::Always)

@@ -18,6 +18,7 @@ pub fn of(members: &[Member], restart: RestartCondition, earlier: impl Fn(usize)
             is_ready: is_started && member.probed.ready,
             restarts: member.container.as_ref().map_or(0, |found| found.restart_count),
             last_run: member.last_run().filter(|_| is_backing_off).or_else(|| earlier(index)),
+            message: String::new(),
         }
     };
     let containers: Vec<_> = members.iter().enumerate().map(container).collect();

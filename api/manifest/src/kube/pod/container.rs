@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::container::Healthcheck;
+use skep_proto::model::kube::details::TerminationMessage;
 use skep_proto::model::pod::{Action, PodContainer, Pull, Role};
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::reference::Parts;
@@ -139,6 +140,7 @@ pub fn read(
             "stdin" => container.open_stdin = boolean(value, "stdin", problems),
             "tty" => container.tty = boolean(value, "tty", problems),
             "env" | "envFrom" | "ports" | "resources" | "securityContext" => {}
+            "terminationMessagePath" | "terminationMessagePolicy" if context.has_life_cycle() => {}
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
@@ -148,6 +150,9 @@ pub fn read(
         &mut container,
         problems,
     );
+    if context.has_life_cycle() {
+        super::details::of(&mut container).termination = Some(termination_message(node, problems));
+    }
     if container.name.is_empty() || container.image.is_empty() {
         problems.add(node.location, "a container needs a name and an image");
         return None;
@@ -240,6 +245,20 @@ fn pull(node: &Node, problems: &mut Problems) -> Option<Pull> {
 pub fn default_pull(image: &str) -> Option<Pull> {
     let is_latest = matches!(Parts::of(image), Parts { tag: None | Some("latest"), digest: None, .. });
     Some(if is_latest { Pull::Always } else { Pull::IfNotPresent })
+}
+
+fn termination_message(container: &Node, problems: &mut Problems) -> TerminationMessage {
+    let written = |key| container.get(key).and_then(|node| node.as_text()).filter(|text| !text.is_empty());
+    let policy = written("terminationMessagePolicy").unwrap_or("File");
+    if !matches!(policy, "File" | "FallbackToLogsOnError") {
+        problems.add(
+            container.location,
+            format!("terminationMessagePolicy is File or FallbackToLogsOnError, not {policy:?}"),
+        );
+    }
+    let path =
+        format!("/{}", written("terminationMessagePath").unwrap_or("/dev/termination-log").trim_start_matches('/'));
+    TerminationMessage { path, falls_back_to_log: policy != "File" }
 }
 
 fn lifecycle(node: &Node, ports: &[ContainerPort], container: &mut ContainerSpec, problems: &mut Problems) {

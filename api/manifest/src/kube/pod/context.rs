@@ -81,6 +81,11 @@ impl<'a> Context<'a> {
         self.model != Model::First
     }
 
+    /// See [`Model::Second`].
+    pub fn has_life_cycle(&self) -> bool {
+        matches!(self.model, Model::Second { has_life_cycle: true, .. })
+    }
+
     /// The name of the pods' service account.
     pub fn account(&self) -> &'a str {
         let spec = self.workload.template.spec.as_ref().filter(|_| self.has_details());

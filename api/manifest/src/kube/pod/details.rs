@@ -88,7 +88,8 @@ impl Common {
         pod.subdomain = self.subdomain;
         let variables = variables(pod.host_network, context);
         for container in &mut pod.containers {
-            let PodDetails { variables: mut own, mut folders, non_root, .. } = std::mem::take(of(container));
+            let PodDetails { variables: mut own, mut folders, non_root, termination, .. } =
+                std::mem::take(of(container));
             if own.is_empty() {
                 container.env.splice(..0, variables.iter().map(|(name, value)| format!("{name}={value}")));
             } else {
@@ -106,7 +107,7 @@ impl Common {
             if self.has_token && !targets.any(|target| target.trim_end_matches('/') == ACCOUNT_FOLDER) {
                 folders.push(folder::of_account(&self.details.namespace, gid));
             }
-            *of(container) = PodDetails { variables: own, folders, non_root, ..self.details.clone() };
+            *of(container) = PodDetails { variables: own, folders, non_root, termination, ..self.details.clone() };
             if has_search && !pod.host_network {
                 let dns = container.dns.get_or_insert_default();
                 dns.search.splice(..0, [domain.clone(), "svc.cluster.local".into(), "cluster.local".into()]);

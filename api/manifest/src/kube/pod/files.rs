@@ -23,6 +23,8 @@ pub struct File {
     pub kind: FileKind,
     /// (name of the object, key).
     pub of: (String, String),
+    /// The `fieldPath` that it shows; empty for other content.
+    pub field: String,
     /// Name in the cluster, if the object gives one.
     pub name: Option<String>,
     /// `None` for an object that must exist.
@@ -64,6 +66,7 @@ pub fn of_data(kind: FileKind, node: &Node, context: &Context<'_>, problems: &mu
         let (of, named) = ((name.clone(), key.to_owned()), data.names.get(key).cloned());
         let is_known = content.is_some() || named.is_some();
         is_known.then(|| File {
+            field: String::new(),
             path: path.to_owned(),
             mode,
             kind,
@@ -161,6 +164,11 @@ pub fn downward(node: &Node, mut default: u32, context: &Context<'_>, problems: 
                     }
                     let key: String = path.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
                     files.push(File {
+                        field: item
+                            .get("fieldRef")
+                            .and_then(|of| of.get("fieldPath")?.as_text())
+                            .unwrap_or_default()
+                            .to_owned(),
                         path,
                         mode: bits,
                         kind: FileKind::Config,

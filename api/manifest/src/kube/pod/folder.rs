@@ -1,16 +1,17 @@
 //! Volumes of files that the node writes and keeps up to date: ConfigMaps, Secrets, fields of the pod, tokens.
 
 use skep_proto::model::FileKind;
-use skep_proto::model::kube::details::{ACCOUNT_FOLDER, DataRef, Folder, Projection, ProjectionKind};
+use skep_proto::model::kube::details::{ACCOUNT_FOLDER, DataRef, Folder, PodField, Projection, ProjectionKind};
 
 use super::files::{self, MODE, key_to_path, mode, relative};
 use super::{Context, env};
 use crate::decode::{boolean, entries, items, parsed, text, unknown_key};
+use crate::kube::workload::Kind;
 use crate::problem::Problems;
 use crate::yaml::{Entry, Node};
 
 /// The ConfigMap that Kubernetes keeps in each namespace, with the roots under the key `ca.crt`.
-const ROOTS: &str = "kube-root-ca.crt";
+pub const ROOTS: &str = "kube-root-ca.crt";
 /// Seconds. The default token lives as long as in Kubernetes, for clients that never read it again.
 const YEAR: u32 = 365 * 86_400;
 const DEFAULT_LIFETIME: u32 = 3600;
@@ -50,7 +51,11 @@ pub fn read(field: &Entry, default: u32, context: &Context<'_>, problems: &mut P
         "downwardAPI" => {
             let text = |file: files::File| {
                 let value = String::from_utf8_lossy(&file.content?.0).into_owned();
-                Some(Projection { path: file.path, mode: file.mode, value, ..Projection::default() })
+                let may_change =
+                    ["metadata.labels", "metadata.annotations"].iter().any(|path| file.field.starts_with(path));
+                let is_followed = may_change && context.workload.kind == Kind::Pod && context.has_life_cycle();
+                let field = is_followed.then(|| PodField { pod: context.owner.name.clone(), path: file.field });
+                Some(Projection { path: file.path, mode: file.mode, value, field, ..Projection::default() })
             };
             files::downward(node, default, context, problems).into_iter().filter_map(text).collect()
         }
@@ -113,6 +118,7 @@ fn of_data(node: &Node, is_secret: bool, mode: u32, context: &Context<'_>, probl
         value,
         from: Some(from.clone()),
         seconds: 0,
+        field: None,
     };
     chosen.into_iter().map(file).collect()
 }

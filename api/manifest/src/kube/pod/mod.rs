@@ -34,6 +34,7 @@ use crate::yaml::Node;
 pub use container::default_pull;
 pub use context::{Context, ORDINAL, name_prefix};
 pub use files::File;
+pub use folder::ROOTS;
 pub use pull::is_credentials;
 pub use resources::{Amount, PLAIN_DOMAIN};
 pub use skep_proto::model::kube::namespace::NamedPort as ContainerPort;

@@ -42,14 +42,17 @@ impl User {
     }
 }
 
-const REFUSED: [(&str, &str); 2] =
-    [("seLinuxOptions", "nodes do not label processes"), ("windowsOptions", "nodes run Linux")];
+const REFUSED: [(&str, &str); 1] = [("windowsOptions", "nodes run Linux")];
+/// The kubelet ignores it too where SELinux is off.
+const SELINUX: (&str, &str) = ("seLinuxOptions", "nodes do not label processes");
 
 const UNREAD_POD_KEYS: UnreadKeys<'_> = UnreadKeys {
     what: "a pod's securityContext",
     known: &["runAsUser", "runAsGroup", "runAsNonRoot", "fsGroup", "supplementalGroups", "sysctls", "seccompProfile"],
     refused: &REFUSED,
     ignored: &[
+        SELINUX,
+        ("seLinuxChangePolicy", SELINUX.1),
         ("fsGroupChangePolicy", "the root of a volume is given to the group, what is below it keeps its owner"),
         ("supplementalGroupsPolicy", "groups of the image's user are merged"),
         ("appArmorProfile", "the node's default profile holds"),
@@ -90,7 +93,7 @@ const UNREAD_CONTAINER_KEYS: UnreadKeys<'_> = UnreadKeys {
         "seccompProfile",
     ],
     refused: &REFUSED,
-    ignored: &[("appArmorProfile", "the node's default profile holds")],
+    ignored: &[SELINUX, ("appArmorProfile", "the node's default profile holds")],
 };
 
 /// Combines the security contexts of pod and container.

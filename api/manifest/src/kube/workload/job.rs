@@ -19,13 +19,12 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         ("successPolicy", "a Job is done when all its completions are"),
         ("backoffLimitPerIndex", "use backoffLimit"),
         ("maxFailedIndexes", "use backoffLimit"),
-        ("manualSelector", "remove it: a Job knows its tasks"),
-        ("selector", "remove it: a Job knows its tasks"),
         ("managedBy", "remove it"),
     ],
     ignored: &[
         ("ttlSecondsAfterFinished", "a Job stays until its stack goes or changes"),
         ("podReplacementPolicy", "a task is replaced once it has failed"),
+        ("manualSelector", "a Job has the pods that it creates, and adopts none"),
     ],
 };
 
@@ -35,6 +34,7 @@ const BACKOFF: u64 = 6;
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
     let (mut completions, mut parallelism) = (None, 1);
     let mut backoff = (!workload.meta.is_docker()).then_some(BACKOFF);
+
     for field in entries(spec, "a Job", problems) {
         let value = &field.value;
         let number = |problems: &mut Problems| -> u64 {
@@ -64,6 +64,10 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 problems.add(field.location, "only kubectl and Helm can suspend a Job, and not in a jobTemplate");
             }
             "suspend" => {}
+            // Kubernetes writes these into every Job.
+            "manualSelector" if !boolean(value, "manualSelector", problems) => {}
+            "selector" => {}
+            "podReplacementPolicy" if value.as_text() == Some("TerminatingOrFailed") => {}
             _ => UNREAD_KEYS.report(field, problems),
         }
     }

@@ -62,6 +62,8 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 ready = seconds.filter(|n| *n > 0).map(|n| Duration::from_secs(n.into()));
             }
             "updateStrategy" => strategy(value, &mut workload, problems),
+            "persistentVolumeClaimRetentionPolicy"
+                if entries(value, &field.key, problems).iter().all(|when| when.value.as_text() == Some("Retain")) => {}
             _ => UNREAD_KEYS.report(field, problems),
         }
     }

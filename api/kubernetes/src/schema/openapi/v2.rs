@@ -1,0 +1,132 @@
+//! `/openapi/v2`, for kubectl before 1.27 and for Helm. It has the paths of all kinds, and the schemas of custom ones:
+//! clients leave the validation of the others to the server.
+//!
+//! They ask for it as protobuf (gnostic, `OpenAPIv2.proto`), of which only the fields that they read are written.
+
+use prost::encoding::{WireType, encode_key, encode_varint};
+use serde_json::{Map, Value, json};
+
+use super::{SCHEMAS, add, complete_resource, identity, name_of, path_of, written};
+use crate::kinds::{KINDS, Kind};
+use crate::schema::METADATA;
+use crate::view::World;
+
+pub const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+const IDENTITY: &str = "x-kubernetes-group-version-kind";
+
+pub fn document(world: &World, custom: &[Kind]) -> Value {
+    let mut definitions = Map::new();
+    for kind in custom {
+        add(METADATA, &mut definitions);
+        let mut schema = written(world, kind);
+        if schema["x-kubernetes-preserve-unknown-fields"] == true {
+            schema = json!({"type": "object", IDENTITY: [identity(kind)]});
+        } else {
+            complete_resource(kind, &mut schema);
+        }
+        definitions.insert(name_of(kind), schema);
+    }
+    definitions.values_mut().for_each(downgrade);
+    let path = |kind: &Kind| {
+        let parameters =
+            ["dryRun", "fieldValidation"].map(|name| json!({"name": name, "in": "query", "type": "string"}));
+        let responses = json!({"200": {"description": "OK"}});
+        (path_of(kind), json!({"patch": {"parameters": parameters, "responses": responses, IDENTITY: identity(kind)}}))
+    };
+    json!({"swagger": "2.0", "info": {"title": "skep", "version": "v1"}, "definitions": definitions,
+        "paths": Map::from_iter(KINDS.iter().chain(custom).map(path))})
+}
+
+/// Removes what version 2 cannot say, so that clients refuse nothing that the server accepts.
+fn downgrade(schema: &mut Value) {
+    let reference = [&schema["$ref"], &schema["allOf"][0]["$ref"]]
+        .into_iter()
+        .find_map(|name| name.as_str()?.strip_prefix(SCHEMAS));
+    let reference = reference.map(|name| json!(format!("#/definitions/{name}")));
+    let is_open = |schema: &Value| {
+        ["nullable", "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"]
+            .iter()
+            .any(|key| schema[key] == true)
+    };
+    let is_optional = |field: &Value| field["nullable"] == true || field.get("default").is_some();
+    let optional = Vec::from_iter(
+        schema["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(_, field)| is_optional(field))
+            .map(|(name, _)| json!(name)),
+    );
+    let is_open = is_open(schema);
+    let Some(keywords) = schema.as_object_mut() else { return };
+    keywords.retain(|key, _| match key.as_str() {
+        "allOf" | "anyOf" | "oneOf" | "not" | "nullable" | "default" => false,
+        "type" | "items" | "properties" | "additionalProperties" | "required" => !is_open,
+        _ => true,
+    });
+    keywords.extend(reference.map(|name| ("$ref".to_owned(), name)));
+    for (key, value) in keywords {
+        match (key.as_str(), value) {
+            ("required", Value::Array(names)) => names.retain(|name| !optional.contains(name)),
+            ("properties", Value::Object(fields)) => fields.values_mut().for_each(downgrade),
+            ("items" | "additionalProperties", inner) => downgrade(inner),
+            _ => {}
+        }
+    }
+}
+
+pub fn encode(document: &Value) -> Vec<u8> {
+    let parameter = |one: &Value| {
+        let query = [text(2, &one["in"]), text(4, &one["name"]), text(6, &one["type"])].concat();
+        field(8, &field(1, &field(2, &field(3, &query))))
+    };
+    let path = |item: &Value| {
+        let parameters = item["patch"]["parameters"].as_array().into_iter().flatten().flat_map(parameter);
+        field(8, &Vec::from_iter(parameters.chain(extensions(13, &item["patch"]))))
+    };
+    let info = [text(1, &document["info"]["title"]), text(2, &document["info"]["version"])].concat();
+    let (paths, definitions) = (named(2, &document["paths"], path), named(1, &document["definitions"], schema));
+    [text(1, &document["swagger"]), field(2, &info), field(8, &paths), field(9, &definitions)].concat()
+}
+
+fn schema(of: &Value) -> Vec<u8> {
+    let mut out = [text(1, &of["$ref"]), text(2, &of["format"]), text(4, &of["description"])].concat();
+    out.extend(of["required"].as_array().into_iter().flatten().flat_map(|name| text(19, name)));
+    for (number, key) in [(21, "additionalProperties"), (22, "type"), (23, "items"), (25, "properties")] {
+        let inner = match &of[key] {
+            name @ Value::String(_) => text(1, name),
+            fields @ Value::Object(_) if key == "properties" => named(1, fields, schema),
+            inner @ Value::Object(_) => field(1, &schema(inner)),
+            _ => continue,
+        };
+        out.extend(field(number, &inner));
+    }
+    out.extend(extensions(31, of));
+    out
+}
+
+/// Their values are YAML, which JSON is too.
+fn extensions(number: u32, of: &Value) -> Vec<u8> {
+    let own = of.as_object().into_iter().flatten().filter(|(key, _)| key.starts_with("x-"));
+    own.flat_map(|(key, value)| pair(number, key, &field(2, value.to_string().as_bytes()))).collect()
+}
+
+fn named(number: u32, map: &Value, encode: impl Fn(&Value) -> Vec<u8>) -> Vec<u8> {
+    map.as_object().into_iter().flatten().flat_map(|(name, value)| pair(number, name, &encode(value))).collect()
+}
+
+fn pair(number: u32, name: &str, value: &[u8]) -> Vec<u8> {
+    field(number, &[field(1, name.as_bytes()), field(2, value)].concat())
+}
+
+fn text(number: u32, value: &Value) -> Vec<u8> {
+    value.as_str().map(|text| field(number, text.as_bytes())).unwrap_or_default()
+}
+
+fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode_key(number, WireType::LengthDelimited, &mut out);
+    encode_varint(bytes.len() as u64, &mut out);
+    out.extend_from_slice(bytes);
+    out
+}

@@ -1,0 +1,95 @@
+//! Tokens of service accounts: checks those of pods, and issues those that clients request (`TokenRequest`).
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use skep_proto::model::kube::token::{Claims, ISSUER, account_keys};
+use skep_proto::model::{TaskId, Timestamp};
+
+use crate::kinds::known;
+use crate::options::typed;
+use crate::rbac::Account;
+use crate::refusal::Refusal;
+use crate::request::Target;
+use crate::view::World;
+use crate::view::meta::time;
+
+/// Lifetimes in seconds. A longer one is shortened, as in Kubernetes.
+const DEFAULT_SECONDS: u64 = 3600;
+const MIN_SECONDS: u64 = 600;
+const MAX_SECONDS: u64 = 366 * 86_400;
+
+/// What a token lasts as long as, at most.
+#[derive(Debug, Clone)]
+pub enum Binding {
+    Task(TaskId),
+    /// With its uid.
+    Account(Account, String),
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    audiences: Option<Vec<String>>,
+    expiration_seconds: Option<u64>,
+    bound_object_ref: Option<Value>,
+}
+
+impl Binding {
+    /// `None` once the token has ended.
+    pub fn account(&self, world: &World) -> Option<Account> {
+        match self {
+            Self::Task(task) => Account::of_task(&*world.0, *task),
+            Self::Account(account, uid) => (uid_of(world, account).as_ref() == Some(uid)).then(|| account.clone()),
+        }
+    }
+}
+
+/// The claims of a token that this cluster has signed and that has not expired.
+pub fn signed(world: &World, token: &str, now: Timestamp) -> Option<(Claims, Binding)> {
+    let cluster = world.0.cluster()?;
+    let of_pod = Claims::verify(token, &cluster, now).map(|(claims, task)| (claims, Binding::Task(task)));
+    of_pod.or_else(|| {
+        let claims = Claims::verify_requested(token, &cluster, now)?;
+        let binding = Binding::Account(Account::parse(&claims.sub)?, claims.jti.clone());
+        Some((claims, binding))
+    })
+}
+
+/// The account of a valid token.
+pub fn verify(world: &World, token: &str, now: Timestamp) -> Option<(Account, Claims, Binding)> {
+    let (claims, binding) = signed(world, token, now)?;
+    Some((binding.account(world)?, claims, binding))
+}
+
+/// Answers `POST …/serviceaccounts/NAME/token`.
+pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) -> Result<Value, Refusal> {
+    let account = Account { namespace: target.namespace().to_owned(), name: target.name().to_owned() };
+    let invalid =
+        |field: &str, text: &str| Err(Refusal::invalid(&target.kind, target.name(), &[(field.into(), text.into())]));
+    let uid = uid_of(world, &account).ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?;
+    let Spec { audiences, expiration_seconds, bound_object_ref } = typed("the request", request["spec"].clone())?;
+    let seconds = expiration_seconds.unwrap_or(DEFAULT_SECONDS).min(MAX_SECONDS);
+    if seconds < MIN_SECONDS {
+        return invalid("spec.expirationSeconds", "Invalid value: may not specify a duration less than 10 minutes");
+    }
+    if bound_object_ref.is_some() {
+        return invalid("spec.boundObjectRef", "is not supported by skep: the token ends with its account");
+    }
+    if !world.has_life_cycle() {
+        return Err(Refusal::needs_upgrade("a token for an account"));
+    }
+    let aud = audiences.filter(|all| !all.is_empty()).unwrap_or_else(|| vec![ISSUER.to_owned()]);
+    let iat = now.0 / 1000;
+    let claims = Claims { iss: ISSUER.to_owned(), sub: account.user(), aud, iat, exp: iat + seconds, jti: uid };
+    let key = world.0.cluster().and_then(|cluster| account_keys(&cluster).next());
+    let token = claims.sign(&key.ok_or(skep_backend::ControlError::NotInSwarm)?);
+    Ok(json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
+        "metadata": {"name": account.name, "namespace": account.namespace, "creationTimestamp": time(now)},
+        "spec": {"audiences": claims.aud, "expirationSeconds": seconds},
+        "status": {"token": token, "expirationTimestamp": time(Timestamp(claims.exp * 1000))}}))
+}
+
+fn uid_of(world: &World, account: &Account) -> Option<String> {
+    let object = world.get(known("ServiceAccount"), &account.namespace, &account.name)?;
+    object["metadata"]["uid"].as_str().map(str::to_owned)
+}
