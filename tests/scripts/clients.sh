@@ -137,6 +137,11 @@ find_kubectl() {
     left_out kubectl "$by_conda" '^(kubectl|kube_clients|kube_tasks|claims|chaos|hidden)::|^manual::kubernetes'
 }
 
+# The folder of kube-apiserver and kube-controller-manager as KUBE_SERVERS, and etcd as ETCD.
+find_kube_apiserver() {
+  conda_variable KUBE_SERVERS kubernetes-server=1.34.3 bin && conda_variable ETCD etcd=3.4.16 bin/etcd
+}
+
 # Docker Compose 2 as COMPOSE. Version 5 builds only with buildx.
 find_compose() {
   conda_variable COMPOSE docker-compose=2.40.1 bin/docker-compose ||

@@ -1,7 +1,7 @@
 //! A client of the Engine API. It is faster than the docker CLI, and tells whether a failed request may have been
 //! applied.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -111,7 +111,17 @@ fn exchange(
     .into_bytes();
     request.extend_from_slice(&bytes);
     stream.get_mut().write_all(&request)?;
+    read_answer(stream)
+}
 
+pub(crate) struct Head {
+    pub status: u16,
+    length: Option<usize>,
+    is_chunked: bool,
+    is_kept: bool,
+}
+
+pub(crate) fn read_head(stream: &mut impl BufRead) -> anyhow::Result<Head> {
     let mut line = String::new();
     ensure!(stream.read_line(&mut line)? > 0, "the connection was closed");
     let status = line.split(' ').nth(1).and_then(|s| s.parse().ok()).context("no HTTP answer")?;
@@ -128,6 +138,12 @@ fn exchange(
             _ => {}
         }
     }
+    Ok(Head { status, length, is_chunked, is_kept })
+}
+
+/// True when the connection can be reused.
+pub(crate) fn read_answer(stream: &mut impl BufRead) -> anyhow::Result<(Answer, bool)> {
+    let Head { status, length, is_chunked, is_kept } = read_head(stream)?;
     let body = match (is_chunked, length) {
         (true, _) => read_chunks(stream)?,
         (false, Some(length)) => {
@@ -143,21 +159,22 @@ fn exchange(
 }
 
 /// A chunked body (RFC 9112, section 7.1), without trailers.
-fn read_chunks(stream: &mut BufReader<UnixStream>) -> anyhow::Result<Vec<u8>> {
+fn read_chunks(stream: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
     let mut body = Vec::new();
-    loop {
-        let mut line = String::new();
-        ensure!(stream.read_line(&mut line)? > 0, "the connection was closed within the answer");
-        let size = line.trim().split(';').next().unwrap_or_default();
-        let size = usize::from_str_radix(size, 16).context("the size of a chunk")?;
-        ensure!(body.len() + size <= MAX_BYTES, "an answer of more than {MAX_BYTES} bytes");
-        let start = body.len();
-        body.resize(start + size, 0);
-        stream.read_exact(&mut body[start..])?;
-        line.clear();
-        stream.read_line(&mut line)?;
-        if size == 0 {
-            return Ok(body);
-        }
-    }
+    while read_chunk(stream, &mut body)? > 0 {}
+    Ok(body)
+}
+
+/// Appends one chunk, and returns its size.
+pub(crate) fn read_chunk(stream: &mut impl BufRead, body: &mut Vec<u8>) -> anyhow::Result<usize> {
+    let mut line = String::new();
+    ensure!(stream.read_line(&mut line)? > 0, "the connection was closed within the answer");
+    let size = line.trim().split(';').next().unwrap_or_default();
+    let size = usize::from_str_radix(size, 16).context("the size of a chunk")?;
+    ensure!(body.len() + size <= MAX_BYTES, "an answer of more than {MAX_BYTES} bytes");
+    let start = body.len();
+    body.resize(start + size, 0);
+    stream.read_exact(&mut body[start..])?;
+    stream.read_line(&mut line)?;
+    Ok(size)
 }

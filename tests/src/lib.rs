@@ -13,6 +13,7 @@ pub mod churn;
 pub mod dashboard;
 pub mod host;
 pub mod images;
+pub mod kubernetes;
 pub mod load;
 pub mod pebble;
 pub mod registry;

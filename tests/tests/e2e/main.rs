@@ -47,6 +47,7 @@ mod ipv6_mixed;
 mod jobs;
 mod kept;
 mod kube;
+mod kube_apiserver;
 mod kube_clients;
 mod kube_tasks;
 mod kubectl;
