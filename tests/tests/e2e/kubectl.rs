@@ -364,8 +364,8 @@ fn refusals_say_what_to_do(lab: &Lab, kubectl: &Kubectl<'_>) {
     let refused = refused.expect_err("ignoring it would open the site").to_string();
     assert!(refused.contains("auth-url is not supported"), "{refused}");
     let pod = kubectl.names("app=web").remove(0);
-    let refused =
-        kubectl.run(&format!("label -n shop {pod} a=b")).expect_err("pods are those of the template").to_string();
+    let refused = kubectl.run(&["set", "image", "-n", "shop", &pod, "*=other:1"]);
+    let refused = refused.expect_err("its spec is that of the template").to_string();
     assert!(refused.contains("change the template"), "{refused}");
     let viewer = Kubectl::new(lab, "m1", "view");
     assert!(viewer.run("get pods -n shop").expect("viewers see pods").contains("web-"));

@@ -50,7 +50,7 @@ fn a_pod_may_do_what_its_roles_allow_and_no_more() {
     cluster.prints("bound", watch, "3");
     cluster.shows("get secrets --as system:serviceaccount:default:app", "cannot list resource");
     cluster.shows("get pods --as system:serviceaccount:default:app", "plain");
-    cluster.shows("get pods --as ann", "only an admin can impersonate");
+    cluster.shows("get pods --as ann", "only system:serviceaccount:");
     let by_name = format!(
         "/k -s https://kubernetes.default.svc --token $(cat {TOKEN}) --certificate-authority $(dirname {TOKEN})/ca.crt"
     );
