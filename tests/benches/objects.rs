@@ -2,12 +2,13 @@
 //!
 //! `tests/scripts/bench-objects` runs it. Both flush each write, to the same disk.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
-use skep_tests::kubernetes::{Apiserver, Client, JSON, MERGE_PATCH, Server};
+use skep_tests::kubernetes::{Apiserver, Client, JSON, MERGE_PATCH, Server, Watch};
 use skep_tests::{Lab, eventually};
 
 const OBJECTS: usize = 10_000;
@@ -63,17 +64,9 @@ fn rate(server: &Server, write: impl Fn(&mut Client, usize) -> anyhow::Result<Va
     client.call("POST", "/api/v1/namespaces/default/configmaps", JSON, &mark)?;
     let version = client.version_of(COLLECTION)?;
     let watches = (0..WATCHERS).map(|_| server.watch(COLLECTION, &version)).collect::<Result<Vec<_>, _>>()?;
-    let (began, write) = (Instant::now(), &write);
+    let (began, write, version) = (Instant::now(), &write, &version);
     std::thread::scope(|scope| {
-        let watchers = watches.into_iter().map(|mut watch| {
-            scope.spawn(move || {
-                (0..OBJECTS).try_for_each(|_| {
-                    let event = watch.event()?;
-                    ensure!(event.len() > 400, "no object: {}", String::from_utf8_lossy(event));
-                    Ok(())
-                })
-            })
-        });
+        let watchers = watches.into_iter().map(|watch| scope.spawn(move || follow(server, watch, version)));
         let writers = (0..WRITERS).map(|first| {
             scope.spawn(move || {
                 let mut client = server.connect()?;
@@ -84,6 +77,25 @@ fn rate(server: &Server, write: impl Fn(&mut Client, usize) -> anyhow::Result<Va
         threads.into_iter().try_for_each(|thread| thread.join().ok().context("a client has panicked")?)
     })?;
     Ok(f64::from(u32::try_from(OBJECTS)?) / began.elapsed().as_secs_f64())
+}
+
+/// Returns when each object has had an event. Both servers end a watch that lags, and its client resumes.
+fn follow(server: &Server, mut watch: Watch, from: &str) -> anyhow::Result<()> {
+    let (mut seen, mut version) = (HashSet::new(), from.to_owned());
+    while seen.len() < OBJECTS {
+        let Ok(event) = watch.event() else {
+            watch = server.watch(COLLECTION, &version)?;
+            continue;
+        };
+        // Parsing all of it would measure this client.
+        let event = str::from_utf8(event)?;
+        let field = |key: &str| event.split_once(key).and_then(|(_, rest)| Some(rest.split_once('"')?.0));
+        let (name, own) =
+            field(r#""name":"w"#).zip(field(r#""resourceVersion":""#)).with_context(|| event.to_owned())?;
+        seen.insert(name.parse::<usize>()?);
+        own.clone_into(&mut version);
+    }
+    Ok(())
 }
 
 /// The sum of a line of `/proc/PID/status`.
