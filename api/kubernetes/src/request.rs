@@ -216,7 +216,7 @@ impl Call {
 pub struct Form {
     /// What to include in each row besides its cells, if the client requests a `Table`.
     pub table: Option<Include>,
-    /// The client wants no more than the metadata.
+    /// The client asks for metadata only.
     pub is_metadata: bool,
     pub role: Role,
 }

@@ -27,7 +27,7 @@ use owners::Owner;
 
 /// Steps of one plan. The rest follows in the next.
 const MAX_STEPS: usize = 1000;
-/// Between two looks at tasks and nodes, whose changes planners are not told of.
+/// Polling interval for tasks and nodes, whose changes do not wake planners.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 

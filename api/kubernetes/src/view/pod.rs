@@ -382,7 +382,7 @@ impl World {
     }
 }
 
-/// Adds what tells the pod of a task from the others of its workload.
+/// Adds the fields that distinguish a pod from the others of its workload.
 fn identify(task: &Task, origin: &Origin, pod: &mut Value) {
     let name = origin.pod_name(task);
     if origin.kind == "StatefulSet" {

@@ -23,8 +23,8 @@ fn pods_have_owners_labels_and_messages_of_their_own() {
     let owners = json!([{"apiVersion": "example.com/v1", "kind": "Site", "name": "shop", "uid": uid}]);
     let web = workload("StatefulSet", "web", running(SERVER, json!({})), json!({"replicas": 2}));
     let retried = json!({"restartPolicy": "OnFailure", "volumes": [{"name": "work", "emptyDir": {}}],
-        "containers": [{"volumeMounts": [{"name": "work", "mountPath": "/work"}]}]});
-    let second_try = "[ -e /work/tried ] && echo -n done >/dev/termination-log || { touch /work/tried; exit 1; }";
+        "containers": [{"volumeMounts": [{"name": "work", "mountPath": "/kept"}]}]});
+    let second_try = "[ -e /kept/tried ] && echo -n done >/dev/termination-log || { touch /kept/tried; exit 1; }";
     cluster.apply(
         "default",
         &[
