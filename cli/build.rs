@@ -1,4 +1,5 @@
-//! Records the commit for `skep --version`, and links `skep-shim` statically.
+//! Records the commit for `skep --version`. With the parts of a node it sets `cfg(node)`, and links `skep-shim`
+//! statically.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,6 +8,11 @@ use std::{env, fs, io};
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
     record_commit();
+    println!("cargo::rustc-check-cfg=cfg(node)");
+    if env::var_os("CARGO_FEATURE_NODE").is_none() || env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os != "linux") {
+        return Ok(());
+    }
+    println!("cargo::rustc-cfg=node");
     link_shim_statically()
 }
 

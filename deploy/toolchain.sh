@@ -52,3 +52,14 @@ find_toolchain() {
   export CARGO_ENCODED_RUSTFLAGS CC_SHELL_ESCAPED_FLAGS=1 "CFLAGS_${triple//-/_}=${c_flags[*]}" \
     "CC_${triple//-/_}=${tools}gcc" "AR_${triple//-/_}=${tools}ar"
 }
+
+# Prepares `cargo check --target "$triple"` for macOS. zig compiles the C of libraries: it has the system's headers.
+find_macos_toolchain() {
+  local place=$cache/toolchains/zig
+  triple=aarch64-apple-darwin
+  conda_packages "$place" zig_impl_linux-64=0.15.2 && find_rust_target || return 1
+  # The crate cc names the target in a form that zig does not know.
+  export CRATE_CC_NO_DEFAULTS=1 ZIG_GLOBAL_CACHE_DIR=$place/cache ZIG_LOCAL_CACHE_DIR=$place/cache \
+    "CC_${triple//-/_}=$place/bin/x86_64-conda-linux-gnu-zig cc -target aarch64-macos" \
+    "AR_${triple//-/_}=$place/bin/x86_64-conda-linux-gnu-zig ar"
+}

@@ -52,9 +52,21 @@ jobs:
         with:
           command: check advisories
 
+  macos:
+    if: github.event_name != 'schedule'
+    runs-on: macos-15
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo build --locked --profile dist -p skep --bin skep && target/dist/skep --version
+      - run: tar -czf skep-client-macos-arm64.tar.gz -C target/dist skep -C ../.. LICENSE NOTICE
+      - uses: actions/upload-artifact@v4
+        with:
+          name: macos
+          path: skep-client-macos-arm64.tar.gz
+
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [test, advisories]
+    needs: [test, advisories, macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -64,6 +76,11 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install -y rpm qemu-user
       - run: deploy/package --arch amd64 release
       - run: deploy/package --arch arm64 release
+      - uses: actions/download-artifact@v4
+        with:
+          name: macos
+          path: release
+      - run: cd release && sha256sum skep-client-* >>SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --draft --notes 'See CHANGELOG.md; read its upgrade steps first.' release/*
         env:
           GH_TOKEN: ${{ github.token }}

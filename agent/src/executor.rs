@@ -41,6 +41,12 @@ impl TaskUnit {
         ContainerId::of_task(self.task.id, index)
     }
 
+    /// Whether it is the task of `skep service run` with input or a terminal.
+    pub fn is_interactive(&self) -> bool {
+        self.spec.service_labels.contains_key(skep_proto::labels::RUN_OF_LABEL)
+            && self.spec.task.containers.first().is_some_and(|first| first.open_stdin || first.tty)
+    }
+
     /// The labels that Docker adds to a task's container. They replace labels of the spec.
     pub fn swarm_labels(&self, node: NodeId) -> Labels {
         [

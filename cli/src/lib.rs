@@ -3,18 +3,15 @@
 use std::process::ExitCode;
 
 use skep_client::output;
-use skep_daemon::config::UsageError;
 
 mod commands;
+#[cfg(node)]
 mod lab;
 
 use commands::Invocation;
 
 const COMMIT: &str = env!("SKEP_COMMIT");
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("SKEP_COMMIT"), ")");
-
-/// Exit code for invalid settings of the daemon (sysexits.h, `EX_USAGE`).
-const USAGE: u8 = 64;
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
@@ -41,7 +38,12 @@ fn run() -> ExitCode {
         Err(error) if output::broken_pipe::is_cause(&error) => output::broken_pipe::CODE.into(),
         Err(error) => {
             eprintln!("skep: {}", output::chain(&error));
-            if error.is::<UsageError>() { USAGE.into() } else { output::exit_code(&error) }
+            #[cfg(node)]
+            if error.is::<skep_daemon::config::UsageError>() {
+                // Invalid settings of the daemon (sysexits.h, `EX_USAGE`).
+                return 64.into();
+            }
+            output::exit_code(&error)
         }
     }
 }

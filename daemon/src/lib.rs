@@ -10,6 +10,7 @@ mod network;
 mod node;
 mod peers;
 mod remove;
+pub mod repositories;
 mod resources;
 pub mod restore;
 mod shutdown;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use anyhow::Context;
 use config::{Config, Flags};
 use node::NodeServices;
+
 use rustix::fs::FlockOperation;
 use skep_backend::Swarm;
 use skep_dashboard::{Dashboard, Services};
@@ -138,6 +140,13 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let notify_stop = stop.clone();
     servers.spawn(async move {
         notify::run(notifying, notify_stop).await;
+        Ok(())
+    });
+    let repositories =
+        repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
+    let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
+    servers.spawn(async move {
+        following.await;
         Ok(())
     });
     let addresses = (swarm.clone(), stop.clone());

@@ -33,6 +33,8 @@ find_clients() {
   debian_variable PROMETHEUS prometheus usr/bin/prometheus || left_out Prometheus "$by_apt"
   debian_variable BUILDAH buildah usr/bin/buildah || left_out buildah "$by_apt"
   debian_variable PODMAN podman usr/bin/podman || left_out podman "$by_apt"
+  { debian_program git usr/bin/git && debian_program openssh-client usr/bin/ssh && debian_program openssh-client usr/bin/ssh-keygen &&
+    debian_variable SSHD openssh-server usr/sbin/sshd; } || left_out 'git and OpenSSH, for followed repositories' "$by_apt"
   # Let's Encrypt's test authority, and its name server.
   { unpack "$cache/debian/pebble" pebble && export PEBBLE=$cache/debian/pebble/usr/bin; } || left_out 'Pebble, for ACME' "$by_apt"
   debian_program chromium usr/lib/chromium/chromium || left_out Chromium 'put chromium on the PATH'

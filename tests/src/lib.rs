@@ -11,6 +11,7 @@ pub mod chaos;
 pub mod chromium;
 pub mod churn;
 pub mod dashboard;
+pub mod git;
 pub mod host;
 pub mod images;
 pub mod kubernetes;

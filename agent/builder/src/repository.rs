@@ -47,7 +47,7 @@ pub async fn fetch(client: &Arc<dyn BuildClient>, wanted: &Repository<'_>, work:
     fetched.map_err(|error| {
         let kind = match &error {
             GitError::Missing => BuildErrorKind::Unsupported,
-            GitError::Invalid(_) => BuildErrorKind::Invalid,
+            GitError::Invalid(_) | GitError::TooLarge(_) => BuildErrorKind::Invalid,
             GitError::Failed(_) => BuildErrorKind::Failed,
             GitError::Io(error) => return errors::io("fetching a git repository", error),
         };

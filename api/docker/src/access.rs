@@ -5,6 +5,7 @@
 
 mod limited;
 mod mask;
+mod repository;
 mod tokens;
 
 use axum::Router;
@@ -17,6 +18,7 @@ use http::{Method, Uri};
 use tower::ServiceExt;
 
 use self::mask::Mask;
+pub use self::repository::for_repository;
 pub use self::tokens::with_tokens;
 use crate::api_version::split_version;
 use crate::error::ApiError;
@@ -25,7 +27,7 @@ use crate::error::ApiError;
 const TEXT: &str = "text";
 
 /// What a viewer may read, with the type of the answer. `*` is one part of a path.
-const READABLE: [(&str, &str); 35] = [
+const READABLE: [(&str, &str); 36] = [
     ("_ping", TEXT),
     ("version", "Version"),
     ("info", "Info"),
@@ -60,6 +62,7 @@ const READABLE: [(&str, &str); 35] = [
     ("plugins", "Plugin"),
     ("skep/top", "@all"),
     ("skep/routes", "@all"),
+    ("skep/follows", "@all"),
     ("skep/doctor", "@all"),
 ];
 

@@ -35,7 +35,7 @@ use skep_operations::Backend;
 use skep_proto::model::Clock;
 use tokio_util::task::TaskTracker;
 
-pub use access::{read_only, with_tokens};
+pub use access::{for_repository, read_only, with_tokens};
 pub use listener::{Listener, TlsSettings};
 pub use remote::HttpEngines;
 pub use serve::{bind_unix, give_to_group, serve, serve_connection};
@@ -65,6 +65,8 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::nodes::routes())
         .merge(routes::services::routes())
         .merge(routes::stacks::routes())
+        .merge(routes::follows::routes())
+        .merge(routes::logins::routes())
         .merge(routes::sent_files::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())

@@ -7,7 +7,8 @@ use serde_json::Value;
 pub use skep_docker_json::spec::network::VNI_OPTION;
 use skep_proto::model::FileKind;
 
-use super::stack::Content;
+use super::kube::known::StackContext;
+use super::stack::{Content, Object};
 
 /// The cluster's objects of a stack in the API's format, with names in place of ids.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +17,9 @@ pub struct Export<'a> {
     pub services: BTreeMap<String, Value>,
     pub networks: BTreeMap<String, Value>,
     pub files: BTreeMap<(FileKind, String), ExportedFile>,
+    /// The Kubernetes objects of the last revision.
+    pub objects: Vec<Object>,
+    pub cluster: StackContext,
 }
 
 #[derive(Debug, Clone, Default)]

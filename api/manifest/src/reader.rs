@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::kube::known::{ClusterContext, StackContext};
 use super::problem::{FileId, Problems, SourceLocation};
 use super::stack::{Object, Parts, Stack, covers, origin_key};
 use super::yaml::{self, Node};
@@ -138,6 +139,7 @@ pub struct Opened<'a> {
     composes: BTreeSet<String>,
     /// The cluster already has the stack, so its rules need no check.
     is_made: bool,
+    cluster: StackContext,
     problems: Problems,
 }
 
@@ -184,7 +186,18 @@ pub fn open<'a>(inputs: &[Input], options: &'a Options, disk: &'a dyn Disk) -> O
         problems
             .add(location, format!("{name:?} is not a valid name of a stack: use {rule}; --stack sets another name"));
     }
-    Opened { options, disk, name, project, kubes, origins, composes, is_made: false, problems }
+    Opened {
+        options,
+        disk,
+        name,
+        project,
+        kubes,
+        origins,
+        composes,
+        is_made: false,
+        cluster: StackContext::default(),
+        problems,
+    }
 }
 
 impl Opened<'_> {
@@ -197,6 +210,17 @@ impl Opened<'_> {
     #[must_use]
     pub fn of_cluster(self) -> Self {
         Self { is_made: true, ..self }
+    }
+
+    /// Whether reading needs [`Self::within`]. `earlier` is as for [`Self::read`].
+    pub fn has_manifests(&self, earlier: &[Object]) -> bool {
+        !(self.kubes.is_empty() && earlier.is_empty())
+    }
+
+    /// Reads manifests for this cluster, and not for one of an earlier release.
+    #[must_use]
+    pub fn within(self, cluster: StackContext) -> Self {
+        Self { cluster, ..self }
     }
 
     /// Interprets the documents. `earlier` has the Kubernetes objects of the stack's last revision.
@@ -216,7 +240,8 @@ impl Opened<'_> {
         for key in keys_of(&parts) {
             origins.insert(key, composes.clone());
         }
-        let of_kube = kube::earlier::read(&self.kubes, earlier, &given, problems);
+        let cluster = ClusterContext::of_stack(&self.cluster, !parts.services.is_empty());
+        let of_kube = kube::earlier::read(&self.kubes, (earlier, &cluster), &given, problems);
         let kubes: BTreeSet<String> =
             self.kubes.iter().filter_map(|node| self.origins.get(&node.location.file)).cloned().collect();
         for service in &of_kube.parts.services {
@@ -239,6 +264,7 @@ impl Opened<'_> {
             parts,
             followers: of_kube.followers,
             objects: of_kube.objects,
+            namespaces: of_kube.namespaces,
             origins,
             scope,
             warnings: self.problems.warnings(),

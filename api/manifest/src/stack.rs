@@ -9,6 +9,7 @@ pub use skep_proto::labels::IMAGE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::VolumeOptions;
 pub use skep_proto::model::dependency::{Condition, Dependency};
+use skep_proto::model::kube::applied::AppliedPods;
 pub use skep_proto::model::schedule::{Concurrency, Schedule};
 use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec, dependency};
 
@@ -26,6 +27,8 @@ pub struct Stack {
     pub followers: Vec<Follower>,
     /// The Kubernetes objects of these and of earlier files.
     pub objects: Vec<Object>,
+    /// What they add to namespaces; `None` if they were not read for a cluster that has that.
+    pub namespaces: Option<BTreeMap<String, AppliedPods>>,
     /// The files that declare a service or network, by [`origin_key`].
     pub origins: BTreeMap<String, Vec<String>>,
     /// The given files and folders. Folders end with a slash.

@@ -11,6 +11,7 @@ mod nodes;
 mod outage;
 mod placement;
 mod protection;
+pub(crate) mod repositories;
 mod routes;
 mod services;
 mod settings;
@@ -48,6 +49,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(routes::find(overview, &found));
     found.extend(gateway::find(overview));
     found.extend(documents::find(overview));
+    found.extend(repositories::find(overview));
     found.extend(settings::find(overview));
     found.extend(split::find(overview));
     found.extend(backups::of_state(overview));

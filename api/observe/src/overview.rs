@@ -100,6 +100,8 @@ pub struct Overview {
     /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
     pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
     pub documents: DocumentChecks,
+    /// The followed stacks, each with the time of its last change.
+    pub follows: Vec<(String, Timestamp, skep_proto::model::follow::Follow)>,
     /// The objects of Kubernetes whose settings do not all become labels of a service.
     pub annotated: Vec<Arc<skep_proto::model::Document>>,
     /// The documents with the routes of Ingresses.
@@ -293,6 +295,7 @@ impl Overview {
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
             ingress_routes: state.documents(&Kind::Routes.prefix()),
+            follows: crate::findings::repositories::stored(state),
             backup_targets: state.cluster().iter().flat_map(|cluster| &cluster.backup_targets).map(node_of).collect(),
             restored_at: state.document(&restored_path()).map(|mark| mark.meta.created_at),
             routes: Vec::new(),

@@ -4,6 +4,8 @@ use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_proto::model::document::Kind;
+use skep_proto::model::document::Stored;
+use skep_proto::model::follow;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::{Document, DocumentId, Version};
 
@@ -36,6 +38,48 @@ fn decide(state: &dyn ClusterState, path: &str) -> Result<Write, ControlError> {
     // Without a document the pods would have no policies until the planner has written the next one.
     let closed = Namespace::closed(document.namespace(), state.services().iter().map(|service| &**service));
     Ok(Write::Put(Draft::update(&document, &closed).into_document()))
+}
+
+/// Writes what `next` makes of a document's content, or of `None` without a document, and starts again when another
+/// write comes first. Returns the content.
+///
+/// # Errors
+/// Those of `next` and of the write, and for a document that cannot be read.
+pub async fn change<T: Stored + Clone + PartialEq>(
+    control: &dyn ControlPlane,
+    (namespace, name): (&str, &str),
+    next: impl Fn(Option<T>) -> Result<T, ControlError>,
+) -> Result<T, ControlError> {
+    loop {
+        let stored = control.current_state().await?.document(&T::KIND.path(namespace, name));
+        let before = stored.as_ref().map(|stored| stored.read::<T>()).transpose();
+        let before = before.map_err(|error| ControlError::FailedPrecondition(error.to_string()))?;
+        let value = next(before.clone())?;
+        if before.as_ref() == Some(&value) {
+            return Ok(value);
+        }
+        let draft =
+            stored.map_or_else(|| Draft::create(namespace, name, &value), |stored| Draft::update(&stored, &value));
+        match control.put_document(draft.into_document()).await {
+            Err(ControlError::OutOfSequence | ControlError::NameConflict(_)) => {}
+            written => return written.map(|_| value),
+        }
+    }
+}
+
+/// Refuses `what` while a manager that may lead would ignore it.
+///
+/// # Errors
+/// [`ControlError::FailedPrecondition`].
+pub fn require_version(state: &dyn ClusterState, what: &str) -> Result<(), ControlError> {
+    let nodes = state.nodes();
+    match nodes.iter().find(|node| node.manager.is_some() && node.description.cluster_version < follow::VERSION) {
+        None => Ok(()),
+        Some(node) => Err(ControlError::FailedPrecondition(format!(
+            "{what} needs a later release on the manager {}: upgrade all managers first",
+            node.description.hostname
+        ))),
+    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use skep_backend::control::Resolve;
 use skep_backend::engine::{Distribution, EngineError};
 use skep_backend::image_transfer::SharedManifest;
 use skep_proto::digest::Digest;
+use skep_proto::model::Labels;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
@@ -103,12 +104,17 @@ impl Backend {
         let searches = containers.map(|(at, container)| {
             // A client that sends no credentials with an update keeps the present ones.
             let kept = || earlier(at).and_then(|earlier| earlier.auth_for(&container.image));
-            let auth = container.auth_for(&container.image).or_else(kept);
+            let auth = self.registry_auth(
+                &spec.annotations.labels,
+                &container.image,
+                container.auth_for(&container.image).or_else(kept),
+            );
             async move { (at, tokio::time::timeout(REGISTRY, self.distribution(&container.image, auth)).await) }
         });
         let (all_found, mut warnings) = (join_all(searches).await, Vec::new());
         if lacks_platforms && earlier(0).is_none_or(|earlier| earlier.image != spec.task.containers[0].image) {
-            spec.task.placement.platforms = self.platforms_of_digest(&spec.task.containers[0]).await;
+            spec.task.placement.platforms =
+                self.platforms_of_digest(&spec.annotations.labels, &spec.task.containers[0]).await;
         }
         for (at, found) in all_found {
             let image = &mut spec.task.containers[at].image;
@@ -128,8 +134,14 @@ impl Backend {
         warnings
     }
 
+    /// See [`Logins::for_image`](skep_proto::model::registry_auth::Logins::for_image).
+    pub fn registry_auth(&self, labels: &Labels, image: &str, own: Option<RegistryAuth>) -> Option<RegistryAuth> {
+        let logins = self.control().map(|control| crate::logins::stored(&*control.state())).unwrap_or_default();
+        logins.for_image(labels, image, own)
+    }
+
     /// The platforms of an image that is named by its digest; none if they are unknown.
-    async fn platforms_of_digest(&self, container: &ContainerSpec) -> Vec<Platform> {
+    async fn platforms_of_digest(&self, labels: &Labels, container: &ContainerSpec) -> Vec<Platform> {
         let image = &container.image;
         if let Some(local) = newest_local(&self.copies(image).await) {
             return platforms(describe(image, local));
@@ -137,7 +149,8 @@ impl Backend {
         if is_builtin(image) || container.pod.as_ref().and_then(|pod| pod.pull) == Some(Pull::Never) {
             return Vec::new();
         }
-        let found = tokio::time::timeout(REGISTRY, self.engine.distribution(image, container.auth_for(image)));
+        let auth = self.registry_auth(labels, image, container.auth_for(image));
+        let found = tokio::time::timeout(REGISTRY, self.engine.distribution(image, auth));
         found.await.ok().and_then(Result::ok).map(platforms).unwrap_or_default()
     }
 

@@ -10,6 +10,7 @@ use skep_docker_json::time::rfc3339;
 use skep_manifest::plan::{Observed, Plan, Refusal, Step, Wanted, attempted, plan, remembered};
 use skep_manifest::reader::is_stack_name;
 use skep_proto::labels::FILE_LABEL;
+use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::secret::EMPTY_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{FileKind, ServiceSpec, Timestamp};
@@ -35,6 +36,8 @@ pub struct Decision {
 pub struct Remarks {
     pub notes: Vec<String>,
     pub refusals: Vec<Refusal>,
+    /// For the revision.
+    pub author: Option<String>,
 }
 
 /// Checks what the readers of files guarantee, since any program may send a request.
@@ -47,6 +50,10 @@ pub fn check(request: &Request) -> Result<(), StackError> {
     if services.len() > MAX_SERVICES {
         let count = services.len();
         return invalid(format!("the files have {count} services, the limit is {MAX_SERVICES}: apply them in parts"));
+    }
+    let namespaces = request.wanted.namespaces.iter().flatten();
+    if let Some((other, _)) = { namespaces }.find(|(other, pods)| pods.stack != *name || dns_label(other) != **other) {
+        return invalid(format!("{other:?} is not a namespace of the stack {name}"));
     }
     let followers = followers.iter().flat_map(|(name, (before, now))| [(name, before), (name, now)]);
     for (name, spec) in services.iter().chain(followers) {
@@ -118,7 +125,11 @@ pub fn decide(
             let (at, source, summary) = (rfc3339(now), request.source.clone(), plan.summary());
             let revision =
                 Revision { number: accepted.revision, at, source, summary, wanted: whole, ..Revision::default() };
-            let revision = Revision { completed_before: releases::completed(history.last(), state), ..revision };
+            let revision = Revision {
+                completed_before: releases::completed(history.last(), state),
+                author: remarks.author,
+                ..revision
+            };
             targets.add_configs(revisions::pack(&revision));
             targets.remove_configs(obsolete);
             targets.make_room(revision, &mut history, &mut observed, request);
@@ -157,6 +168,9 @@ fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&
             let successors = present.map(|present| crate::record::successors(&present)).unwrap_or_default();
             let spec = service(spec, request).map_err(|why| format!("the service {name}: {why}"));
             (name, spec.map(|spec| Object::Service { spec: Box::new(Spec(spec)), replaces, successors }))
+        }
+        Step::SetNamespace { name, pods, .. } => {
+            (name, Ok(pods.clone().map_or(Object::NoNamespace {}, Object::Namespace)))
         }
         Step::RemoveService { name, id } => (name, Ok(Object::NoService(id.clone()))),
         Step::RemoveNetwork { name, id } => (name, Ok(Object::NoNetwork(id.clone()))),

@@ -84,6 +84,7 @@ pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterSt
         {
             let kept = || task.and_then(|task| task.containers.first()?.auth_for(&image));
             let auth = credentials.as_ref().and_then(|all| all.for_image(&image)).or_else(kept);
+            let auth = backend.registry_auth(&spec.annotations.labels, &image, auth);
             let name = name.clone();
             searches.push(async move {
                 let why = backend.lacks_image(&image, auth).await?;

@@ -10,6 +10,7 @@ mod decide;
 #[cfg(test)]
 mod fake;
 pub mod files;
+pub mod follow;
 mod kept_images;
 mod limit;
 mod messages;
@@ -17,10 +18,12 @@ mod observe;
 mod orphaned_backups;
 mod pins;
 mod planner;
+mod pods;
 mod pulls;
 mod record;
 mod releases;
 mod revisions;
+pub mod sealed;
 mod single_host;
 mod stacks;
 mod storage;
@@ -34,6 +37,8 @@ pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request,
 pub use planner::Applies;
 pub use revisions::Revision;
 pub use skep_manifest::export::Exported;
+pub use skep_manifest::kube::known::StackContext;
+pub use skep_manifest::reader::is_stack_name;
 pub use stacks::Stacks;
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.

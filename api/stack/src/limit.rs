@@ -82,7 +82,7 @@ impl StackLimit {
         let scope = Scope::new(&wanted.name, state);
         let check = || {
             unless(self.has(&wanted.name), || format!("the stack {}", wanted.name))?;
-            let is_compose = wanted.objects.is_empty() && wanted.followers.is_empty();
+            let is_compose = wanted.objects.is_empty() && wanted.followers.is_empty() && wanted.namespaces.is_none();
             unless(is_compose, || "Kubernetes manifests: use a Compose file".into())?;
             wanted.external_networks.iter().try_for_each(|name| scope.network_name(name))?;
             wanted.networks.iter().try_for_each(|(name, body)| scope.network(name, body))?;
@@ -100,6 +100,7 @@ impl StackLimit {
             Object::File(FileKind::Config, _) if name.starts_with(&of_revisions) => Ok(()),
             Object::File(kind, content) => scope.file_name(*kind, name).and(scope.own_labels(&content.labels)),
             Object::Service { spec, .. } => scope.service(&spec.0),
+            Object::Namespace(_) | Object::NoNamespace {} => Err(format!("the namespace {name}")),
             // A plan removes only objects with the stack's label.
             Object::NoService(_) | Object::NoNetwork(_) | Object::NoFile(..) => Ok(()),
         };

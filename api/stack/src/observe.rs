@@ -39,6 +39,7 @@ pub fn observe(
         nodes: state.nodes().into_iter().map(show).collect(),
         last: history.last_wanted().cloned(),
         held: held(history),
+        namespaces: crate::pods::seen(state, wanted),
         ..Observed::default()
     };
     for found in state.networks().iter().filter(|found| is_of(&found.spec.annotations, stack)) {

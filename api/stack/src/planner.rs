@@ -10,11 +10,13 @@ use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner, Step};
 use skep_backend::state::ClusterState;
 use skep_docker_json::requests::read_network;
 use skep_proto::model::container::Driver;
+use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
     Annotations, ConfigId, ConfigSpec, Document, DocumentId, FileKind, SecretId, SecretSpec, ServiceSpec, Timestamp,
 };
 
+use crate::pods::{self, Inclusion};
 use crate::record::{self, Apply, Object, Stage, Target};
 use crate::releases::{self, Restore};
 use crate::{kept_images, observe};
@@ -28,6 +30,9 @@ const IN_USE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many records of a stack are kept for clients to read, and for how long after their end.
 const KEPT_RECORDS: usize = 5;
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// Time between two looks at a target that waits for another planner.
+const POLL: Duration = Duration::from_millis(25);
 
 /// Plans the stacks that have a stored apply.
 pub struct Applies;
@@ -52,7 +57,8 @@ impl StackPlanner for Applies {
             None => plan.recheck_at = ended.iter().map(expires).min(),
             Some(apply) if apply.record.stage == Stage::Running => {
                 plan.author = apply.record.author.as_deref().map(Arc::from);
-                plan.actions = advance(&**state, apply);
+                plan.actions = advance(&**state, apply, now);
+                plan.recheck_at = Some(now.after(POLL));
             }
             Some(apply) => match apply.document.meta.updated_at.after(STORING_TIMEOUT) {
                 deadline if deadline > now => plan.recheck_at = Some(deadline),
@@ -85,8 +91,8 @@ impl StackPlanner for Applies {
     }
 }
 
-/// The steps for the first targets of the current phase.
-fn advance(state: &dyn ClusterState, apply: Apply) -> Vec<Action> {
+/// The steps for the first targets of the current phase; none while they wait.
+fn advance(state: &dyn ClusterState, apply: Apply, now: Timestamp) -> Vec<Action> {
     let documents = apply.targets(state);
     if documents.is_empty() {
         return end(apply, None);
@@ -100,7 +106,7 @@ fn advance(state: &dyn ClusterState, apply: Apply) -> Vec<Action> {
     let files: Files =
         observe::files(state).into_iter().map(|file| ((file.kind, file.annotations.name), file.id.0)).collect();
     let (mut actions, mut failed, mut phase) = (Vec::new(), Vec::new(), apply.record.failed_phase);
-    let mut earlier = BTreeSet::new();
+    let (mut earlier, mut is_waiting) = (BTreeSet::new(), false);
     for document in documents.iter().take(BATCH) {
         let target = match document.read::<Target>() {
             Ok(target) if target.phase == *phase.get_or_insert(target.phase) => target,
@@ -113,13 +119,22 @@ fn advance(state: &dyn ClusterState, apply: Apply) -> Vec<Action> {
         if waits {
             continue;
         }
+        if let Object::Namespace(pods) = &target.wanted {
+            match pods::inclusion(state, &target.name, pods, now) {
+                Ok(Inclusion::Write(step)) => actions.push(Action { concerns: vec![document.id], ..(*step).into() }),
+                Ok(Inclusion::Pending) => is_waiting = true,
+                Ok(Inclusion::Done) => actions.push(remove(document)),
+                Err(why) => failed.push((document.id, target, why)),
+            }
+            continue;
+        }
         match step(state, &target, &files).map(|step| step.map(|step| restoring(step, target.restore))) {
             Ok(Some(step)) => actions.push(Action { step, concerns: vec![document.id], consumes: vec![document.id] }),
             Ok(None) => actions.push(remove(document)),
             Err(why) => failed.push((document.id, target, why)),
         }
     }
-    if actions.is_empty() && failed.is_empty() {
+    if actions.is_empty() && failed.is_empty() && !is_waiting {
         // The phase in which something failed is over.
         return end(apply, None);
     }
@@ -162,6 +177,11 @@ fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Opti
             });
             let present = present.ok_or("another client has changed it since the plan was made")?;
             Some(Step::UpdateService(present.id, present.meta.version, with_ids(spec.0, files)))
+        }
+        // [`advance`] writes it in two steps.
+        Object::Namespace(_) => None,
+        Object::NoNamespace {} => {
+            state.document(&AppliedPods::path(name)).map(|one| Step::RemoveDocument(one.id, one.meta.version))
         }
         Object::NoService(id) => id.parse().ok().filter(|id| state.service(*id).is_some()).map(Step::RemoveService),
         Object::NoNetwork(id) => id.parse().ok().filter(|id| state.network(*id).is_some()).map(Step::RemoveNetwork),

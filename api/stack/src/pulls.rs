@@ -53,6 +53,7 @@ pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
             if is_due {
                 let auth = sent.iter().find_map(|credentials| credentials.for_image(&image));
                 let auth = auth.or_else(|| running?.1.auth_for(&image));
+                let auth = skep_operations::logins::stored(state).for_image(&spec.annotations.labels, &image, auth);
                 all.push(Due { service: name.clone(), image, auth, is_required: *pull == Pull::Now });
             }
         }

@@ -11,6 +11,7 @@ use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 pub use skep_proto::model::document::records::{ApplyRecord as Record, ApplyStage as Stage};
 use skep_proto::model::document::{Kind, Stored, Unreadable};
+use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::{Document, FileKind, Service, ServiceMode, ServiceSpec, autoscale};
 use skep_wire::convert::{decode, encode};
@@ -148,6 +149,9 @@ pub enum Object {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         successors: Vec<Base64>,
     },
+    /// Since cluster version 15.
+    Namespace(Box<AppliedPods>),
+    NoNamespace {},
     /// With the id of the object to remove.
     NoService(String),
     NoNetwork(String),
@@ -167,6 +171,8 @@ impl Target {
             Object::File(kind, _) => ("creating", kind.word()),
             Object::Service { replaces: None, .. } => ("creating", "service"),
             Object::Service { replaces: Some(_), .. } => ("changing", "service"),
+            Object::Namespace(_) => ("changing", "namespace"),
+            Object::NoNamespace {} => ("removing", "namespace"),
             Object::NoService(_) => ("removing", "service"),
             Object::NoNetwork(_) => ("removing", "network"),
             Object::NoFile(kind, _) => ("removing", kind.word()),

@@ -45,6 +45,9 @@ pub struct Revision {
     /// Names of the files, or the revision that a rollback returned to.
     #[serde(default)]
     pub source: String,
+    /// Who applied it; earlier releases did not record that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
     /// The changes in words.
     #[serde(default)]
     pub summary: String,
@@ -249,7 +252,7 @@ pub fn config_prefix(stack: &str) -> String {
 /// Whether two desired stacks are the same, whichever of the stack's files was applied last.
 pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
     let objects = |wanted: &Wanted| -> BTreeMap<String, String> {
-        wanted.objects.iter().map(|object| (object.document.to_string(), object.file.clone())).collect()
+        wanted.objects.iter().map(|object| (as_text(&object.document).to_string(), object.file.clone())).collect()
     };
     // The origins of networks do not count: a network that several files use belongs to the last one, and is never
     // removed while a service uses it.
@@ -258,10 +261,21 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
         of_services.filter_map(|key| wanted.origins.get(&key).map(|files| (key, files.clone()))).collect()
     };
     a.networks == b.networks
+        && a.namespaces.iter().flatten().eq(b.namespaces.iter().flatten())
         && a.unsettled == b.unsettled
         && origins(a) == origins(b)
         && objects(a) == objects(b)
         && canonical_services(a) == canonical_services(b)
+}
+
+/// Earlier releases stored the numbers and booleans of objects as text.
+fn as_text(value: &Value) -> Value {
+    match value {
+        Value::Object(map) => Value::Object(map.iter().map(|(key, value)| (key.clone(), as_text(value))).collect()),
+        Value::Array(list) => list.iter().map(as_text).collect(),
+        Value::Bool(_) | Value::Number(_) => value.to_string().into(),
+        Value::Null | Value::String(_) => value.clone(),
+    }
 }
 
 fn canonical_services(wanted: &Wanted) -> BTreeMap<&String, Value> {

@@ -11,13 +11,14 @@ use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
 use skep_io::thread::Workers;
 use skep_manifest::export::{Export, Exported};
+use skep_manifest::kube::known::StackContext;
 use skep_manifest::plan::Wanted;
 use skep_manifest::{compose, kube};
 use skep_operations::Backend;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::{Clock, NodeId};
 
-use crate::decide::{self, Decision};
+use crate::decide::{self, Decision, Remarks};
 use crate::files;
 use crate::orphaned_backups;
 use crate::pins::OpenImages;
@@ -76,24 +77,31 @@ impl Stacks {
     /// The apply is stored as a whole or not at all.
     pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
         let (stack, limit) = (request.wanted.name.clone(), self.limit.clone());
-        let (mut request, open) = self
+        let (mut request, open, sealed) = self
             .compute(move |state| {
+                let mut request = request;
                 decide::check(&request)?;
                 limit.iter().try_for_each(|limit| limit.check_stack(&request.wanted.name))?;
                 let open = (OpenImages::of(&request.wanted, state), crate::pulls::due(&request, state));
-                Ok((request, open))
+                let sealed = crate::sealed::open(&mut request, state);
+                Ok((request, open, sealed))
             })
             .await?;
-        let (resolve, mut unpulled) = (request.resolve, Vec::new());
+        if !sealed.refusals.is_empty() {
+            return Ok(Answer { refusals: sealed.refusals, ..Answer::default() });
+        }
+        let (resolve, mut warnings) = (request.resolve, sealed.warnings);
         // A revision has the digests that it had.
         if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
-            unpulled = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
+            warnings.extend(crate::pulls::pin(open.1, backend, &mut request.wanted).await?);
             open.0.pin(backend, &mut request.wanted, resolve).await;
         }
         let state = self.control.current_state().await?;
         let resolver =
             Resolver { state, backend: self.backend.as_ref(), limit: self.limit.as_ref(), workers: self.workers };
         let (mut request, remarks) = resolver.run(request).await?;
+        let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
+        let remarks = Remarks { author: author.clone(), ..remarks };
         let missing = self.check_images(&request).await;
         request.dry_run |= !missing.is_empty();
         let attached = match &self.backend {
@@ -120,7 +128,7 @@ impl Stacks {
             })
             .await?;
         answer.refusals.extend(missing);
-        answer.warnings.extend(unpulled);
+        answer.warnings.extend(warnings);
         answer.warnings.extend(orphaned_backups::warnings(new_volumes, &*self.control).await);
         attached.add_to(&mut answer);
         if targets.is_empty() {
@@ -139,7 +147,6 @@ impl Stacks {
             let Object::Service { spec, .. } = &target.wanted else { return None };
             skep_backend::gateway::terms(&spec.0, &*self.control)
         }));
-        let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
         let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
         let storing = tokio::spawn(store(Arc::clone(&self.control), stack, index, record, targets));
         let number = storing.await.map_err(internal)??;
@@ -227,6 +234,12 @@ impl Stacks {
         self.compute(move |state| Ok(History::of(state, &stack)?.revisions)).await
     }
 
+    /// What a client needs to read manifests for the stack.
+    pub async fn context(&self, stack: &str) -> Result<StackContext, StackError> {
+        let stack = stack.to_owned();
+        self.compute(move |state| Ok(crate::pods::context(state, &stack))).await
+    }
+
     /// Records whether the services of a revision converged.
     pub async fn mark(&self, stack: &str, revision: u64, has_failed: bool) -> Result<(), StackError> {
         let config = self.control.config(&revisions::config_name(stack, revision, 1)).await?;
@@ -259,6 +272,9 @@ impl Stacks {
                         .filter_map(Value::as_object_mut)
                         .for_each(|spec| drop(spec.remove("Storage")));
                     from.files = observe::exported_files(state, stack);
+                    from.objects =
+                        History::of(state, stack)?.last().map(|last| last.wanted.objects.clone()).unwrap_or_default();
+                    from.cluster = crate::pods::context(state, stack);
                     kube::export::export(&from)
                 }
             };

@@ -7,7 +7,7 @@ use clap::Command;
 use super::Invocation;
 
 /// Groups and their commands, the most used first.
-const GROUPS: [(&str, &[&str]); 6] = [
+pub const GROUPS: [(&str, &[&str]); 6] = [
     ("Getting started", &["lab", "swarm", "apply", "dashboard", "doctor"]),
     (
         "Services of the cluster",
@@ -18,6 +18,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "network",
             "secret",
             "config",
+            "registry",
+            "port-forward",
             "cluster",
             "backup-target",
             "route",
@@ -68,12 +70,13 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("The daemon", &["daemon"]),
 ];
 
-const BEGIN: &str = "\
+const LAB: &str = "\
 To try it out on this machine:
   skep lab up                  start a cluster, and print its DOCKER_HOST
   skep apply -f compose.yaml   run a Compose file or a Kubernetes manifest
   skep lab down                remove it all
-
+";
+const SERVERS: &str = "\
 On servers: `skep cluster create root@a root@b root@c` installs skep by SSH and forms a cluster. The docker CLI works
 with the same socket: export DOCKER_HOST=ssh://root@a, or unix:///run/skep/docker.sock on a server";
 
@@ -88,8 +91,9 @@ pub fn command() -> Command {
             let _ = write!(text, "{group}:\n{}\n", lines.concat());
         }
     }
+    let lab = if cfg!(node) { LAB } else { "" };
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} skep [--host HOST] COMMAND\n\n{BEGIN}\n\n{text}Options:\n{{options}}\n\nRun `skep COMMAND --help` for more about a command.\n"
+        "{{about}}\n\n{{usage-heading}} skep [--host HOST] COMMAND\n\n{lab}{SERVERS}\n\n{text}Options:\n{{options}}\n\nRun `skep COMMAND --help` for more about a command.\n"
     );
     command.help_template(template)
 }

@@ -1,22 +1,21 @@
-//! The command line: the client's commands, and those that need the parts of a node.
+//! The command line: the client's commands, and in a program with the parts of a node those that need them.
 
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use skep_client::commands::{self as client, Connection, block_on};
-use skep_daemon::gateway::process::{self, ServeFlags};
+use skep_client::commands::{self as client, Connection};
 
 mod completion;
 pub mod help;
-mod lab;
-mod restore;
+#[cfg(node)]
+mod node;
 
 /// A parsed command line.
 #[derive(Debug)]
 pub enum Invocation {
     Top(Box<Cli>),
-    Gateway(GatewayAction),
-    Cluster(ClusterAction),
+    #[cfg(node)]
+    Verb(node::Verb),
 }
 
 /// One cluster behind one Docker-compatible socket.
@@ -33,76 +32,47 @@ pub struct Cli {
 enum Command {
     #[command(flatten)]
     Client(Box<client::Command>),
-    /// Run the daemon of this node
-    Daemon(Box<skep_daemon::config::Flags>),
-    /// Answer DNS queries of this node's containers; started by the daemon
-    #[command(hide = true)]
-    Net(skep_daemon::net::NetFlags),
-    /// Work on a repository of backups; started by the daemon
-    #[command(hide = true)]
-    BackupWorker,
     Completion(completion::CompletionFlags),
-    /// Run a whole cluster on this machine, for trials and tests
-    Lab(lab::LabCommand),
-}
-
-// Added to the client's `skep gateway`. A doc comment would replace the help text of that command.
-#[derive(Debug, Subcommand)]
-pub enum GatewayAction {
-    /// Answer requests for routes; started by the daemon
-    #[command(hide = true)]
-    Serve(ServeFlags),
-}
-
-// Added to the client's `skep cluster`.
-#[derive(Debug, Subcommand)]
-pub enum ClusterAction {
-    /// Create a manager from a backup, in a directory that no daemon has used; then start the daemon there
-    Restore(Box<restore::RestoreArgs>),
+    #[cfg(node)]
+    #[command(flatten)]
+    Node(Box<node::Command>),
 }
 
 impl Invocation {
     /// All commands of the program.
     pub fn grammar() -> clap::Command {
-        Cli::command().mut_subcommands(|noun| match noun.get_name() {
-            "gateway" => GatewayAction::augment_subcommands(noun),
-            "cluster" => ClusterAction::augment_subcommands(noun),
-            _ => noun,
-        })
+        let grammar = Cli::command();
+        #[cfg(node)]
+        let grammar = grammar.mut_subcommands(node::Verb::add_to);
+        grammar
     }
 
     /// `given` was matched by [`Self::grammar`].
     pub fn from_matches(given: &ArgMatches) -> Result<Self, clap::Error> {
-        match given.subcommand() {
-            Some(("gateway", noun)) if noun.subcommand_name().is_some_and(GatewayAction::has_subcommand) => {
-                GatewayAction::from_arg_matches(noun).map(Self::Gateway)
-            }
-            Some(("cluster", noun)) if noun.subcommand_name().is_some_and(ClusterAction::has_subcommand) => {
-                ClusterAction::from_arg_matches(noun).map(Self::Cluster)
-            }
-            _ => Cli::from_arg_matches(given).map(|cli| Self::Top(Box::new(cli))),
+        #[cfg(node)]
+        if let Some(verb) = node::Verb::of(given) {
+            return verb.map(Self::Verb);
         }
+        Cli::from_arg_matches(given).map(|cli| Self::Top(Box::new(cli)))
     }
 
     /// # Errors
     /// The error to print.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Gateway(GatewayAction::Serve(flags)) => process::run(flags),
-            Self::Cluster(ClusterAction::Restore(args)) => block_on(restore::run(*args)).map(|()| ExitCode::SUCCESS),
+            #[cfg(node)]
+            Self::Verb(verb) => verb.run(),
             Self::Top(cli) => match cli.command {
                 Command::Client(command) => client::run(*command, &cli.connection, crate::COMMIT),
-                Command::Daemon(flags) => skep_daemon::run(*flags, crate::COMMIT),
-                Command::Net(flags) => skep_daemon::net::run(flags),
-                Command::BackupWorker => Ok(skep_backup::worker::main()),
                 Command::Completion(flags) => completion::run(flags).map(|()| ExitCode::SUCCESS),
-                Command::Lab(command) => lab::run(command),
+                #[cfg(node)]
+                Command::Node(command) => command.run(),
             },
         }
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, node))]
 mod tests {
     use super::*;
 
@@ -118,8 +88,8 @@ mod tests {
     #[test]
     fn a_noun_has_the_verbs_of_the_client_and_those_of_a_node() {
         let restore = "skep cluster restore backup --passphrase-file key --advertise-addr 192.0.2.1";
-        assert!(matches!(parse(restore), Invocation::Cluster(_)));
-        assert!(matches!(parse("skep gateway serve --dir /gateway"), Invocation::Gateway(_)));
+        assert!(matches!(parse(restore), Invocation::Verb(node::Verb::Cluster(_))));
+        assert!(matches!(parse("skep gateway serve --dir /gateway"), Invocation::Verb(node::Verb::Gateway(_))));
         for line in ["skep cluster backups", "skep gateway inspect", "skep ps"] {
             assert!(matches!(parse(line), Invocation::Top(cli) if matches!(cli.command, Command::Client(_))), "{line}");
         }

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use skep_proto::model::document::Kind as DocumentKind;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::kube::data;
+use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::status::Reason;
@@ -142,11 +143,16 @@ impl ClusterView for State {
         if route::has_any(&current.spec.annotations.labels) && !route::has_any(&service_labels) && !is_step {
             service_labels.insert(skep_proto::labels::ROUTE_LABEL.into(), String::new());
         }
+        let (mut task, logins) = ((*shared.task).clone(), Logins::of(self.document_at(&Logins::path()).as_deref()));
+        for container in &mut task.containers {
+            container.registry_auth =
+                logins.for_image(&service_labels, &container.image, container.registry_auth.take());
+        }
         Some(Arc::new(AssignedSpec {
             key,
             service_name: shared.service.spec.annotations.name.clone(),
             service_labels,
-            task: (*shared.task).clone(),
+            task,
             ports: if is_step { Vec::new() } else { current.endpoint.ports.clone() },
         }))
     }

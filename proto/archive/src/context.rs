@@ -37,7 +37,7 @@ pub fn pack_context(
             let is_excluded = ignore.excludes(&path) && !kept.iter().any(|name| name.as_bytes() == path);
             if is_excluded {
                 if node.is_dir() && (ignore.has_exceptions() || is_above_kept(&path)) {
-                    waiting.push((path, Node::open(&node, b"").map_err(io::Error::from)?));
+                    waiting.push((path, node.below(b"").map_err(io::Error::from)?));
                     walk.enter(node)?;
                 }
                 continue;

@@ -5,9 +5,11 @@
 //! pipes and sockets are never opened. Memory use is bounded for every tree.
 
 mod context;
+#[cfg(target_os = "linux")]
 mod difference;
 mod node;
 mod pack;
+#[cfg(target_os = "linux")]
 pub mod remove;
 mod resolve;
 mod stream;
@@ -17,12 +19,17 @@ mod walk;
 mod writer;
 
 pub use context::pack_context;
+#[cfg(target_os = "linux")]
 pub use difference::{changes, write_changes};
-pub use node::{Node, open_folder};
+pub use node::Node;
+#[cfg(target_os = "linux")]
+pub use node::open_folder;
 pub use pack::{Packer, pack_tree};
 pub use resolve::{Place, resolve, resolve_parent};
 pub use stream::{Download, produce};
-pub use unpack::{ArchiveError, Extract, Limits, extract};
+#[cfg(target_os = "linux")]
+pub use unpack::extract;
+pub use unpack::{ArchiveError, Extract, Limits};
 pub use upload::{Upload, UploadReader, feed};
 pub use walk::Walk;
 pub use writer::TarWriter;

@@ -16,7 +16,7 @@ const BUFFER: usize = 128 << 10;
 pub struct Packer<W> {
     writer: TarWriter<W>,
     /// Files with several names that were written under one of them, by device and inode.
-    links: HashMap<(u64, u64), Vec<u8>>,
+    links: HashMap<(rustix::fs::Dev, u64), Vec<u8>>,
     /// Bytes left for `links`.
     budget: usize,
     /// Later times are replaced by this one, in seconds since the Unix epoch (reproducible-builds.org,
@@ -167,6 +167,9 @@ mod tests {
     fn listed(path: &Path, name: Option<&str>) -> Vec<(String, Kind, String)> {
         let mut archive = Vec::new();
         pack_tree(&node(path), name.map(str::as_bytes), &mut archive, &|| Ok(())).unwrap();
+        let mut of_user = Vec::new();
+        pack_tree(&Node::of_user(path).unwrap(), name.map(str::as_bytes), &mut of_user, &|| Ok(())).unwrap();
+        assert!(archive == of_user, "a client packs the same");
         let mut stream = TarStream::new(&archive[..]);
         let mut found = Vec::new();
         while let Some(entry) = stream.next_entry().unwrap() {

@@ -44,7 +44,7 @@ fn follow(root: &Node, path: &[u8]) -> io::Result<Place> {
         if place.len() > MAX_PATH {
             return Err(Errno::NAMETOOLONG.into());
         }
-        node = match Node::open(root, &place) {
+        node = match root.below(&place) {
             Ok(node) if node.kind() == FileType::Symlink => {
                 links += 1;
                 if links > MAX_LINKS {
@@ -65,7 +65,7 @@ fn follow(root: &Node, path: &[u8]) -> io::Result<Place> {
     }
     let path = done.join(&b'/');
     if node.is_none() {
-        node = match Node::open(root, &path) {
+        node = match root.below(&path) {
             Ok(node) => Some(node),
             Err(Errno::NOENT) => None,
             Err(error) => return Err(error.into()),
@@ -90,7 +90,7 @@ pub fn resolve_parent(root: &Node, path: &[u8]) -> io::Result<Place> {
     };
     let parent = follow(root, &parent.join(&b'/'))?;
     let path = if parent.path.is_empty() { name.to_vec() } else { [&parent.path[..], b"/", name].concat() };
-    match Node::open(root, &path) {
+    match root.below(&path) {
         Ok(node) => Ok(Place { path, node: Some(node) }),
         Err(Errno::NOENT) => Ok(Place { path, node: None }),
         Err(error) => Err(error.into()),

@@ -1,7 +1,5 @@
 //! Visits a tree: a directory before its content, names in the order of their bytes.
 
-use std::os::fd::AsFd;
-
 use rustix::io::Errno;
 
 use super::node::Node;
@@ -33,7 +31,7 @@ impl<'a> Walk<'a> {
     /// Begins with the content of the directory `root`.
     pub fn new(root: &'a Node) -> Result<Self, ArchiveError> {
         let mut walk = Self { root, levels: Vec::new(), path: Vec::new(), budget: MAX_HELD };
-        let top = Node::open(root.as_fd(), b"").map_err(std::io::Error::from)?;
+        let top = root.below(b"").map_err(std::io::Error::from)?;
         walk.enter(top)?;
         Ok(walk)
     }
@@ -68,7 +66,7 @@ impl<'a> Walk<'a> {
                 self.levels.pop();
                 continue;
             };
-            let dir = match level.dir.take().map_or_else(|| Node::open(self.root.as_fd(), &self.path), Ok) {
+            let dir = match level.dir.take().map_or_else(|| self.root.below(&self.path), Ok) {
                 Ok(dir) => &*level.dir.insert(dir),
                 // It was removed or replaced: what is left of it has no names.
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {
@@ -77,7 +75,7 @@ impl<'a> Walk<'a> {
                 }
                 Err(error) => return Err(ArchiveError::Io(error.into())),
             };
-            let found = Node::open(dir.as_fd(), &name);
+            let found = dir.below(&name);
             if !self.path.is_empty() {
                 self.path.push(b'/');
             }

@@ -121,3 +121,36 @@ fn every_node_pulls_with_the_credentials_of_manifests_and_of_the_caller_and_nobo
     assert!(is_done, "{said}");
     assert_eq!(lab.running("m1", "c_other").len(), 2, "on every node");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_stored_login_serves_its_stack_or_all_and_a_later_one_restarts_nothing() {
+    let (registry, dir) = (Registry::start(), tempfile::tempdir().unwrap());
+    registry.push("tool", "1", &busybox_layer(dir.path()), &["sleep", "1000000"]).unwrap();
+    let lab = Lab::up(1, 1, &["--insecure-registry", LAB_SUBNETS]);
+    let server = format!("{}:{}", lab.gateway(), registry.port());
+    let login = |rest: &str| lab.skep("m1", &format!("registry login {server} -u {USER} {rest}"));
+    assert!(login("-p wrong").is_err());
+    login(&format!("-p {PASSWORD} --stack own")).unwrap();
+    for (stack, node) in [("own", "m1"), ("other", "w1")] {
+        let flags = format!("--label com.docker.stack.namespace={stack} --constraint node.hostname=={node}");
+        lab.skep("m1", &format!("service create -d --name {stack} --restart-delay 1s {flags} {server}/tool:1"))
+            .unwrap();
+    }
+    lab.wait_for_running("m1", "own", 1);
+    eventually("another stack has no login", || {
+        ensure!(lab.docker("m1", "service ps other")?.contains("Rejected"));
+        Ok(())
+    });
+    // The node has the spec of the rejected tasks already.
+    let before = lab.running("m1", "own");
+    login(&format!("-p {PASSWORD}")).unwrap();
+    lab.wait_for_running("m1", "other", 1);
+    lab.skep("m1", "service scale own=2").unwrap();
+    assert!(lab.running("m1", "own").contains(&before[0]));
+    let listed = lab.skep("m1", "registry ls").unwrap();
+    assert_eq!(listed.lines().filter(|line| line.starts_with(&server)).count(), 2, "{listed}");
+    assert!(!lab.api("m1", "GET", "/skep/logins", "").unwrap().contains(&format!("\"{PASSWORD}\"")));
+    lab.skep("m1", &format!("registry logout {server} --stack own")).unwrap();
+    assert!(lab.skep("m1", &format!("registry logout {server} --stack own")).is_err());
+}

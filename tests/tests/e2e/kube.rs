@@ -284,3 +284,88 @@ fn members_of_a_stateful_set_keep_their_name_and_their_volume() {
     }
     assert_eq!(lab.inspect("m1", "service", "k_db").unwrap()["Spec"]["Name"], "k_db");
 }
+
+const GUARDED: &str = r#"
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: site}
+data: {index.html: one}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: site}
+stringData: {WORD: sesame}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: site}
+spec: {selector: {app: site}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: site}
+spec:
+  podSelector: {matchLabels: {app: site}}
+  ingress: [{from: [{podSelector: {matchLabels: {app: friend}}}]}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: site}
+spec:
+  selector: {matchLabels: {app: site}}
+  template:
+    metadata: {labels: {app: site}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      volumes: [{name: site, configMap: {name: site}}]
+      containers:
+      - {name: site, image: "busybox:test", command: [httpd, -f, -p, "8080", -h, /www], envFrom: [{secretRef: {name: site}}],
+         volumeMounts: [{name: site, mountPath: /www}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: friend, labels: {app: friend}}
+spec: {terminationGracePeriodSeconds: 0, containers: [{name: shell, image: "busybox:test", command: [sleep, "1000"]}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: stranger}
+spec: {terminationGracePeriodSeconds: 0, containers: [{name: shell, image: "busybox:test", command: [sleep, "1000"]}]}
+"#;
+
+#[test]
+#[ignore = "needs root"]
+fn pods_of_skep_apply_have_policies_and_tokens_and_their_data_is_rolled_out_and_back() {
+    let lab = Lab::up(1, 0, &[]);
+    images::load_busybox(&lab);
+    apply(&lab, &file(&lab, "guarded.yml", GUARDED));
+    let shell = |service: &str, script: &str| {
+        let name = containers(&lab, "m1", service).pop().context("it has no container")?;
+        lab.docker("m1", &["exec", &name, "sh", "-c", script])
+    };
+    let serves = |name: &str, page: &str| {
+        eventually("the friend gets the page", || {
+            let answer = shell("k_friend", &format!("timeout 5 wget -qO- http://{name}/"))?;
+            ensure!(answer == page, "{answer}");
+            Ok(())
+        });
+    };
+    // The files' own name for their namespace resolves too.
+    ["site", "site.k.svc.cluster.local", "site.default.svc.cluster.local"].iter().for_each(|name| serves(name, "one"));
+    assert!(shell("k_stranger", "timeout 2 wget -qO- http://site/").is_err());
+    let account = "/var/run/secrets/kubernetes.io/serviceaccount";
+    let seen = shell("k_site", &format!("echo $WORD $(cat {account}/namespace) $(ls {account}) $(ls / | grep -c :)"));
+    assert_eq!(seen.unwrap(), "sesame k ca.crt namespace token 0\n");
+    assert!(!lab.docker("m1", "service inspect k_site").unwrap().contains("sesame"));
+
+    apply(&lab, &file(&lab, "guarded.yml", &GUARDED.replace("index.html: one", "index.html: two")));
+    serves("site", "two");
+    lab.skep("m1", "stack rollback k").unwrap();
+    serves("site", "one");
+    lab.docker("m1", "stack rm k").unwrap();
+    eventually("another stack can have the namespace", || {
+        let path = file(&lab, "guarded.yml", GUARDED);
+        lab.skep("m1", &["apply", "--dry-run", "--stack", "k_", "-f", path.to_str().context("a path of text")?])
+            .map(drop)
+    });
+}

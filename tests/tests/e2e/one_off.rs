@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::process::Stdio;
 
+use skep_tests::terminal::Terminal;
 use skep_tests::{Lab, images};
 
 #[test]
@@ -35,6 +36,21 @@ fn commands_run_in_a_task_or_in_a_new_one_like_it() {
     assert_eq!(run("service exec web --", "echo $SLOT").1, "1\n");
     let (code, _, error) = run("service run --entrypoint /none web", "true");
     assert!(code == Some(127) && error.contains("/none"), "{code:?}: {error}");
+
+    let mut cat = lab
+        .skep_command("m1", "service run -i web cat")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("skep runs");
+    cat.stdin.take().expect("it is a pipe").write_all(b"no line end").expect("it reads");
+    assert_eq!(cat.wait_with_output().expect("it ends").stdout, b"no line end");
+    let script = ["service", "run", "-it", "web", "sh", "-c", "printf 'name? '; read name; echo hello $name; exit 4"];
+    let mut terminal = Terminal::start(&lab.skep_command("m1", &script)).expect("skep runs");
+    terminal.shows("name? ");
+    terminal.type_in("Ann\r").expect("it reads");
+    terminal.shows("hello Ann");
+    assert_eq!(terminal.end().code(), Some(4));
 
     // More than the service's log holds, not UTF-8, and with a restart of the node's daemon halfway.
     let script = "seq 20000 | gzip; seq 20000; sleep 3; seq 30000 | gzip";

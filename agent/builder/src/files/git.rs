@@ -5,6 +5,7 @@
 //! fetched here, one by one, because `git submodule` would connect to wherever they point.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -29,12 +30,29 @@ pub struct GitAccess {
     pub authorization: Option<String>,
     /// Socket of the client's SSH agent.
     pub ssh_agent: Option<PathBuf>,
+    pub ssh_key: Option<SshKey>,
+    /// A file of PEM certificates that replace the node's. Redirects are then not followed.
+    pub certificates: Option<PathBuf>,
+    /// For what is fetched, and again for what is checked out, submodules included.
+    pub max_bytes: Option<u64>,
+}
+
+/// Files whose paths have no quotation marks.
+pub struct SshKey {
+    pub identity: PathBuf,
+    /// If it is empty, the server's key is added to it.
+    pub known_hosts: PathBuf,
+    pub trusts_first_key: bool,
 }
 
 impl GitAccess {
+    pub fn login(user: &str, password: &str) -> String {
+        basic(&format!("{user}:{password}"))
+    }
+
     /// The header for an access token, in the form that GitHub, GitLab and others take.
     pub fn token(token: &str) -> String {
-        basic(&format!("x-access-token:{token}"))
+        Self::login("x-access-token", token)
     }
 }
 
@@ -50,8 +68,7 @@ pub async fn fetch_git(
 ) -> Result<PathBuf, GitError> {
     let tree = work.join("tree");
     tokio::fs::create_dir_all(&tree).await?;
-    let fetch = Fetch { access, work, host: &address.host };
-    let git = fetch.repository(address, &tree, 0).await?;
+    let git = Fetch::new(address, access, work).repository(address, &tree, 0).await?;
     if keeps_git {
         git.run(&["config", "core.bare", "false"]).await?;
         git.run(&["config", "remote.origin.url", &address.to_string()]).await?;
@@ -68,31 +85,55 @@ pub async fn fetch_git(
     Ok(folder)
 }
 
-struct Fetch<'a> {
+pub(super) struct Fetch<'a> {
     access: &'a GitAccess,
     work: &'a Path,
     /// The only one that gets what the client gave.
     host: &'a str,
+    /// Bytes that are checked out so far.
+    bytes: AtomicU64,
 }
 
-impl Fetch<'_> {
+impl<'f> Fetch<'f> {
+    pub(super) fn new(address: &'f GitAddress, access: &'f GitAccess, work: &'f Path) -> Self {
+        Self { access, work, host: &address.host, bytes: AtomicU64::new(0) }
+    }
+
+    /// An empty repository whose remote is the address.
+    pub(super) async fn open(&self, address: &GitAddress, tree: &Path) -> Result<Git, GitError> {
+        let dir = self.work.join(format!("git-{:016x}", rand::random::<u64>()));
+        let mut git = Git::new(dir, tree.to_owned());
+        git.run(&["init", "-q", "--bare", "--template="]).await?;
+        self.connect(address, &mut git).await?;
+        self.access.max_bytes.into_iter().for_each(|bytes| git.limit(bytes));
+        Ok(git)
+    }
+
+    /// A small pack can hold files that fill a disk.
+    async fn check_size(&self, git: &Git, commit: &str) -> Result<(), GitError> {
+        let Some(limit) = self.access.max_bytes else { return Ok(()) };
+        let bytes = git.size_of(commit).await?;
+        if self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) > limit {
+            return Err(GitError::TooLarge(limit));
+        }
+        Ok(())
+    }
+
     /// Fetches a repository and its submodules.
-    fn repository<'a>(
+    pub(super) fn repository<'a>(
         &'a self,
         address: &'a GitAddress,
         tree: &'a Path,
         depth: usize,
     ) -> BoxFuture<'a, Result<Git, GitError>> {
         async move {
-            let dir = self.work.join(format!("git-{:016x}", rand::random::<u64>()));
-            let mut git = Git::new(dir, tree.to_owned());
-            git.run(&["init", "-q", "--bare", "--template="]).await?;
-            self.connect(address, &mut git).await?;
+            let git = self.open(address, tree).await?;
             let commit = fetch_commit(&git, address).await?;
             if !commit.starts_with(&address.commit.to_ascii_lowercase()) {
                 let text = format!("{address} has the commit {commit}, expected: {}", address.commit);
                 return Err(GitError::Invalid(text));
             }
+            self.check_size(&git, &commit).await?;
             git.run(&["checkout", "-q", "--force", "--detach", &commit]).await?;
             for (path, module) in submodules(&git, address, &commit).await? {
                 if depth == MAX_DEPTH {
@@ -113,7 +154,13 @@ impl Fetch<'_> {
         match address.scheme {
             GitScheme::Https | GitScheme::Http => {
                 let first = format!("{}{FIRST}", address.to_string().trim_end_matches('/'));
-                let first = public_target(&first).await.map_err(refused)?;
+                let first = match self.access.certificates.as_ref().filter(|_| is_client_s) {
+                    Some(file) => {
+                        git.set("http.sslCAInfo", file.display().to_string());
+                        first
+                    }
+                    None => public_target(&first).await.map_err(refused)?,
+                };
                 // Some servers send strangers to a page for logins.
                 let found = first.strip_suffix(FIRST).and_then(|url| GitAddress::parse(url).ok());
                 let found = found.unwrap_or_else(|| address.clone());
@@ -141,13 +188,18 @@ impl Fetch<'_> {
                 let name = if port == 22 { address.host.clone() } else { format!("[{}]:{port}", address.host) };
                 // The key of the host must be known to the node: there is nobody who could be asked. Keys of the node's own
                 // users are not for strangers.
-                git.env(
-                    "GIT_SSH_COMMAND",
-                    format!(
-                        "ssh -F /dev/null -oIdentityFile=none -oUserKnownHostsFile=none -oBatchMode=yes \
-                         -oStrictHostKeyChecking=yes -oConnectTimeout=15 -oHostName={pinned} '-oHostKeyAlias={name}'"
+                let keys = match self.access.ssh_key.as_ref().filter(|_| is_client_s) {
+                    Some(SshKey { identity, known_hosts, trusts_first_key }) => format!(
+                        "'-oIdentityFile=\"{}\"' '-oUserKnownHostsFile=\"{}\"' -oStrictHostKeyChecking={} -oCheckHostIP=no",
+                        identity.display(),
+                        known_hosts.display(),
+                        if *trusts_first_key { "accept-new" } else { "yes" }
                     ),
-                );
+                    None => "-oIdentityFile=none -oUserKnownHostsFile=none -oStrictHostKeyChecking=yes".to_owned(),
+                };
+                let connection =
+                    format!("-oBatchMode=yes -oConnectTimeout=15 -oHostName={pinned} '-oHostKeyAlias={name}'");
+                git.env("GIT_SSH_COMMAND", format!("ssh -F /dev/null -oLogLevel=ERROR {keys} {connection}"));
                 git.env("GIT_SSH_VARIANT", "ssh");
                 if let Some(agent) = self.access.ssh_agent.as_ref().filter(|_| is_client_s) {
                     git.env("SSH_AUTH_SOCK", agent.display().to_string());

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process_group, prlimit};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
@@ -13,10 +13,12 @@ const MAX_OUTPUT: u64 = 4 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum GitError {
-    #[error("this node has no git, which build contexts and ADD from repositories need: install the package git")]
+    #[error("this node has no git, which it needs to fetch repositories: install the package git")]
     Missing,
     #[error("{0}")]
     Invalid(String),
+    #[error("the commit has more than {} MiB, or too many files", .0 >> 20)]
+    TooLarge(u64),
     /// What git wrote.
     #[error("{0}")]
     Failed(String),
@@ -48,6 +50,8 @@ pub struct Git {
     tree: PathBuf,
     env: Vec<(&'static str, String)>,
     settings: Vec<(&'static str, String)>,
+    /// Of each file that git writes.
+    max_bytes: Option<u64>,
 }
 
 impl Git {
@@ -73,7 +77,13 @@ impl Git {
             ("http.lowSpeedTime", "60"),
         ];
         let env = env.map(|(name, value)| (name, value.to_owned())).into();
-        Self { dir, tree, env, settings: settings.map(|(name, value)| (name, value.to_owned())).into() }
+        Self {
+            dir,
+            tree,
+            env,
+            settings: settings.map(|(name, value)| (name, value.to_owned())).into(),
+            max_bytes: None,
+        }
     }
 
     pub fn set(&mut self, key: &'static str, value: impl Into<String>) {
@@ -82,6 +92,23 @@ impl Git {
 
     pub fn env(&mut self, name: &'static str, value: impl Into<String>) {
         self.env.push((name, value.into()));
+    }
+
+    /// Ends a fetch that brings more bytes.
+    pub fn limit(&mut self, bytes: u64) {
+        // What arrives stays one file.
+        self.set("fetch.unpackLimit", "1");
+        self.max_bytes = Some(bytes);
+    }
+
+    /// The bytes that the files of a commit take on a disk. Enough to exceed any limit if they are too many to list.
+    pub async fn size_of(&self, commit: &str) -> Result<u64, GitError> {
+        const BLOCK: u64 = 4096;
+        let listed = self.run(&["ls-tree", "-r", "-t", "--format=%(objectsize)", commit]).await?;
+        if listed.len() as u64 >= MAX_OUTPUT {
+            return Ok(u64::from(u32::MAX) << 20);
+        }
+        Ok(listed.lines().map(|size| size.parse().unwrap_or(0).max(BLOCK)).fold(0, u64::saturating_add))
     }
 
     /// The only protocol that may be used.
@@ -120,6 +147,10 @@ impl Git {
             _ => error.into(),
         })?;
         let group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        if let (Some(pid), Some(bytes)) = (group.0, self.max_bytes) {
+            // The program that writes the pack starts only when the server has answered, and inherits this.
+            let _ = prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(bytes), maximum: Some(bytes) });
+        }
         let (output, errors) = (child.stdout.take(), child.stderr.take());
         let (output, errors) = tokio::try_join!(read(output), read(errors))?;
         let status = child.wait().await?;
@@ -127,9 +158,17 @@ impl Git {
         if status.success() {
             return Ok(output);
         }
+        if let Some(limit) = self.max_bytes.filter(|limit| self.has_pack_of(*limit)) {
+            return Err(GitError::TooLarge(limit));
+        }
         let lines = errors.lines().map(|line| line.trim_start_matches("fatal: ").trim_start_matches("error: "));
         let text: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).take(5).collect();
         Err(GitError::Failed(if text.is_empty() { format!("it ends with {status}") } else { text.join("; ") }))
+    }
+
+    fn has_pack_of(&self, bytes: u64) -> bool {
+        let mut files = std::fs::read_dir(self.dir.join("objects/pack")).into_iter().flatten().flatten();
+        files.any(|file| file.metadata().is_ok_and(|found| found.len() >= bytes))
     }
 }
 

@@ -43,6 +43,11 @@ impl Containers {
         Ok(attached)
     }
 
+    /// Whether a client has attached, and waits for the start.
+    pub fn has_waiting_client(&self, id: ContainerId) -> bool {
+        self.entry(id).is_ok_and(|entry| entry.has_queued_client())
+    }
+
     /// Sets the size of a container's terminal, in characters.
     ///
     /// # Errors

@@ -206,6 +206,11 @@ impl Entry {
         queued_clients.push(client);
     }
 
+    pub fn has_queued_client(&self) -> bool {
+        let queued_clients = self.queued_clients.lock().expect("nothing panics while it holds the lock");
+        queued_clients.iter().any(|client| !client.is_abandoned())
+    }
+
     /// Streams of clients that attached before the start.
     pub fn take_queued_clients(&self) -> Vec<ClientStreams> {
         std::mem::take(&mut self.queued_clients.lock().expect("nothing panics while it holds the lock"))

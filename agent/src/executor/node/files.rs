@@ -1,7 +1,9 @@
 //! Expanded templates of a task, and the files of its secrets and configs. Pure.
 
 use skep_engine::containers::ContainerFile;
+use skep_proto::model::TaskSpec;
 use skep_proto::model::container::{ContainerSpec, FileTarget};
+use skep_proto::model::kube::details::{DataRef, PodDetails};
 use skep_proto::model::session::{FileContent, FileId};
 use skep_proto::template::task::{ExpandError, TaskContext, expand_all};
 use skep_proto::template::{self, Functions, TemplateError};
@@ -65,6 +67,15 @@ fn references(spec: &ContainerSpec) -> impl Iterator<Item = Referenced<'_>> {
     secrets.chain(configs)
 }
 
+/// The secrets or configs that hold the keys of an attached Secret or ConfigMap.
+pub(super) fn attached(task: &TaskSpec, data: &DataRef) -> Vec<(String, FileId)> {
+    let (all, prefix) = (task.containers.iter().flat_map(references), data.target(""));
+    let of_kind = all.filter(|reference| matches!(reference.id, FileId::Secret(_)) == data.is_secret);
+    of_kind
+        .filter_map(|reference| Some((reference.file.name.strip_prefix(&prefix)?.to_owned(), reference.id)))
+        .collect()
+}
+
 /// The secrets and configs that the task's containers use.
 pub(super) fn ids(unit: &TaskUnit) -> Vec<FileId> {
     unit.spec.task.containers.iter().flat_map(references).map(|reference| reference.id).collect()
@@ -92,6 +103,7 @@ pub(super) fn of_container(
 ) -> Result<Vec<ContainerFile>, FileError> {
     let functions = InFiles { spec, contents };
     references(spec)
+        .filter(|reference| PodDetails::of(spec).is_none() || !DataRef::is_target(&reference.file.name))
         .map(|reference| {
             let Referenced { kind, id, name, file } = &reference;
             let FileContent { data, template } =

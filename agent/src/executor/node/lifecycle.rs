@@ -37,6 +37,9 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The minimum of the grace that remains for a container that is stopped after others (kubelet's figure).
 const LEAST_GRACE: Duration = Duration::from_secs(2);
 
+/// How long an interactive task waits for its client.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+
 impl NodeExecutor {
     /// The containers of the task, with the results of their probes.
     pub(super) fn members(&self, unit: &TaskUnit) -> Vec<Member> {
@@ -160,6 +163,18 @@ impl NodeExecutor {
         Ok(())
     }
 
+    /// A prompt or any other output before the client has attached would be lost.
+    async fn wait_for_client(&self, unit: &TaskUnit, index: usize) -> Result<(), ExecutorError> {
+        let deadline = Instant::now() + CLIENT_TIMEOUT;
+        while index == 0 && unit.is_interactive() && !self.runner.containers.has_waiting_client(unit.container_id(0)) {
+            if Instant::now() > deadline {
+                return Err(ExecutorError::permanent("the client of `skep service run` has not attached".into()));
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    }
+
     pub(super) async fn start_container(
         &self,
         unit: &TaskUnit,
@@ -168,6 +183,7 @@ impl NodeExecutor {
         again: bool,
     ) -> Result<(), ExecutorError> {
         self.refuse_root(unit, index)?;
+        self.wait_for_client(unit, index).await?;
         self.fill_folders(unit, index, &prepared.containers[index].0).await?;
         self.clear_message(unit, index).await?;
         self.write_sent_files(unit, prepared, index).await?;

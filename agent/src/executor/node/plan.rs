@@ -207,7 +207,7 @@ pub fn container_config(
             no_shm: spec.mounts.iter().any(|mount| mount.target == SHM),
             ..isolation(unit, &spec, index)
         },
-        stdin_once: PodDetails::of(&spec).is_some_and(|pod| pod.stdin_once),
+        stdin_once: PodDetails::of(&spec).is_some_and(|pod| pod.stdin_once) || unit.is_interactive(),
         attach: (false, false, false),
         log: unit.spec.task.log_driver.clone(),
         task: Some(TaskOwner { task: unit.task.id, service: unit.task.spec.service, node }),

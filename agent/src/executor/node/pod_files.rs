@@ -95,7 +95,7 @@ impl NodeExecutor {
     }
 }
 
-pub(super) fn sources<'a>(unit: &TaskUnit, sent: &'a Sent) -> Sources<'a> {
+pub(super) fn sources<'a>(unit: &'a TaskUnit, sent: &'a Sent) -> Sources<'a> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Sources { task: unit.task.id, sent, now: Timestamp(0).after(now) }
+    Sources { task: unit.task.id, spec: &unit.spec.task, sent, now: Timestamp(0).after(now) }
 }

@@ -79,7 +79,10 @@ async fn apply(backend: Backend, text: String, name: String, seen: Option<String
         }
         let last = if opened.is_sound() { runtime.block_on(of_thread.revisions(&opened.name))?.pop() } else { None };
         let objects = last.as_ref().map_or(&[][..], |last| &last.wanted.objects);
-        let stack = opened.read(objects).map_err(|problems| Refused(problems.to_string()))?;
+        let needs_context = opened.is_sound() && opened.has_manifests(objects);
+        let cluster =
+            if needs_context { runtime.block_on(of_thread.context(&opened.name))? } else { Default::default() };
+        let stack = opened.within(cluster).read(objects).map_err(|problems| Refused(problems.to_string()))?;
         Ok::<_, Refused>((Request::of(&stack, "the dashboard".to_owned(), last.as_ref()), stack))
     });
     let (request, stack) =

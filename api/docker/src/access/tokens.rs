@@ -16,6 +16,7 @@ use super::{limited, read_only};
 use crate::api_version::split_version;
 use crate::error::ApiError;
 use crate::peer::Peer;
+use crate::routes::follows::HOOKS;
 
 const NO_TOKEN: &str = "this address needs a valid token of `skep token create`: skep takes it from SKEP_TOKEN, and \
                         docker from DOCKER_CUSTOM_HEADERS=Authorization=Bearer TOKEN";
@@ -34,6 +35,10 @@ pub fn with_tokens(api: Router, backend: Backend, pages: Router) -> Router {
             let first = path.split('/').nth(1).unwrap_or_default();
             if split_version(path).is_none() && !UNVERSIONED.split(' ').any(|known| known == first) {
                 return pages.oneshot(request).await.into_response();
+            }
+            // A webhook's request is signed instead.
+            if path.starts_with(HOOKS) && request.method() == http::Method::POST {
+                return routers.0.oneshot(request).await.into_response();
             }
             answer(routers, &backend, request).await.into_response()
         }

@@ -9,8 +9,10 @@ use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_stack::sealed::{self, Recipient};
 use skep_stack::{
-    Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult, StackLimit, Stacks,
+    Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult, StackContext,
+    StackLimit, Stacks,
 };
 
 use crate::error::ApiError;
@@ -28,6 +30,8 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/stacks/{name}/revisions", get(revisions))
         .route("/skep/stacks/{name}/revisions/{number}/result", post(mark))
         .route("/skep/stacks/{name}/export", get(export))
+        .route("/skep/stacks/{name}/context", get(context))
+        .route("/skep/stacks/{name}/recipient", post(recipient))
 }
 
 /// `POST /skep/stacks/apply`: returns the plan of a stack, and stores it for the leader (`skep apply`).
@@ -101,4 +105,14 @@ async fn export(
     Query(query): Query<ExportQuery>,
 ) -> Result<Json<Exported>, ApiError> {
     Ok(Json(Stacks::new(app.backend)?.export(&name, query.format).await?))
+}
+
+/// `GET /skep/stacks/{name}/context`: what a client must know of the cluster to read manifests for a stack.
+async fn context(app: App, Path(name): Path<String>) -> Result<Json<StackContext>, ApiError> {
+    Ok(Json(Stacks::new(app.backend)?.context(&name).await?))
+}
+
+/// `POST /skep/stacks/{name}/recipient`: the public key for which the secrets of a stack are encrypted.
+async fn recipient(app: App, Path(name): Path<String>) -> Result<Json<Recipient>, ApiError> {
+    Ok(Json(sealed::recipient(&*app.control()?, &name).await?))
 }

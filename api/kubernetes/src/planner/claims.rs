@@ -18,10 +18,10 @@ impl Plan {
         if !world.records_claims() {
             return;
         }
-        for (document, object) in &inputs.manifests {
-            if object["kind"] == "PersistentVolumeClaim" {
-                self.steps.extend(world.missing_record(document, object).map(Step::Put));
-            } else if object["kind"] == "StatefulSet" && world.service_of(document).is_some() {
+        for (document, manifest) in &inputs.manifests {
+            if manifest.is("PersistentVolumeClaim") {
+                self.steps.extend(world.missing_record(document, &manifest.object).map(Step::Put));
+            } else if manifest.is("StatefulSet") && world.service_of(document).is_some() {
                 // As in Kubernetes, they outlive their member and their StatefulSet, until they are deleted.
                 let claims = world.claims_of_members(document, MAX_MEMBERS);
                 self.steps.extend(claims.into_iter().filter_map(|claim| missing(inputs, claim)).map(Step::Put));

@@ -3,21 +3,20 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
 use skep_backend::stacks::Step;
 use skep_proto::model::{Document, TaskState, Timestamp};
 
 use super::inputs::Inputs;
+use super::manifest::Manifest;
 use crate::kinds::known;
-use crate::view::guest;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The removals that are due, and when to look again.
 pub fn due(inputs: &Inputs<'_>, now: Timestamp) -> (Vec<Step>, Option<Timestamp>) {
     let (mut steps, mut later) = (Vec::new(), Vec::new());
-    for (document, object) in &inputs.manifests {
-        match end(inputs, document, object, now) {
+    for (document, manifest) in &inputs.manifests {
+        match end(inputs, document, manifest, now) {
             Some(at) if at <= now => steps.push(Step::RemoveDocument(document.id, document.meta.version)),
             at => later.extend(at),
         }
@@ -26,13 +25,13 @@ pub fn due(inputs: &Inputs<'_>, now: Timestamp) -> (Vec<Step>, Option<Timestamp>
 }
 
 /// When the object is to be removed, or else looked at again; `None` if it stays.
-fn end(inputs: &Inputs<'_>, document: &Document, object: &Value, now: Timestamp) -> Option<Timestamp> {
-    if let Some(guest) = guest::of(object) {
+fn end(inputs: &Inputs<'_>, document: &Document, manifest: &Manifest, now: Timestamp) -> Option<Timestamp> {
+    if let Some(guest) = manifest.guest() {
         let host = inputs.world.0.task(guest.host);
         let runs = host.is_some_and(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
         return Some(if runs { now.after(INTERVAL) } else { now });
     }
-    let seconds = object["spec"]["ttlSecondsAfterFinished"].as_u64().filter(|_| object["kind"] == "Job")?;
+    let seconds = manifest.controls.ttl_seconds_after_finished.filter(|_| manifest.is("Job"))?;
     let job = inputs.world.workload(known("Job"), inputs.namespace, document.name())?;
     let ended = job["status"]["conditions"][0]["lastTransitionTime"].as_str();
     let ended = ended.and_then(|time| u64::try_from(time.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok());

@@ -127,8 +127,9 @@ fn source(inputs: &Inputs<'_>, file: &DeclaredFile) -> String {
     let resource = if file.kind == FileKind::Secret { "secrets" } else { "configmaps" };
     let mut of =
         inputs.manifests.iter().filter(|(document, _)| document.resource() == resource && document.name() == object);
-    of.next()
-        .map_or_else(String::new, |(document, object)| format!("{}.{}", document.id, object["metadata"]["generation"]))
+    of.next().map_or_else(String::new, |(document, manifest)| {
+        format!("{}.{}", document.id, serde_json::json!(manifest.generation))
+    })
 }
 
 /// A secret or config of the cluster.

@@ -3,34 +3,33 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use serde_json::Value;
 use skep_manifest::kube::known::{ClusterContext, Model};
 use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 
-use skep_proto::model::{Annotations, Service, route};
+use skep_proto::model::{Annotations, Document, Service, route};
 
+use super::manifest::Manifest;
 use super::{Applied, Inputs};
-use crate::view::{World, revision};
+use crate::view::{World, meta, revision};
 
 impl Inputs<'_> {
-    /// `other` replaces the manifest of the same kind and name.
-    pub(super) fn known_with(&self, other: Option<&Value>) -> ClusterContext {
-        let key = |object: &Value| {
-            let [kind, name] =
-                [&object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default().to_owned());
-            (kind, name)
-        };
+    /// `manifests` are those to be read, with their documents if they are stored.
+    pub(super) fn known(&self, manifests: &[(Option<&Document>, &Manifest)]) -> ClusterContext {
         let services: BTreeMap<_, _> =
             self.services.iter().filter_map(|(service, origin)| Some((origin.document?, service))).collect();
-        let models = self.manifests.iter().filter_map(|(document, stored)| {
-            let service = services.get(&document.id)?;
-            let object = other.filter(|other| key(other) == key(stored)).unwrap_or(stored);
-            Some((key(stored), self.model(service, object)))
+        let models = manifests.iter().filter_map(|(document, manifest)| {
+            Some((manifest.key(), self.model(services.get(&(*document)?.id)?, manifest)))
         });
-        let has_ingress =
-            self.manifests.iter().map(|(_, object)| object).chain(other).any(|one| one["kind"] == "Ingress");
+        let workloads = manifests.iter().filter(|(_, manifest)| manifest.kind.is_workload());
+        let names = workloads.filter_map(|(document, manifest)| {
+            let name = self.name_with_kind(*document, manifest).or_else(|| self.shortened_name(manifest))?;
+            Some((manifest.key(), name))
+        });
+        let pods = manifests.iter().filter(|(_, manifest)| manifest.is("Pod"));
+        let uids = pods.filter_map(|(document, pod)| Some((pod.name.clone(), meta::uid((*document)?.id.0))));
+        let has_ingress = manifests.iter().any(|(_, manifest)| manifest.is("Ingress"));
         ClusterContext {
             routes: if has_ingress { routes(self.world) } else { Vec::new() },
             generations: self.generations.clone(),
@@ -39,15 +38,18 @@ impl Inputs<'_> {
             ports: self.world.published_ports(),
             has_life_cycle: self.world.has_life_cycle(),
             gateway: gateway(self.world),
+            names: names.collect(),
+            uids: uids.collect(),
+            ..ClusterContext::default()
         }
     }
 
     /// A service keeps its model until its template changes. One of the first then keeps the network of its addresses.
-    fn model(&self, service: &Service, object: &Value) -> Model {
+    fn model(&self, service: &Service, manifest: &Manifest) -> Model {
         let labels = &service.spec.annotations.labels;
         let is_replaced = || match labels.get(revision::TEMPLATE_LABEL) {
-            Some(hash) => *hash != revision::hash(&object["spec"]["template"]),
-            None => object["kind"] == "CronJob" && object["metadata"]["generation"] != Applied::of(service).generation,
+            Some(hash) => Some(hash) != manifest.template_hash().as_ref(),
+            None => manifest.is("CronJob") && manifest.generation != Some(Applied::of(service).generation),
         };
         if PodDetails::of_task(&service.spec.task).is_none() && !is_replaced() {
             return Model::First;

@@ -11,11 +11,13 @@ mod expiry;
 mod files;
 mod inputs;
 mod known;
+mod manifest;
 mod names;
 mod network;
 mod plan;
 mod revisions;
 mod routes;
+mod stack;
 #[cfg(test)]
 mod tests;
 
@@ -141,6 +143,10 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     }
     for (namespace, task, labels) in network::relabelled(world, None) {
         add(&namespace, task.id.0, digest(&labels));
+    }
+    for (namespace, fingerprint) in stack::fingerprints(world) {
+        add(&namespace, 0, fingerprint);
+        planned.insert(namespace);
     }
     // They outlive their namespace.
     for record in world.0.documents(&Kind::Claim.prefix()) {

@@ -1,19 +1,19 @@
 //! Names of the services of workloads: `shop_web` for the workload `web` of the namespace `shop`, and `shop_web_job` for a
 //! Job of this name beside it. A service keeps its name, also when the other workload is removed.
 
-use serde_json::Value;
 use skep_proto::model::{Document, ServiceMode};
 
 use super::inputs::Inputs;
-use crate::kinds::{self, Kind};
+use super::manifest::Manifest;
+use crate::kinds::Kind;
 use crate::view::origin::service_name;
 use crate::view::origin::{Origin, service_names};
 
 impl Inputs<'_> {
     /// The name in the stack of a workload whose plain name is taken. `document` is `None` for a workload that is not
     /// stored yet.
-    pub fn name_with_kind(&self, document: Option<&Document>, object: &Value) -> Option<String> {
-        let (kind, name) = (workload(object)?, object["metadata"]["name"].as_str()?);
+    pub fn name_with_kind(&self, document: Option<&Document>, workload: &Manifest) -> Option<String> {
+        let (kind, name) = (workload.kind, &workload.name);
         let [own, with_kind] = service_names(kind.kind, self.namespace, name);
         let in_stack = || with_kind[self.namespace.len() + 1..].to_owned();
         if let Some(service) = document.and_then(|document| self.world.service_of(document)) {
@@ -27,8 +27,7 @@ impl Inputs<'_> {
         // The oldest workload gets the plain name.
         let is_first = self.manifests.iter().all(|(other, manifest)| {
             let order = |document: &Document| (document.meta.created_at, document.id);
-            let is_alike =
-                manifest["metadata"]["name"] == name && workload(manifest).is_some_and(|other| other.kind != kind.kind);
+            let is_alike = manifest.name == *name && manifest.kind.is_workload() && !manifest.is(kind.kind);
             !is_alike
                 || document.is_some_and(|document| order(document) < order(other))
                 || self.world.service_of(other).is_some()
@@ -37,15 +36,11 @@ impl Inputs<'_> {
     }
 
     /// The name in the stack of a workload whose own is too long.
-    pub fn shortened_name(&self, object: &Value) -> Option<String> {
-        let name = object["metadata"]["name"].as_str()?;
-        let [own, _] = service_names(workload(object)?.kind, self.namespace, name);
+    pub fn shortened_name(&self, workload: &Manifest) -> Option<String> {
+        let name = &workload.name;
+        let [own, _] = service_names(workload.kind.kind, self.namespace, name);
         (own != service_name(self.namespace, name)).then(|| own[self.namespace.len() + 1..].to_owned())
     }
-}
-
-fn workload(object: &Value) -> Option<&'static Kind> {
-    object["kind"].as_str().and_then(kinds::named).filter(|kind| kind.is_workload())
 }
 
 /// Whether a service of this mode can back a workload of this kind.

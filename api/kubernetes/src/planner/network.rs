@@ -28,20 +28,19 @@ impl Plan {
         let mut services = inputs
             .manifests
             .iter()
-            .filter(|(_, object)| object["kind"] == "Service" && World::needs_address(object))
+            .filter(|(_, manifest)| manifest.is("Service") && World::needs_address(&manifest.object))
             .peekable();
         let holders = services.peek().map(|_| inputs.world.address_holders()).unwrap_or_default();
-        let is_published =
-            |(_, object): &(_, Value)| object["kind"] == "Service" && object["spec"]["type"] == "NodePort";
-        let port_holders =
-            if inputs.manifests.iter().any(is_published) { inputs.world.port_holders() } else { Holders::new() };
-        for (document, stored) in services {
+        let has_node_ports = inputs.manifests.iter().any(|(_, manifest)| manifest.has_node_ports());
+        let port_holders = if has_node_ports { inputs.world.port_holders() } else { Holders::new() };
+        for (document, manifest) in services {
+            let stored = &manifest.object;
             let mut object = stored.clone();
             let own = World::address_of(stored);
             if let Some(address) = World::choose_address(subnet, &holders, &document.path, own) {
                 object["spec"]["clusterIP"] = json!(address);
             }
-            if object["spec"]["type"] == "NodePort" {
+            if manifest.has_node_ports() {
                 keep_shown_ports(inputs.world, document, &mut object);
                 inputs.world.choose_node_ports(&port_holders, &document.path, &mut object);
             }
@@ -54,6 +53,7 @@ impl Plan {
                 )));
             }
         }
+        self.add_applied(inputs, subnet, &mut namespace);
         for (_, task, labels) in relabelled(inputs.world, Some(inputs.namespace)) {
             let workload = namespace.workloads.iter_mut().find(|workload| workload.service == task.service_name);
             workload.map(|workload| workload.relabelled.insert(task.id.to_string(), labels));
@@ -78,8 +78,9 @@ impl Plan {
         let record = inputs.record.as_ref().map(|record| meta::content(record)["metadata"]["labels"].take());
         inputs.namespace.clone_into(&mut namespace.name);
         let labels = record.iter().filter_map(Value::as_object).flatten();
-        namespace.labels =
-            labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect();
+        namespace
+            .labels
+            .extend(labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())));
         namespace.labels.insert("kubernetes.io/metadata.name".to_owned(), namespace.name.clone());
         let content = namespace.content();
         if stored.as_ref().is_none_or(|stored| stored.content != content) {

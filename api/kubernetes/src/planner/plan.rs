@@ -1,8 +1,8 @@
 //! The difference between the manifests of a namespace and its services.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use serde_json::Value;
 use skep_backend::stacks::{Draft, Step};
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::labels::APPLIED_LABEL;
@@ -17,15 +17,12 @@ use skep_proto::model::{Document, DocumentId, Labels, NetworkId, Service, Servic
 use super::applied::Applied;
 use super::files::{self, Files};
 use super::inputs::Inputs;
-use crate::kinds::{self, known};
+use super::manifest::Manifest;
+use crate::kinds::known;
 use crate::metadata::{FOREGROUND, Metadata, ORPHAN};
 use crate::view::image::is_pinned_from;
-use crate::view::origin::pod_prefix;
-use crate::view::workload::is_suspended_job;
-use crate::view::{World, guest, revision};
 
-/// The pod name that `skep apply` uses, which is not a DNS label.
-const TASK_NAME: &str = "{{.Task.Name}}";
+use crate::view::{World, guest, revision};
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
@@ -43,10 +40,8 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     }
     if let Some(unreadable) = &inputs.unreadable {
         // Without it, a plan could drop a policy or give a claim another volume. What runs stays as it is.
-        for (document, object) in &inputs.manifests {
-            if object["kind"].as_str().and_then(kinds::named).is_some_and(kinds::Kind::is_workload) {
-                plan.problem(inputs, document, object, Some(&unreadable.to_string()));
-            }
+        for (document, manifest) in inputs.manifests.iter().filter(|(_, manifest)| manifest.kind.is_workload()) {
+            plan.problem(inputs, document, manifest, Some(&unreadable.to_string()));
         }
         return plan;
     }
@@ -60,9 +55,8 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     read.problems.iter().for_each(|problem| problems.entry(problem.object).or_default().push(&problem.message));
     for (position, messages) in &problems {
         // Classes follow the manifests.
-        let Some((document, object)) = inputs.manifests.get(*position) else { continue };
-        if object["kind"].as_str().and_then(kinds::named).is_some_and(kinds::Kind::is_workload) {
-            plan.problem(inputs, document, object, Some(&messages.join("; ")));
+        if let Some((document, manifest)) = inputs.manifests.get(*position).filter(|(_, one)| one.kind.is_workload()) {
+            plan.problem(inputs, document, manifest, Some(&messages.join("; ")));
         }
     }
     let all = read.parts.services.iter().zip(&read.origins);
@@ -70,7 +64,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let sound: Vec<_> = services
         .into_iter()
         .map(|(service, origin)| (&inputs.manifests[*origin].0, &inputs.manifests[*origin].1, service.whole_spec()))
-        .filter(|(_, object, _)| !is_suspended_job(object) && !Metadata::read(object).is_terminating())
+        .filter(|(_, manifest, _)| manifest.is_due())
         .collect();
     let state = &inputs.world.0;
     let held = faulty.iter().filter(|(service, _)| state.service_named(&service.spec.annotations.name).is_some());
@@ -88,18 +82,16 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
             plan.steps.push(Step::CreateNetwork(network));
         }
     }
-    for (document, object, mut spec) in sound {
-        close_input_once(&mut spec, object);
-        join_host(&mut spec, document, object);
-        name_pods(&mut spec, document, object);
+    for (document, manifest, mut spec) in sound {
+        join_host(&mut spec, manifest);
         let has_networks = spec.task.networks.iter().all(|used| is_local(&used.target) || exists(&used.target));
         let networks = spec.task.networks.iter().map(|used| used.target.as_str());
         let needs: Vec<String> = file_names(&spec).chain(networks).map(str::to_owned).collect();
         if !(files.resolve(&mut spec) && has_networks && has_policies) {
             // Until the next round.
             plan.waiting.extend(needs.into_iter().map(|name| (name, document.id)));
-        } else if !plan.service(inputs, document, object, spec) {
-            plan.problem(inputs, document, object, None);
+        } else if !plan.service(inputs, document, manifest, spec) {
+            plan.problem(inputs, document, manifest, None);
         }
     }
     plan.removals(inputs);
@@ -117,68 +109,31 @@ fn is_local(network: &str) -> bool {
     matches!(network, "host" | "bridge" | "none")
 }
 
-/// `stdinOnce`, which `kubectl run -i` asks for.
-fn close_input_once(spec: &mut ServiceSpec, object: &Value) {
-    let pod = object.pointer("/spec/template/spec").unwrap_or(&object["spec"]);
-    for container in &mut spec.task.containers {
-        let mut written = pod["containers"].as_array().into_iter().flatten();
-        if let Some(details) = container.pod.as_mut().and_then(|pod| pod.details.as_mut()) {
-            details.stdin_once = written.any(|one| one["name"] == container.name && one["stdinOnce"] == true);
-        }
-    }
-}
-
 /// An ephemeral container has the network and the host name of its pod.
-fn join_host(spec: &mut ServiceSpec, document: &Document, object: &Value) {
-    let (Some(guest), Some(host)) = (guest::of(object), guest::host_name(document.name())) else { return };
+fn join_host(spec: &mut ServiceSpec, manifest: &Manifest) {
+    let (Some(guest), Some(host)) = (manifest.guest(), guest::host_name(&manifest.name)) else { return };
     spec.annotations.labels.insert(GUEST_LABEL.to_owned(), guest.to_string());
     spec.task.networks = vec![NetworkAttachmentSpec { target: "none".into(), ..NetworkAttachmentSpec::default() }];
     spec.task.containers.iter_mut().for_each(|container| host.clone_into(&mut container.hostname));
 }
 
-/// Gives pods a name that is a DNS label, and exposes the same name inside them.
-fn name_pods(spec: &mut ServiceSpec, document: &Document, object: &Value) {
-    let name = document.name();
-    let pod = format!("{}-{{{{.Task.ShortID}}}}", pod_prefix(name));
-    let is_named = ["StatefulSet", "Pod"].iter().any(|kind| object["kind"] == *kind);
-    let uses_node = spec.task.networks.iter().any(|network| network.target == "host");
-    for container in &mut spec.task.containers {
-        container.env.iter_mut().for_each(|line| *line = line.replace(TASK_NAME, &pod));
-        if let Some(pod) =
-            container.pod.as_mut().and_then(|pod| pod.details.as_mut()).filter(|_| object["kind"] == "Pod")
-        {
-            // A bare pod has the id of its document.
-            let files = pod.folders.iter_mut().flat_map(|folder| &mut folder.files).map(|file| &mut file.value);
-            let texts =
-                pod.variables.iter_mut().map(|variable| &mut variable.value).chain(files).chain(&mut container.env);
-            texts.for_each(|text| *text = text.replace("{{.Task.UID}}", &crate::view::meta::uid(document.id.0)));
-        }
-        if container.hostname.is_empty() && !uses_node {
-            container.hostname = if is_named { host_name(name).to_owned() } else { pod.clone() };
-        }
-    }
-}
-
-/// A name that the kernel would refuse is cut to 63 characters, as by the kubelet.
-fn host_name(pod: &str) -> &str {
-    const KERNEL_LIMIT: usize = 64;
-    pod.get(..63).filter(|_| pod.len() > KERNEL_LIMIT).map_or(pod, |start| start.trim_end_matches(['-', '.']))
-}
-
 impl Plan {
     /// Creates or updates a workload's service; returns false if it is up to date.
-    fn service(&mut self, inputs: &Inputs<'_>, document: &Document, object: &Value, mut spec: ServiceSpec) -> bool {
-        let generation = object["metadata"]["generation"].as_u64().unwrap_or(1);
+    fn service(
+        &mut self,
+        inputs: &Inputs<'_>,
+        document: &Document,
+        manifest: &Manifest,
+        mut spec: ServiceSpec,
+    ) -> bool {
+        let generation = manifest.generation.unwrap_or(1);
         let wanted = Applied::new(generation, &spec);
         let present = inputs.world.0.service_named(&spec.annotations.name);
         spec.annotations.labels.insert(DOCUMENT_LABEL.to_owned(), document.id.to_string());
         wanted.write(&mut spec);
-        let has_revisions =
-            kinds::named(object["kind"].as_str().unwrap_or_default()).and_then(revision::kind_of).is_some();
-        if has_revisions {
-            let hash = revision::hash(&object["spec"]["template"]);
-            spec.annotations.labels.insert(revision::TEMPLATE_LABEL.to_owned(), hash);
-        }
+        let hash = manifest.template_hash();
+        let has_revisions = hash.is_some();
+        spec.annotations.labels.extend(hash.map(|hash| (revision::TEMPLATE_LABEL.to_owned(), hash)));
         let Some(present) = present else {
             self.steps.push(Step::CreateService(spec));
             return true;
@@ -188,7 +143,7 @@ impl Plan {
         if of.is_none() && std::mem::discriminant(&present.spec.mode) != std::mem::discriminant(&spec.mode) {
             let name = &spec.annotations.name;
             let text = format!("docker's service {name} has another mode: remove it first (docker service rm {name})");
-            self.problem(inputs, document, object, Some(&text));
+            self.problem(inputs, document, manifest, Some(&text));
             return true;
         }
         if is_of_another {
@@ -198,7 +153,7 @@ impl Plan {
         }
         let applied = Applied::of(&present);
         // A job would run again.
-        if applied == wanted || object["kind"] == "Job" {
+        if applied == wanted || manifest.is("Job") {
             return false;
         }
         if is_rolled_back(&present, &wanted) {
@@ -213,10 +168,10 @@ impl Plan {
             keep_digests(&mut spec, &present);
         }
         // A bare pod is not run again for its labels, or for the values that it was started with.
-        if object["kind"] == "Pod" && applied.generation == generation {
+        if manifest.is("Pod") && applied.generation == generation {
             spec.task.containers.clone_from(&present.spec.task.containers);
         }
-        if object["spec"]["paused"] == true {
+        if manifest.controls.paused {
             spec.task = present.spec.task.clone();
             let label = revision::TEMPLATE_LABEL;
             match present.spec.annotations.labels.get(label) {
@@ -229,8 +184,14 @@ impl Plan {
     }
 
     /// Records why a workload has no service, or clears that record.
-    pub(super) fn problem(&mut self, inputs: &Inputs<'_>, document: &Document, object: &Value, message: Option<&str>) {
-        let kind = object["kind"].as_str().unwrap_or_default();
+    pub(super) fn problem(
+        &mut self,
+        inputs: &Inputs<'_>,
+        document: &Document,
+        manifest: &Manifest,
+        message: Option<&str>,
+    ) {
+        let kind = manifest.kind.kind;
         let path = problem_path(kind, document);
         let known = inputs.others.iter().find(|other| other.path == path);
         match (known, message) {
@@ -243,12 +204,12 @@ impl Plan {
     /// Stops or releases the pods of terminating workloads. The collector waits for that. As in Kubernetes, a workload that
     /// only waits for a client's finalizer keeps its pods, and is no longer updated.
     fn deletions(&mut self, inputs: &Inputs<'_>) {
-        for (document, object) in &inputs.manifests {
-            let metadata = Metadata::read(object);
+        for (document, manifest) in &inputs.manifests {
+            let metadata = &manifest.metadata;
             let Some(service) = metadata.is_terminating().then(|| inputs.world.service_of(document)).flatten() else {
                 continue;
             };
-            if metadata.awaits(FOREGROUND) || object["kind"] == "Pod" {
+            if metadata.awaits(FOREGROUND) || manifest.is("Pod") {
                 self.steps.push(Step::RemoveService(service.id));
             } else if metadata.awaits(ORPHAN) {
                 self.steps.push(Step::UpdateService(service.id, service.meta.version, released(&service)));
@@ -265,9 +226,8 @@ impl Plan {
             }
         }
         for document in inputs.others.iter().filter(|document| Kind::of(document) == Some(Kind::Problem)) {
-            let is_of = |(manifest, object): &(std::sync::Arc<Document>, Value)| {
-                problem_path(object["kind"].as_str().unwrap_or_default(), manifest) == document.path
-            };
+            let is_of =
+                |(of, manifest): &(Arc<Document>, Manifest)| problem_path(manifest.kind.kind, of) == document.path;
             if !inputs.manifests.iter().any(is_of) {
                 self.steps.push(Step::RemoveDocument(document.id, document.meta.version));
             }

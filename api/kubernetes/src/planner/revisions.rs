@@ -39,17 +39,13 @@ pub fn missing(workload: &Document, object: &Value, known: &[(Arc<Document>, Val
 impl Plan {
     /// Makes copies that are missing, and removes the oldest.
     pub fn revisions(&mut self, inputs: &Inputs<'_>) {
-        for (document, object) in &inputs.manifests {
-            let Some(kind) = object["kind"].as_str().and_then(kinds::named) else { continue };
-            if revision::kind_of(kind).is_none() {
-                continue;
-            }
-            let known = inputs.world.revisions(kind, inputs.namespace, document.name());
+        for (document, manifest) in inputs.manifests.iter().filter(|(_, one)| revision::kind_of(one.kind).is_some()) {
+            let known = inputs.world.revisions(manifest.kind, inputs.namespace, document.name());
             // A StatefulSet and a DaemonSet of one name may have the same template, of which there is one copy.
             let is_free =
-                |made: &Draft| made.replaces.is_some() || inputs.revisions.iter().all(|(old, _)| old.path != made.path);
-            self.steps.extend(missing(document, object, &known).filter(is_free).map(Step::Put));
-            let limit = object["spec"]["revisionHistoryLimit"].as_u64().unwrap_or(HISTORY);
+                |made: &Draft| made.replaces.is_some() || inputs.revisions.iter().all(|old| old.path != made.path);
+            self.steps.extend(missing(document, &manifest.object, &known).filter(is_free).map(Step::Put));
+            let limit = manifest.controls.revision_history_limit.unwrap_or(HISTORY);
             let limit = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);
             for (old, _) in known.iter().rev().skip(limit) {
                 self.steps.push(Step::RemoveDocument(old.id, old.meta.version));

@@ -18,12 +18,12 @@ impl Plan {
         let stored = inputs.others.iter().filter(|document| Kind::of(document) == Some(Kind::Routes));
         let mut stored: BTreeMap<&str, &Document> = stored.map(|document| (document.name(), &**document)).collect();
         let wanted: BTreeMap<usize, &IngressRoutes> = wanted.iter().map(|(at, routes)| (*at, routes)).collect();
-        let all = inputs.manifests.iter().enumerate().filter(|(_, (_, object))| object["kind"] == "Ingress");
-        for (position, (document, object)) in all {
+        let all = inputs.manifests.iter().enumerate().filter(|(_, (_, manifest))| manifest.is("Ingress"));
+        for (position, (document, manifest)) in all {
             let mut rules = wanted.get(&position).into_iter().flat_map(|routes| &routes.rules);
             let lacking = rules.find(|rule| !rule.problem.is_empty());
             let message = lacking.map(|rule| format!("{} answers 503: {}", rule.address, rule.problem));
-            self.problem(inputs, document, object, message.as_deref());
+            self.problem(inputs, document, manifest, message.as_deref());
             let Some(routes) = wanted.get(&position).filter(|routes| !routes.rules.is_empty()) else { continue };
             let (known, content) = (stored.remove(document.name()), routes.content());
             // A damaged one is written again: it holds nothing that the Ingress lacks.

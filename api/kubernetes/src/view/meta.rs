@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use skep_proto::model::{Document, DocumentId, Timestamp};
 
 pub use skep_proto::model::id::uuid as uid;
+pub use skep_proto::model::kube::namespace::dns_label;
 
 use crate::kinds::{self, Kind};
 use crate::schema::complete;
@@ -77,14 +78,6 @@ pub fn placeholder(document: &Document) -> Value {
 /// The inverse of [`uid`].
 pub fn id_of(uid: &str) -> Option<DocumentId> {
     u128::from_str_radix(&uid.replace('-', ""), 16).ok().map(DocumentId)
-}
-
-/// A text as a DNS label (RFC 1123), with dashes for other characters.
-pub fn dns_label(text: &str) -> String {
-    let lower = text.to_ascii_lowercase();
-    let plain: String = lower.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(63).collect();
-    let trimmed = plain.trim_matches('-');
-    if trimmed.is_empty() { "x".to_owned() } else { trimmed.to_owned() }
 }
 
 /// For an object that exists with and without a document.

@@ -16,7 +16,7 @@ use skep_proto::settings::normalise_service;
 
 use super::extension;
 use super::ingress::labels::Routes;
-use super::known::NEEDS_API;
+use super::known::NEEDS_DETAILS;
 use super::meta::{DEFAULT, Meta};
 use super::network::{Names, Networks, OF_EACH_TASK};
 use super::object::Objects;
@@ -58,7 +58,12 @@ pub fn with_workloads(
     for workload in &objects.workloads {
         build.workload(workload, &mut selected, problems);
     }
-    for (_, service) in objects.services.iter().enumerate().filter(|(index, _)| !selected.contains(index)) {
+    for (_, service) in objects
+        .services
+        .iter()
+        .enumerate()
+        .filter(|(index, service)| !selected.contains(index) && service.external_name.is_empty())
+    {
         let text = format!("the Service {} selects no pod in the files: its name will not resolve", service.meta.name);
         problems.warn_missing(service.meta.location, text);
     }
@@ -117,9 +122,12 @@ impl Build<'_> {
             problems.add(meta.location, text);
             return;
         }
-        let context = Context::new(self.objects, self.stack, workload);
+        let context = Context::new(self.objects, self.stack, workload, self.objects.model(workload, self.stack));
         self.uses.names.clear();
         let mut pod = pod::read(&workload.template, &context, &mut self.uses, problems);
+        if context.attaches_data() {
+            pod.containers.iter_mut().for_each(|container| pod::attach(container, &context, &mut self.uses, problems));
+        }
         if workload.kind == Kind::StatefulSet || workload.is_indexed {
             pod.containers.iter_mut().for_each(|container| container.hostname = format!("{}-{ORDINAL}", meta.name));
         }
@@ -171,14 +179,7 @@ impl Build<'_> {
             order: None,
             storage: None,
         };
-        meta.change(&mut spec, problems);
-        spec.annotations.labels.extend(routes);
-        normalise_service(&mut spec);
-        order::remove_labels(&mut spec.annotations.labels);
-        spec.order = Some(self.order(workload, is_second, problems)).filter(|_| self.objects.known.is_current());
-        for autoscaler in self.objects.autoscalers.iter().filter(|one| one.is_for(workload)) {
-            autoscaler.apply(&mut spec, problems);
-        }
+        self.complete(&mut spec, routes, &context, problems);
         for container in &mut spec.task.containers {
             container.registry_auth = pod.credentials.iter().find_map(|known| known.for_image(&container.image));
         }
@@ -198,10 +199,33 @@ impl Build<'_> {
         });
     }
 
+    /// Adds what annotations, routes and autoscalers say.
+    fn complete(&self, spec: &mut ServiceSpec, routes: Labels, context: &Context<'_>, problems: &mut Problems) {
+        let (workload, known) = (context.workload, &self.objects.known);
+        let networks = Vec::from_iter(spec.task.networks.iter().map(|network| network.target.clone()));
+        workload.meta.change(spec, problems);
+        if context.attaches_data() {
+            // The first one has the pod's address.
+            spec.task.networks.sort_by_key(|network| networks.iter().position(|name| *name == network.target));
+        }
+        spec.annotations.labels.extend(routes);
+        normalise_service(spec);
+        order::remove_labels(&mut spec.annotations.labels);
+        // What earlier releases applied stays as it was.
+        let has_order = known.is_current() && (known.is_api || context.has_details());
+        spec.order = Some(Self::order(context, has_order, problems)).filter(|_| has_order);
+        for autoscaler in self.objects.autoscalers.iter().filter(|one| one.is_for(workload)) {
+            autoscaler.apply(spec, problems);
+        }
+        if known.is_api || context.has_details() {
+            pod::name(&mut spec.task, context);
+        }
+    }
+
     /// The workload's order, if the cluster keeps to it.
-    fn order(&self, workload: &Workload, has_details: bool, problems: &mut Problems) -> Order {
-        let meta = &workload.meta;
-        if self.objects.known.is_current() && !meta.is_docker() {
+    fn order(context: &Context<'_>, has_order: bool, problems: &mut Problems) -> Order {
+        let (workload, meta, has_details) = (context.workload, context.owner, context.has_details());
+        if has_order && !meta.is_docker() {
             let failures = workload.attempts.filter(|_| has_details && workload.mode.is_job());
             return Order { failures, ..workload.order };
         }
@@ -209,8 +233,8 @@ impl Build<'_> {
         if workload.order.members == Some(Members::Ordered) && is_several && !meta.is_docker() {
             problems.warn(meta.location, "all pods start at the same time: each must wait for those that it needs");
         }
-        for (what, location) in &workload.needs_api {
-            problems.add(*location, format!("{what} is not supported here: {NEEDS_API}"));
+        for (what, location) in &workload.needs_details {
+            problems.add(*location, format!("{what} is not supported here: {NEEDS_DETAILS}"));
         }
         Order::default()
     }

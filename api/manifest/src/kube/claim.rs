@@ -119,7 +119,7 @@ impl Objects {
             self.check_protection(claim, problems);
             if let Some((asked, location)) = &claim.volume
                 && generation(stack, namespace, name, asked).is_none()
-                && !self.known.is_current()
+                && !self.known.binds_volumes()
             {
                 let own = cluster_name(stack, namespace, name);
                 let text = format!("volumeName is one of {own}, {own}.2 and so on: mount an existing path by hostPath");

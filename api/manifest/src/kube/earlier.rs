@@ -9,8 +9,8 @@
 //! before = objects of the last revision         -> earlier services
 //! whole  = objects not in the files + the files -> new services
 //! ```
-//! The content of Secrets is not stored, except for values in variables of services, which are visible anyway. Instead,
-//! an object names the secrets in the cluster that have its content (`skep.files`).
+//! The content of Secrets is not stored, except for values that the first model copies into variables of services,
+//! where they are visible anyway. Instead, an object names the secrets in the cluster that have its content (`skep.files`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -19,9 +19,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use skep_proto::model::FileKind;
 use skep_proto::model::ServiceSpec;
+use skep_proto::model::kube::applied::AppliedPods;
+use skep_proto::model::kube::details::PodDetails;
 
 use super::build::{self};
-use super::extension::FILES;
+use super::extension::{DEFAULTS, FILES};
+use super::known::{ClusterContext, Model};
 use super::meta::DEFAULT;
 use super::object::Objects;
 use super::pod;
@@ -47,7 +50,7 @@ pub struct Object {
 type Key = (String, String, String);
 
 impl Object {
-    fn key(&self) -> Key {
+    pub(super) fn key(&self) -> Key {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let meta = &self.document["metadata"];
         let namespace = namespace_of(&self.document).to_owned();
@@ -65,7 +68,7 @@ impl Object {
     }
 
     /// Whether it has registry credentials.
-    fn is_login(&self) -> bool {
+    pub(super) fn is_login(&self) -> bool {
         self.document["type"].as_str().is_some_and(pod::is_credentials)
     }
 
@@ -101,15 +104,22 @@ pub struct Read {
     pub followers: Vec<Follower>,
     /// All objects of the stack.
     pub objects: Vec<Object>,
+    /// `None` if the cluster cannot have any.
+    pub namespaces: Option<BTreeMap<String, AppliedPods>>,
 }
 
-pub fn read(documents: &[Rc<Node>], earlier: &[Object], scope: &Scope<'_>, problems: &mut Problems) -> Read {
+pub fn read(
+    documents: &[Rc<Node>],
+    (earlier, cluster): (&[Object], &ClusterContext),
+    scope: &Scope<'_>,
+    problems: &mut Problems,
+) -> Read {
     let mut given = Vec::new();
     documents.iter().for_each(|document| flatten(document, &mut given));
     let mut keys: BTreeSet<Key> = given.iter().map(|node| key_of(node)).collect();
     let is_of_others = |object: &&Object| !keys.contains(&object.key()) && !scope.covers(&object.file);
     let mut others: Vec<&Object> = earlier.iter().filter(is_of_others).collect();
-    let again = reread_secrets(&given, &others, scope, problems);
+    let again = reread_secrets(&given, &others, (scope, cluster), problems);
     keys.extend(again.iter().map(|node| key_of(node)));
     others.retain(|object| !keys.contains(&object.key()));
     given.extend(again);
@@ -117,10 +127,13 @@ pub fn read(documents: &[Rc<Node>], earlier: &[Object], scope: &Scope<'_>, probl
     let mut pseudo = BTreeMap::new();
     let documents_of_others: Vec<Rc<Node>> =
         others.iter().map(|object| to_document(object, &mut pseudo, problems)).collect();
-    let objects = objects_of(documents_of_others.iter().chain(&given), problems);
-    let whole = build::parts(&objects, scope.stack, problems);
+    let objects = objects_of(documents_of_others.iter().chain(&given), cluster, problems);
+    let (whole, pods, _) = build::with_workloads(&objects, scope.stack, problems);
+    let namespaces =
+        cluster.is_current().then(|| super::namespace::applied(&objects, scope.stack, &whole.services, pods));
     let mut known = Problems::new();
-    let before = if others.is_empty() { Parts::default() } else { parts_before(earlier, scope.stack, &mut known) };
+    let before =
+        if others.is_empty() { Parts::default() } else { parts_before(earlier, scope.stack, cluster, &mut known) };
     let pseudo: BTreeSet<FileId> = pseudo.into_values().collect();
     problems.remove_known(&pseudo, &known);
 
@@ -145,7 +158,7 @@ pub fn read(documents: &[Rc<Node>], earlier: &[Object], scope: &Scope<'_>, probl
         services: own,
         ..Parts::default()
     };
-    Read { parts, followers, objects: kept }
+    Read { parts, followers, objects: kept, namespaces }
 }
 
 /// Replaces a `List` by its items.
@@ -155,6 +168,11 @@ fn flatten(document: &Rc<Node>, into: &mut Vec<Rc<Node>>) {
         Some(yaml::Value::Sequence(items)) if is_list => into.extend(items.iter().cloned()),
         _ => into.push(document.clone()),
     }
+}
+
+/// A name may look like a number.
+fn text_of(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned).or_else(|| value.is_number().then(|| value.to_string()))
 }
 
 fn namespace_of(document: &Value) -> &str {
@@ -171,8 +189,13 @@ fn key_of(node: &Node) -> Key {
     )
 }
 
-fn objects_of<'a>(nodes: impl Iterator<Item = &'a Rc<Node>>, problems: &mut Problems) -> Objects {
+fn objects_of<'a>(
+    nodes: impl Iterator<Item = &'a Rc<Node>>,
+    cluster: &ClusterContext,
+    problems: &mut Problems,
+) -> Objects {
     let mut objects = Objects::default();
+    objects.known = cluster.clone();
     nodes.for_each(|node| objects.read(node, problems));
     objects
 }
@@ -184,10 +207,10 @@ fn to_document(object: &Object, files: &mut BTreeMap<String, FileId>, problems: 
     of_json(&object.document, SourceLocation { file, line: 0, column: 0 })
 }
 
-fn parts_before(earlier: &[Object], stack: &str, problems: &mut Problems) -> Parts {
+fn parts_before(earlier: &[Object], stack: &str, cluster: &ClusterContext, problems: &mut Problems) -> Parts {
     let mut files = BTreeMap::new();
     let nodes: Vec<Rc<Node>> = earlier.iter().map(|object| to_document(object, &mut files, problems)).collect();
-    let objects = objects_of(nodes.iter(), problems);
+    let objects = objects_of(nodes.iter(), cluster, problems);
     build::parts(&objects, stack, problems)
 }
 
@@ -215,11 +238,18 @@ fn follower(now: StackService, whole: &Parts, before: &Parts) -> Option<Follower
 
 /// All objects, for the next revision.
 fn keep(given: &[Rc<Node>], others: &[&Object], whole: &Parts, scope: &Scope<'_>, problems: &Problems) -> Vec<Object> {
-    let documents = given.iter().map(|node| to_json(node)).chain(others.iter().map(|object| object.document.clone()));
-    let shown = shown_in_variables(documents);
-    let keep = |node: &Rc<Node>| {
+    let service_of = |node: &Rc<Node>| {
         let name_location = node.get("metadata").and_then(|meta| meta.get("name")).map(|name| name.location);
-        let service = whole.services.iter().find(|service| Some(service.location) == name_location);
+        whole.services.iter().find(|service| Some(service.location) == name_location)
+    };
+    let named =
+        |object: &Object| whole.services.iter().find(|s| Some(&s.spec.annotations.name) == object.service.as_ref());
+    let copies = |service: Option<&StackService>| service.is_none_or(|s| PodDetails::of_task(&s.spec.task).is_none());
+    let of_given = given.iter().filter(|node| copies(service_of(node))).map(|node| to_json(node));
+    let of_others = others.iter().filter(|object| copies(named(object))).map(|object| object.document.clone());
+    let shown = shown_in_variables(of_given.chain(of_others));
+    let keep = |node: &Rc<Node>| {
+        let service = service_of(node);
         let mut object = Object {
             // Files that were not given have their absolute path as name.
             file: scope
@@ -232,6 +262,9 @@ fn keep(given: &[Rc<Node>], others: &[&Object], whole: &Parts, scope: &Scope<'_>
         };
         if object.document["kind"] == "Secret" {
             remove_content(&mut object, &shown, scope.stack);
+        }
+        if let Some(spec) = node.get("spec").filter(|_| object.document.is_object()) {
+            object.document["spec"] = to_typed_json("spec", spec);
         }
         object
     };
@@ -246,7 +279,7 @@ fn shown_in_variables(documents: impl Iterator<Item = Value>) -> Shown {
         match value {
             Value::Object(map) => {
                 for (key, inner) in map {
-                    let text = |key: &str| inner[key].as_str().map(str::to_owned);
+                    let text = |key: &str| text_of(&inner[key]);
                     match (key.as_str(), text("name")) {
                         ("secretKeyRef", Some(name)) => drop(shown.insert((namespace.to_owned(), name, text("key")))),
                         ("secretRef", Some(name)) => drop(shown.insert((namespace.to_owned(), name, None))),
@@ -332,9 +365,16 @@ fn declared_secrets(
 
 /// Reads Secrets of earlier files again if the given files need their content in a variable or as registry credentials.
 /// The cluster does not return the content of secrets, but the file may still exist.
-fn reread_secrets(given: &[Rc<Node>], others: &[&Object], scope: &Scope<'_>, problems: &mut Problems) -> Vec<Rc<Node>> {
+fn reread_secrets(
+    given: &[Rc<Node>],
+    others: &[&Object],
+    (scope, cluster): (&Scope<'_>, &ClusterContext),
+    problems: &mut Problems,
+) -> Vec<Rc<Node>> {
     let documents: Vec<Value> = given.iter().map(|node| to_json(node)).collect();
-    let mut wanted: BTreeSet<(String, String)> = shown_in_variables(documents.iter().cloned())
+    let has_first_model = !cluster.is_current() || cluster.present.values().any(|pods| pods.model == Model::First);
+    let may_copy = |document: &&Value| has_first_model || document["metadata"]["annotations"].get(DEFAULTS).is_some();
+    let mut wanted: BTreeSet<(String, String)> = shown_in_variables(documents.iter().filter(may_copy).cloned())
         .into_iter()
         .map(|(namespace, name, _)| (namespace, name))
         .collect();
@@ -342,7 +382,7 @@ fn reread_secrets(given: &[Rc<Node>], others: &[&Object], scope: &Scope<'_>, pro
         let namespace = namespace_of(document);
         let pod = [&document["spec"], &document["spec"]["template"]["spec"]];
         let names = pod.into_iter().filter_map(|spec| spec["imagePullSecrets"].as_array()).flatten();
-        wanted.extend(names.filter_map(|secret| Some((namespace.to_owned(), secret["name"].as_str()?.to_owned()))));
+        wanted.extend(names.filter_map(|secret| Some((namespace.to_owned(), text_of(&secret["name"])?))));
     }
     let mut found = Vec::new();
     for object in others {
@@ -379,6 +419,25 @@ fn to_json(node: &Node) -> Value {
         yaml::Value::Sequence(items) => items.iter().map(|item| to_json(item)).collect(),
         yaml::Value::Mapping(entries) => {
             Value::Object(entries.iter().map(|entry| (entry.key.clone(), to_json(&entry.value))).collect::<Map<_, _>>())
+        }
+    }
+}
+
+/// As [`to_json`], but with numbers and booleans, so that an export is valid in Kubernetes too.
+pub(super) fn to_typed_json(key: &str, node: &Node) -> Value {
+    match &node.value {
+        yaml::Value::Scalar { text, quoted: false } if !node.is_null() => {
+            let octal = text.strip_prefix('0').filter(|_| matches!(key, "mode" | "defaultMode"));
+            let mode = octal.and_then(|digits| u32::from_str_radix(digits.trim_start_matches('o'), 8).ok());
+            let number = text.parse::<i64>().ok().filter(|number| number.to_string() == *text);
+            let typed =
+                mode.map(Value::from).or(number.map(Value::from)).or(text.parse::<bool>().ok().map(Value::from));
+            typed.unwrap_or_else(|| text.clone().into())
+        }
+        yaml::Value::Scalar { .. } => to_json(node),
+        yaml::Value::Sequence(items) => items.iter().map(|item| to_typed_json("", item)).collect(),
+        yaml::Value::Mapping(entries) => {
+            Value::Object(entries.iter().map(|one| (one.key.clone(), to_typed_json(&one.key, &one.value))).collect())
         }
     }
 }

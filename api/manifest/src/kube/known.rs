@@ -1,20 +1,42 @@
-//! What the Kubernetes API knows beyond the manifests of a namespace. `skep apply` knows none of it.
+//! What the reader of manifests knows of the cluster, and which model of pods follows from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
 use skep_proto::model::service::Protocol;
+use skep_proto::reference::without_digest;
 
+use super::build::service_name;
+use super::object::Objects;
+use super::pod::{self, Context};
+use super::uses::Uses;
 use super::workload::Workload;
+use crate::plan::full_image;
+use crate::problem::Problems;
+use crate::yaml::Value;
+
+/// (kind, name) of a stored object.
+pub type Key = (String, String);
 
 #[derive(Debug, Clone, Default)]
 pub struct ClusterContext {
+    /// The objects are stored by the Kubernetes API. Otherwise they are files of `skep apply`.
+    pub is_api: bool,
     /// The generations of the volumes of claims, by name. A claim that is not named has the first.
     pub generations: BTreeMap<String, u32>,
     /// Of the network that all pods share; `None` while a node has a release without it.
     pub subnet: Option<Ipv4Net>,
-    /// Of the workloads that have a service, by kind and name. The others get the second one if there is a subnet.
-    pub models: BTreeMap<(String, String), Model>,
+    /// Of the stored workloads that have a service. The others get the second one if there is a subnet.
+    pub models: BTreeMap<Key, Model>,
+    /// The names in the stack of the stored workloads that cannot have their own.
+    pub names: BTreeMap<Key, String>,
+    /// The uid of each stored pod, by name.
+    pub uids: BTreeMap<String, String>,
+    /// See [`StackContext::services`].
+    pub present: BTreeMap<String, PresentPods>,
+    /// Some containers of the stack are not on the shared network.
+    pub is_mixed: bool,
     /// The name of the service that has each published port.
     pub ports: BTreeMap<(Protocol, u16), String>,
     /// The TCP ports of the gateway, and whether it runs.
@@ -25,10 +47,28 @@ pub struct ClusterContext {
     pub has_life_cycle: bool,
 }
 
+/// What a manager tells `skep apply` before it reads manifests.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackContext {
+    /// `None` while a node has a release that needs the first model.
+    pub subnet: Option<Ipv4Net>,
+    /// The services of the stack, by name.
+    pub services: BTreeMap<String, PresentPods>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PresentPods {
+    pub model: Model,
+    /// As they run, and as the last apply has named them.
+    pub images: BTreeSet<String>,
+}
+
 /// How a pod template becomes a task. A workload changes its model only when its pods are replaced anyway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Model {
-    /// Values are copied into the spec, or into secrets and configs. The task is on its namespace's network.
+    /// For pods that earlier releases made, and for exported services of Docker. Values are copied into the spec, or
+    /// into secrets and configs. The task is on its namespace's network.
     First,
     /// The node resolves references to ConfigMaps and Secrets. The task has a token, and is on the shared network too.
     Second {
@@ -39,23 +79,74 @@ pub enum Model {
     },
 }
 
+impl StackContext {
+    /// For checking files while no cluster answers.
+    pub fn of_any_cluster() -> Self {
+        Self { subnet: "10.42.0.0/15".parse().ok(), ..Self::default() }
+    }
+}
+
 impl ClusterContext {
+    /// `has_compose` says whether Compose files are read with the manifests.
+    pub fn of_stack(stack: &StackContext, has_compose: bool) -> Self {
+        Self {
+            subnet: stack.subnet,
+            present: stack.services.clone(),
+            is_mixed: has_compose || stack.services.values().any(|present| present.model == Model::First),
+            has_life_cycle: true,
+            ..Self::default()
+        }
+    }
+
     /// Whether the cluster runs the second model, and enforces policies.
     pub fn is_current(&self) -> bool {
         self.subnet.is_some()
     }
 
-    pub(super) fn model(&self, workload: &Workload) -> Model {
-        if !self.is_current() || workload.meta.is_docker() {
+    /// Only the API binds claims to PersistentVolumes.
+    pub(super) fn binds_volumes(&self) -> bool {
+        self.is_api && self.is_current()
+    }
+}
+
+impl Objects {
+    pub(super) fn model(&self, workload: &Workload, stack: &str) -> Model {
+        let known = &self.known;
+        if !known.is_current() || workload.meta.is_docker() {
             return Model::First;
         }
-        let key = (workload.kind.as_str().to_owned(), workload.meta.name.clone());
-        self.models
-            .get(&key)
-            .copied()
-            .unwrap_or(Model::Second { shared_first: true, has_life_cycle: self.has_life_cycle })
+        let second = Model::Second { shared_first: !known.is_mixed, has_life_cycle: known.has_life_cycle };
+        if known.is_api {
+            let key = (workload.kind.as_str().to_owned(), workload.meta.name.clone());
+            return known.models.get(&key).copied().unwrap_or(second);
+        }
+        let Some(present) = known.present.get(&service_name(stack, &workload.meta)) else { return second };
+        let problems = |model| {
+            let (context, mut problems) = (Context::new(self, stack, workload, model), Problems::default());
+            pod::read(&workload.template, &context, &mut Uses::default(), &mut problems);
+            problems.count()
+        };
+        let must_change = || {
+            present.lacks_image_of(workload)
+                || !workload.needs_details.is_empty()
+                || problems(Model::First) > problems(second)
+        };
+        if present.model == Model::First && must_change() { second } else { present.model }
+    }
+}
+
+impl PresentPods {
+    fn lacks_image_of(&self, workload: &Workload) -> bool {
+        let plain = |image: &str| full_image(without_digest(image));
+        let lists = workload.template.spec.iter().flat_map(|spec| [spec.get("containers"), spec.get("initContainers")]);
+        let containers = lists.flatten().flat_map(|list| match &list.value {
+            Value::Sequence(items) => &items[..],
+            Value::Scalar { .. } | Value::Mapping(_) => &[],
+        });
+        let mut images = containers.filter_map(|container| container.get("image")?.as_text());
+        images.any(|image| !self.images.iter().any(|own| plain(own) == plain(image)))
     }
 }
 
 /// Why a setting is refused without the second model.
-pub(super) const NEEDS_API: &str = "apply it with kubectl or Helm, once all nodes run release 0.3.0";
+pub(super) const NEEDS_DETAILS: &str = "upgrade all nodes first; a workload with skep.defaults cannot have it";

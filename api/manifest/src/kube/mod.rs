@@ -35,6 +35,8 @@ mod uses;
 mod workload;
 
 #[cfg(test)]
+mod apply_tests;
+#[cfg(test)]
 mod claim_tests;
 #[cfg(test)]
 mod fuzz;
@@ -50,6 +52,7 @@ pub use claim::{generation as claim_generation, volume as claim_volume};
 pub use class::PROVISIONER;
 pub use extension::NAME as NAME_ANNOTATION;
 pub use ingress::is_served_class;
+pub use network::shared_network;
 pub use pod::ROOTS as ROOTS_CONFIG_MAP;
 pub use pod::name_prefix as pod_prefix;
 pub use pod::quantity::parse as parse_quantity;

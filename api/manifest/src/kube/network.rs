@@ -20,6 +20,7 @@ use crate::stack::STACK_LABEL;
 pub struct Networks {
     stack: String,
     has_several: bool,
+    is_api: bool,
     /// Of the network that all pods share.
     subnet: Option<Ipv4Net>,
     /// Namespaces with a Service that needs IPv6.
@@ -35,6 +36,7 @@ impl Networks {
         Self {
             stack: stack.to_owned(),
             subnet: objects.known.subnet,
+            is_api: objects.known.is_api,
             has_several: objects.namespaces().len() > 1,
             dual: dual.map(|service| service.meta.namespace.clone()).collect(),
             used: BTreeMap::new(),
@@ -104,17 +106,24 @@ impl Networks {
         model: Model,
     ) -> Vec<NetworkAttachmentSpec> {
         let (Model::Second { shared_first, .. }, Some(subnet)) = (model, self.subnet) else { return own };
-        let range = halves(subnet).map(|(pods, _)| pods.into());
-        let spec = NetworkSpec {
-            annotations: Annotations { name: POD_NETWORK.to_owned(), labels: BTreeMap::new() },
-            driver: Driver { name: "overlay".into(), options: BTreeMap::new() },
-            ipam: vec![IpamConfig { subnet: Some(subnet.into()), range, ..IpamConfig::default() }],
-            ..NetworkSpec::default()
-        };
-        self.used.insert(POD_NETWORK.to_owned(), spec);
+        // The planner of the API creates it, also for `skep apply`: it belongs to no stack.
+        if self.is_api {
+            self.used.insert(POD_NETWORK.to_owned(), shared_network(subnet));
+        }
         let position = if shared_first && !self.dual.contains(namespace) { 0 } else { own.len() };
         own.insert(position, NetworkAttachmentSpec { target: POD_NETWORK.into(), ..NetworkAttachmentSpec::default() });
         own
+    }
+}
+
+/// The network that all pods share.
+pub fn shared_network(subnet: Ipv4Net) -> NetworkSpec {
+    let range = halves(subnet).map(|(pods, _)| pods.into());
+    NetworkSpec {
+        annotations: Annotations { name: POD_NETWORK.to_owned(), labels: BTreeMap::new() },
+        driver: Driver { name: "overlay".into(), options: BTreeMap::new() },
+        ipam: vec![IpamConfig { subnet: Some(subnet.into()), range, ..IpamConfig::default() }],
+        ..NetworkSpec::default()
     }
 }
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use skep_proto::model::kube::namespace::Policy;
+use skep_proto::model::kube::namespace::{Policy, dns_label};
 use skep_proto::model::{FileKind, Labels};
 
 use super::claim::{self, Claim};
 use super::class::{self, PROVISIONER};
 use super::data::{self, Data};
-use super::known::{ClusterContext, NEEDS_API};
+use super::known::{ClusterContext, NEEDS_DETAILS};
 use super::meta;
 use super::service::{self, Service};
 use super::workload::{self, Kind, Workload};
@@ -26,11 +26,14 @@ pub struct Objects {
     /// The labels that skep's StorageClasses give to volumes, by name.
     pub classes: BTreeMap<String, Labels>,
     pub known: ClusterContext,
-    /// `automountServiceAccountToken` of the service accounts that set it, by name.
-    pub automounts: BTreeMap<String, bool>,
+    /// `automountServiceAccountToken` of the service accounts that set it, by namespace and name.
+    pub automounts: BTreeMap<(String, String), bool>,
+    /// The labels of Namespaces, by name.
+    pub namespace_labels: BTreeMap<String, Labels>,
     /// The `spec` of PersistentVolumes by name.
     pub persistent_volumes: BTreeMap<String, Rc<Node>>,
-    pub policies: Vec<Policy>,
+    /// With their namespaces.
+    pub policies: Vec<(String, Policy)>,
     /// In the order of the files.
     pub services: Vec<Service>,
     /// In the order of the files.
@@ -39,13 +42,15 @@ pub struct Objects {
     pub autoscalers: Vec<super::autoscaler::Autoscaler>,
 }
 
+const GRANTS: &str = "rights are granted with kubectl or Helm";
+
 /// Kinds that are ignored, and why.
 const IGNORED: [(&str, &str); 12] = [
-    ("ServiceAccount", "only pods of kubectl and Helm have accounts"),
-    ("Role", "only pods of kubectl and Helm have accounts"),
-    ("RoleBinding", "only pods of kubectl and Helm have accounts"),
-    ("ClusterRole", "only pods of kubectl and Helm have accounts"),
-    ("ClusterRoleBinding", "only pods of kubectl and Helm have accounts"),
+    ("ServiceAccount", "pods get accounts when all nodes are upgraded"),
+    ("Role", GRANTS),
+    ("RoleBinding", GRANTS),
+    ("ClusterRole", GRANTS),
+    ("ClusterRoleBinding", GRANTS),
     ("PodDisruptionBudget", "update_config and drain decide how many tasks stop at a time"),
     ("PriorityClass", "no task is ended to make room for another"),
     ("StorageClass", "only a class with the provisioner skep has an effect"),
@@ -59,7 +64,7 @@ const GATEWAY_API: &str = "it lacks the Gateway API; use an Ingress";
 
 /// Kinds that are refused, with an alternative.
 const REFUSED: [(&str, &str); 6] = [
-    ("NetworkPolicy", NEEDS_API),
+    ("NetworkPolicy", NEEDS_DETAILS),
     ("Gateway", GATEWAY_API),
     ("HTTPRoute", GATEWAY_API),
     ("CustomResourceDefinition", "it has only the kinds of Kubernetes itself"),
@@ -89,7 +94,10 @@ impl Objects {
         super::settings::check(node, &kind, problems);
         if let Some(workload) = Kind::of(&kind) {
             self.expect(&version, workload.api_version(), node, problems);
-            let meta = meta::read(metadata, location, true, problems);
+            let mut meta = meta::read(metadata, location, true, problems);
+            if let Some(name) = self.known.names.get(&(kind, meta.name.clone())) {
+                meta.annotations.entry(super::extension::NAME.to_owned()).or_insert_with(|| name.clone());
+            }
             self.workloads.extend(workload::read(workload, node, meta, problems));
             return;
         }
@@ -111,17 +119,21 @@ impl Objects {
                 let meta = meta::read(metadata, location, true, problems);
                 self.autoscalers.extend(super::autoscaler::read(node, meta, problems));
             }
-            "NetworkPolicy" if self.known.is_current() => self.policies.push(super::policy::read(node, problems)),
+            "NetworkPolicy" if self.known.is_current() => {
+                let meta = meta::read(metadata, location, true, problems);
+                self.policies.push((meta.namespace, super::policy::read(node, problems)));
+            }
             "ServiceAccount" if self.known.is_current() => {
                 let meta = meta::read(metadata, location, true, problems);
                 if let Some(value) = node.get("automountServiceAccountToken") {
-                    self.automounts.insert(meta.name, boolean(value, "automountServiceAccountToken", problems));
+                    self.automounts
+                        .insert((meta.namespace, meta.name), boolean(value, "automountServiceAccountToken", problems));
                 }
                 if let Some(value) = node.get("imagePullSecrets") {
                     problems.warn(value.location, "imagePullSecrets of an account is left out: name them in the pods");
                 }
             }
-            "PersistentVolume" if self.known.is_current() => {
+            "PersistentVolume" if self.known.binds_volumes() => {
                 let meta = meta::read(metadata, location, true, problems);
                 let spec = super::pod::check_persistent_volume(node, problems);
                 self.persistent_volumes.extend(spec.map(|spec| (meta.name, spec)));
@@ -168,8 +180,10 @@ impl Objects {
                 let claim = claim::read(node, meta, problems);
                 self.claims.insert(key.clone(), claim).is_some()
             }
-            // Other objects name their namespace themselves.
-            _ => false,
+            _ => {
+                self.namespace_labels.insert(meta.name, meta.labels);
+                false
+            }
         };
         if is_double {
             problems.add(location, format!("the {kind} {} is declared twice in the namespace {}", key.1, key.0));
@@ -197,6 +211,18 @@ impl Objects {
 
     pub fn all_claims(&self) -> impl Iterator<Item = &Claim> {
         self.claims.values()
+    }
+
+    /// The name in the cluster of a namespace. Those of the files belong to the stack, so that two stacks of the same
+    /// files stay apart: its own is named like it, and others begin with its name.
+    pub fn namespace_of(&self, stack: &str, written: &str) -> String {
+        if self.known.is_api || !self.workloads.iter().any(|workload| workload.meta.namespace == written) {
+            written.to_owned()
+        } else if written == meta::DEFAULT || written == stack {
+            dns_label(stack)
+        } else {
+            dns_label(&format!("{stack}-{written}"))
+        }
     }
 
     /// The namespaces of the workloads.

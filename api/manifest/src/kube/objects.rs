@@ -17,6 +17,12 @@ use crate::problem::{FileId, Problem, ProblemKind, Problems, SourceLocation};
 use crate::stack::Parts;
 use crate::yaml::{self, Entry, Node};
 
+const API_ANNOTATIONS: [&str; 3] = [
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "deployment.kubernetes.io/revision",
+    "kubernetes.io/change-cause",
+];
+
 /// The services, networks and files of the objects.
 #[derive(Debug, Default)]
 pub struct Read {
@@ -51,10 +57,11 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
     let mut problems = Problems::of_separate_files();
     let mut fields = vec![String::new()];
     let mut found = Objects::default();
-    found.known = known;
+    found.known = ClusterContext { is_api: true, ..known };
     for object in objects {
         let file = problems.file("", "");
-        found.read(&to_node(object, file, &mut String::new(), &mut fields), &mut problems);
+        let is_job = object["kind"] == "Job";
+        found.read(&to_node(object, (file, is_job), &mut String::new(), &mut fields), &mut problems);
     }
     let (mut parts, workloads, routes) = build::with_workloads(&found, stack, &mut problems);
     if found.known.is_current() {
@@ -75,18 +82,34 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
         warnings: problems.all_warnings().iter().map(finding).collect(),
         routes: routes.into_iter().map(|(location, routes)| (position(location), routes)).collect(),
         parts,
-        namespace: Namespace { workloads, services, policies: found.policies, ..Namespace::default() },
+        namespace: Namespace {
+            workloads,
+            services,
+            policies: found.policies.into_iter().map(|(_, policy)| policy).collect(),
+            ..Namespace::default()
+        },
+    }
+}
+
+/// Whether a field is left to the API and its planner. Annotations would become labels of the service, which every
+/// `kubectl apply` would then update.
+fn is_for_api(path: &str, key: &str, is_job: bool) -> bool {
+    match path {
+        "metadata" => !["name", "namespace", "labels", "annotations"].contains(&key),
+        "metadata.annotations" => API_ANNOTATIONS.contains(&key),
+        "spec" => key == "paused" || key == "ttlSecondsAfterFinished" || (is_job && key == "suspend"),
+        _ => false,
     }
 }
 
 /// A tree whose lines are numbers of fields.
-fn to_node(value: &Value, file: FileId, path: &mut String, fields: &mut Vec<String>) -> Rc<Node> {
+fn to_node(value: &Value, (file, is_job): (FileId, bool), path: &mut String, fields: &mut Vec<String>) -> Rc<Node> {
     let location = SourceLocation { file, line: fields.len(), column: 1 };
     fields.push(path.clone());
-    let length = path.len();
+    let (length, here) = (path.len(), path.clone());
     let mut below = |step: &str, value: &Value| {
         path.push_str(step);
-        let node = to_node(value, file, path, fields);
+        let node = to_node(value, (file, is_job), path, fields);
         path.truncate(length);
         node
     };
@@ -103,7 +126,7 @@ fn to_node(value: &Value, file: FileId, path: &mut String, fields: &mut Vec<Stri
                 let value = below(&format!("{dot}{key}"), value);
                 Entry { key: key.clone(), location: value.location, value }
             };
-            yaml::Value::Mapping(map.iter().map(entry).collect())
+            yaml::Value::Mapping(map.iter().filter(|(key, _)| !is_for_api(&here, key, is_job)).map(entry).collect())
         }
     };
     Rc::new(Node::new(location, value, None))

@@ -7,6 +7,7 @@
 use serde_json::{Map, Value, json};
 use skep_docker_json::requests::each_reference;
 use skep_proto::labels::REBALANCE_LABEL;
+use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::reference;
 
 /// Lists whose items have a key, and the field with that key. Items of `Env` are `NAME=VALUE`.
@@ -207,6 +208,15 @@ pub fn plain(canonical: &Value) -> Value {
         }
     }
     spec
+}
+
+/// Restores the order of a pod's networks, which the canonical form loses. The first one has the pod's address.
+pub fn order_networks(spec: &mut Value, like: &Value) {
+    let order = like["TaskTemplate"]["Networks"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let networks = spec.pointer_mut("/TaskTemplate/Networks").and_then(Value::as_array_mut);
+    if let Some(networks) = networks.filter(|_| order.iter().any(|network| network["Target"] == POD_NETWORK)) {
+        networks.sort_by_key(|network| order.iter().position(|other| other["Target"] == network["Target"]));
+    }
 }
 
 fn unkeyed(name: &str, value: &Value) -> Value {

@@ -17,6 +17,7 @@ mod files_tests;
 mod follow;
 mod images;
 mod memory;
+mod namespaces;
 mod observed;
 mod owner;
 mod passwords;
@@ -47,6 +48,7 @@ pub use wanted::{FileWanted, Wanted};
 use owner::Ownership;
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL, STACK_LABEL};
 use skep_proto::model::FileKind;
+use skep_proto::model::kube::applied::AppliedPods;
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -84,6 +86,13 @@ pub enum Step {
         name: String,
         /// Index in [`Wanted::files`].
         file: usize,
+    },
+    /// Sets what the stack adds to a namespace, or with `None` removes it.
+    SetNamespace {
+        name: String,
+        pods: Option<Box<AppliedPods>>,
+        is_new: bool,
+        fields: Vec<Field>,
     },
     MakeService {
         name: String,
@@ -156,6 +165,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     let mut plan = Plan { stack: wanted.name.clone(), ..Plan::default() };
     plan.networks(wanted, observed);
     plan.files(wanted, observed);
+    plan.namespaces(wanted, observed);
     for (name, spec) in &wanted.services {
         let spec = with_names(&directives::with_default_restart(name, spec, wanted, observed), &plan.names);
         match observed.services.get(name) {
@@ -166,7 +176,8 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     for (name, (before, now)) in &wanted.followers {
         let last = observed.last.as_ref().and_then(|last| last.services.get(name));
         if let (Some(last), Some(seen)) = (last, observed.services.get(name)) {
-            let spec = with_names(&follow::changed(last, before, now, &wanted.files), &plan.names);
+            let mut spec = with_names(&follow::changed(last, before, now, &wanted.files), &plan.names);
+            canonical::order_networks(&mut spec, now);
             plan.change(name, &spec, seen, wanted, observed, how);
             plan.followed.insert(name.clone(), spec);
         }
@@ -174,6 +185,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     plan.default_restarts(wanted);
     plan.start_stopped(wanted, observed);
     plan.removals(wanted, observed, how.prune);
+    plan.unused_namespaces(wanted, observed);
     plan.ports(observed);
     let specs = plan.steps.iter().filter_map(|step| match step {
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => Some((name, spec)),
@@ -346,6 +358,7 @@ impl Plan {
             }
             preserve_values(&mut spec, &seen.spec, names_platforms);
         }
+        canonical::order_networks(&mut spec, wanted);
         let (id, version) = (seen.id.clone(), seen.version);
         self.steps.push(Step::ChangeService { name: name.to_owned(), id, version, spec, fields: changes });
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use skep_proto::model::FileKind;
+use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::volume::VolumeUser;
 
 use super::Wanted;
@@ -37,6 +38,8 @@ pub struct Observed {
     pub held: BTreeSet<(FileKind, String)>,
     /// The current copies of the volumes that the stack's services have used.
     pub volumes: Vec<VolumeSeen>,
+    /// What this stack has added to namespaces, and what others have added to those that it wants.
+    pub namespaces: BTreeMap<String, AppliedPods>,
 }
 
 #[derive(Debug, Clone)]

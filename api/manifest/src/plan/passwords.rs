@@ -44,7 +44,7 @@ fn at(path: &[String], value: &Value) -> Value {
             in_label(key, text).into()
         }
         // The name of a header does not say that it is harmless.
-        ([.., "headers", "value"], _) => HIDDEN.into(),
+        ([.., "headers" | "variables", "value"], _) => HIDDEN.into(),
         _ => value.clone(),
     }
 }

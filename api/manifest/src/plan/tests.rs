@@ -25,6 +25,8 @@ pub fn carried_out(plan: &Plan, wanted: &Wanted, mut observed: Observed) -> Obse
             Step::ChangeService { name, spec, .. } => observed.services.get_mut(&name).unwrap().spec = spec,
             Step::RemoveService { name, .. } => drop(observed.services.remove(&name)),
             Step::RemoveNetwork { name, .. } => drop(observed.networks.remove(&name)),
+            Step::SetNamespace { name, pods: Some(pods), .. } => drop(observed.namespaces.insert(name, *pods)),
+            Step::SetNamespace { name, pods: None, .. } => drop(observed.namespaces.remove(&name)),
             Step::RemoveFile { name, .. } => observed.files.retain(|f| f.name != name),
         }
     }

@@ -22,7 +22,7 @@ pub struct Report {
 pub struct Change {
     /// `create`, `change` or `remove`.
     pub action: String,
-    /// `service`, `network`, `secret` or `config`.
+    /// `service`, `network`, `secret`, `config` or `namespace`.
     pub kind: String,
     pub name: String,
     pub fields: Vec<Field>,
@@ -89,6 +89,10 @@ fn parts(step: &Step) -> (&'static str, &'static str, &str, &[Field]) {
     match step {
         Step::MakeNetwork { name, .. } => ("create", "network", name, &[]),
         Step::MakeFile { kind, name, .. } => ("create", kind.word(), name, &[]),
+        Step::SetNamespace { name, pods: None, .. } => ("remove", "namespace", name, &[]),
+        Step::SetNamespace { name, is_new, fields, .. } => {
+            (if *is_new { "create" } else { "change" }, "namespace", name, fields)
+        }
         Step::MakeService { name, .. } => ("create", "service", name, &[]),
         Step::ChangeService { name, fields, .. } => ("change", "service", name, fields),
         Step::RemoveService { name, .. } => ("remove", "service", name, &[]),

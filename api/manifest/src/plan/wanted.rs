@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_docker_json::requests::{self, each_reference};
 use skep_proto::model::FileKind;
+use skep_proto::model::kube::applied::AppliedPods;
 
 use super::checkout::Checkout;
 use super::directives::Directives;
@@ -28,6 +29,9 @@ pub struct Wanted {
     /// Kept for files that are applied later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub objects: Vec<Object>,
+    /// See [`Stack::namespaces`]. With `None` they stay as they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespaces: Option<BTreeMap<String, AppliedPods>>,
     /// The files that declare each service and network, by [`crate::stack::origin_key`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<String, Vec<String>>,
@@ -90,6 +94,7 @@ impl From<&Stack> for Wanted {
             files: files.collect(),
             services: services.collect(),
             objects: stack.objects.clone(),
+            namespaces: stack.namespaces.clone(),
             directives: stack.parts.directives.clone(),
             origins: stack.origins.clone(),
             scope: stack.scope.clone(),

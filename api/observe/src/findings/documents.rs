@@ -36,6 +36,18 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
 fn consequences(document: &Document) -> (&'static str, &'static str) {
     match Kind::of(document) {
         Some(Kind::AcmeAccount) => ("No certificate is ordered or renewed.", "; skep then registers a new account"),
+        Some(Kind::Applied) => (
+            "It holds the Services and network policies of a stack. No change reaches its namespace.",
+            ", and apply the stack again",
+        ),
+        Some(Kind::Follow) => {
+            ("No commit of the stack's repository is deployed.", ", and run `skep stack follow` again")
+        }
+        Some(Kind::Logins) => ("Nodes pull images without the stored logins.", ", and run `skep registry login` again"),
+        Some(Kind::SealingKey) => (
+            "No encrypted secret can be opened.",
+            " only if no backup of the managers has it: all secrets must then be encrypted again",
+        ),
         Some(Kind::Apply | Kind::Target) => ("Its apply ends as failed.", ", and apply the stack again"),
         Some(Kind::Certificate) => (
             "The certificate is not renewed, and a gateway loses it when its node connects to the managers again.",

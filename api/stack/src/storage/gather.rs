@@ -63,7 +63,7 @@ impl Resolver<'_> {
         }
         let mut request = Arc::unwrap_or_clone(request);
         request.wanted.services.extend(result.services);
-        Ok((request, Remarks { notes: result.notes, refusals: result.refusals }))
+        Ok((request, Remarks { notes: result.notes, refusals: result.refusals, author: None }))
     }
 
     async fn resolve(&self, request: &Arc<Request>, facts: &Facts) -> Result<Resolved, StackError> {
@@ -99,8 +99,10 @@ impl Resolver<'_> {
         let mut found = BTreeMap::new();
         if let Some(backend) = self.backend {
             let credentials = Credentials::from_header(&request.user_credentials);
+            let of_stack = [(skep_proto::labels::STACK_LABEL.to_owned(), request.wanted.name.clone())].into();
             let search = |image: String| {
                 let auth = credentials.as_ref().and_then(|credentials| credentials.for_image(&image));
+                let auth = backend.registry_auth(&of_stack, &image, auth);
                 async move { backend.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
             };
             let distinct: BTreeSet<String> = images.values().cloned().collect();

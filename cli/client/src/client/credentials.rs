@@ -19,6 +19,7 @@ const TOKEN: &str = "<token>";
 
 #[derive(Debug)]
 pub struct Credentials {
+    /// Empty for a process without a home.
     path: PathBuf,
     content: Value,
 }
@@ -28,9 +29,7 @@ impl Credentials {
     pub fn read() -> anyhow::Result<Self> {
         let dir = std::env::var_os("DOCKER_CONFIG").filter(|d| !d.is_empty()).map(PathBuf::from);
         let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
-        let dir =
-            dir.or_else(home).context("neither DOCKER_CONFIG nor HOME is set, so there is no file of credentials")?;
-        Self::at(dir.join("config.json"))
+        Self::at(dir.or_else(home).map(|dir| dir.join("config.json")).unwrap_or_default())
     }
 
     fn at(path: PathBuf) -> anyhow::Result<Self> {
@@ -136,7 +135,7 @@ impl Credentials {
 
     /// Replaces the file atomically; only its owner may read it.
     fn write(&self) -> anyhow::Result<()> {
-        let dir = self.path.parent().context("the file has a directory")?;
+        let dir = self.path.parent().context("a login has no place to be stored: set HOME or DOCKER_CONFIG")?;
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         file::replace(&self.path, &serde_json::to_vec_pretty(&self.content)?, Kind::SharedSecret)
             .with_context(|| format!("writing {}", self.path.display()))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use jiff::Timestamp;
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::service::Driver;
@@ -45,15 +45,8 @@ impl Kind {
     }
 }
 
-/// The command.
-#[derive(Debug, Args)]
-pub struct FileCommand {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(Debug, Subcommand)]
-enum Action {
+pub enum Action {
     /// Create one from a file
     Create {
         /// The name
@@ -92,9 +85,9 @@ enum Action {
     },
 }
 
-pub async fn run(kind: Kind, command: FileCommand, client: &Client) -> anyhow::Result<()> {
+pub async fn run(kind: Kind, action: Action, client: &Client) -> anyhow::Result<()> {
     let root = kind.path();
-    match command.action {
+    match action {
         Action::Create { name, file, label, template_driver } => {
             let request = FileSpec {
                 name,
@@ -126,7 +119,7 @@ pub async fn run(kind: Kind, command: FileCommand, client: &Client) -> anyhow::R
     Ok(())
 }
 
-fn content(file: &Path) -> anyhow::Result<Vec<u8>> {
+pub fn content(file: &Path) -> anyhow::Result<Vec<u8>> {
     let mut content = Vec::new();
     if file == Path::new("-") {
         std::io::stdin().lock().take(MAX_BYTES).read_to_end(&mut content).context("reading standard input")?;

@@ -20,9 +20,11 @@ mod connection;
 mod container;
 mod dashboard;
 mod doctor;
+mod encrypt;
 mod events;
 mod file;
 mod file_reference;
+mod follow;
 mod gateway;
 mod image;
 mod inspect;
@@ -31,6 +33,7 @@ mod migrate;
 mod network;
 mod node;
 mod notify;
+mod port_forward;
 mod registry;
 mod servers;
 mod service;
@@ -43,6 +46,7 @@ mod token;
 mod top;
 pub mod volume;
 
+pub use apply::commit::{CommitFlags, apply_commit};
 pub use connection::{Connection, block_on};
 use tasks::TaskFlags;
 
@@ -53,6 +57,7 @@ pub enum Command {
     Node(node::NodeCommand),
     Service(service::ServiceCommand),
     Stack(stack::StackCommand),
+    PortForward(port_forward::ForwardFlags),
     Network(network::NetworkCommand),
     Route(gateway::RouteCommand),
     Gateway(gateway::GatewayCommand),
@@ -62,9 +67,11 @@ pub enum Command {
     Builder(build::BuilderCommand),
     Volume(volume::VolumeCommand),
     /// Create, inspect and remove secrets: confidential content that tasks get in memory
-    Secret(file::FileCommand),
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Create, inspect and remove configs: small files that tasks get
-    Config(file::FileCommand),
+    #[command(subcommand)]
+    Config(file::Action),
     Container(container::ContainerCommand),
     #[command(flatten)]
     ContainerVerb(container::Verb),
@@ -77,6 +84,9 @@ pub enum Command {
     Kubeconfig(kubeconfig::KubeconfigFlags),
     Login(registry::LoginFlags),
     Logout(registry::LogoutFlags),
+    /// Store logins to registries in the cluster, for all nodes
+    #[command(subcommand)]
+    Registry(registry::RegistryCommand),
     /// Show the versions of client and daemon
     Version(system::FormatFlags),
     /// Show the state of the daemon and its node
@@ -87,6 +97,13 @@ pub enum Command {
     Dashboard(dashboard::DashboardFlags),
     Token(token::TokenCommand),
     Notify(notify::NotifyCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    #[command(flatten)]
+    File(file::Action),
+    Encrypt(encrypt::EncryptFlags),
 }
 
 /// `commit` is that of the program, for `skep version`.
@@ -101,6 +118,7 @@ pub fn run(command: Command, connection: &Connection, commit: &str) -> anyhow::R
         Command::Node(command) => block_on(node::run(command, &client()?))?,
         Command::Service(command) => return block_on(service::run(command, &client()?)),
         Command::Stack(command) => block_on(stack::run(command, &client()?))?,
+        Command::PortForward(flags) => block_on(port_forward::run(flags, &client()?))?,
         Command::Network(command) => block_on(network::run(command, &client()?))?,
         Command::Route(command) => block_on(gateway::run_route(command, &client()?))?,
         Command::Gateway(command) => block_on(gateway::run(command, &client()?))?,
@@ -109,7 +127,8 @@ pub fn run(command: Command, connection: &Connection, commit: &str) -> anyhow::R
         Command::Build(flags) => return block_on(build::run(*flags, &client()?)),
         Command::Builder(command) => block_on(build::run_builder(command, &client()?))?,
         Command::Volume(command) => block_on(volume::run(command, &client()?))?,
-        Command::Secret(command) => block_on(file::run(file::Kind::Secret, command, &client()?))?,
+        Command::Secret(SecretCommand::File(action)) => block_on(file::run(file::Kind::Secret, action, &client()?))?,
+        Command::Secret(SecretCommand::Encrypt(flags)) => block_on(encrypt::run(flags, &client()?))?,
         Command::Config(command) => block_on(file::run(file::Kind::Config, command, &client()?))?,
         Command::Container(command) => return block_on(container::run(command, &client()?)),
         Command::ContainerVerb(verb) => {
@@ -123,6 +142,7 @@ pub fn run(command: Command, connection: &Connection, commit: &str) -> anyhow::R
         Command::Kubeconfig(flags) => block_on(kubeconfig::run(flags, &client()?))?,
         Command::Login(flags) => block_on(registry::login(flags, &client()?))?,
         Command::Logout(flags) => registry::logout(&flags)?,
+        Command::Registry(command) => block_on(registry::run(command, &client()?))?,
         Command::Doctor(flags) => return block_on(doctor::run(flags, &client()?)),
         Command::Dashboard(flags) => block_on(dashboard::run(flags, &client()?))?,
         Command::Notify(command) => block_on(notify::run(command, &client()?))?,

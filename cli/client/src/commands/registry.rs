@@ -1,13 +1,18 @@
-//! `skep login` and `skep logout`.
+//! `skep login` and `skep logout`, which keep a login on this machine, and `skep registry`, which keeps it in the cluster.
 
 use std::io::Read;
 
 use anyhow::{Context, ensure};
-use clap::Args;
+use clap::{Args, Subcommand};
+use http::Method;
 use skep_docker_json::types::system::{AuthConfig, AuthStatus};
+use skep_proto::model::registry_auth::Login;
+use skep_proto::model::repository::Confidential;
 
+use super::apply::cluster::explained;
 use crate::client::credentials::{Credentials, key_of};
-use crate::client::{Client, parse};
+use crate::client::{Client, encode, parse};
+use crate::output::table::Table;
 use crate::terminal;
 
 /// Log in to a registry
@@ -33,9 +38,73 @@ pub struct LogoutFlags {
     server: Option<String>,
 }
 
+#[derive(Debug, Subcommand)]
+pub enum RegistryCommand {
+    /// Store a login, or a new password; no task is restarted
+    Login {
+        /// Only for the services of this stack [default: all services]
+        #[arg(long)]
+        stack: Option<String>,
+        #[command(flatten)]
+        flags: LoginFlags,
+    },
+    /// Remove a stored login
+    Logout {
+        /// That of this stack [default: that of the cluster]
+        #[arg(long)]
+        stack: Option<String>,
+        #[command(flatten)]
+        flags: LogoutFlags,
+    },
+    /// List the stored logins
+    #[command(alias = "list")]
+    Ls,
+}
+
+pub async fn run(command: RegistryCommand, client: &Client) -> anyhow::Result<()> {
+    const LOGINS: &str = "/skep/logins";
+    match command {
+        RegistryCommand::Login { stack, flags } => {
+            let (AuthConfig { username: user, password, serveraddress: registry, .. }, status) =
+                checked(flags, &Credentials::read()?, client).await?;
+            let login = Login { stack: stack.unwrap_or_default(), registry, user, password: Confidential(password) };
+            client.post(LOGINS, &login).await.map_err(explained)?;
+            println!("{status}");
+        }
+        RegistryCommand::Logout { stack, flags } => {
+            let server = key_of(flags.server.as_deref().unwrap_or_default());
+            let path = format!("{LOGINS}?stack={}&registry={}", encode(&stack.unwrap_or_default()), encode(&server));
+            client.call(Method::DELETE, &path, None).await.map_err(explained)?;
+            println!("Removing login credentials for {server}");
+        }
+        RegistryCommand::Ls => {
+            let all: Vec<Login> =
+                serde_json::from_slice(&client.call(Method::GET, LOGINS, None).await.map_err(explained)?)?;
+            let mut table = Table::new(&["REGISTRY", "USER", "STACK"]);
+            for Login { stack, registry, user, .. } in all {
+                table.row([registry, user, if stack.is_empty() { "(all)".to_owned() } else { stack }]);
+            }
+            table.print();
+        }
+    }
+    Ok(())
+}
+
 pub async fn login(flags: LoginFlags, client: &Client) -> anyhow::Result<()> {
-    let server = key_of(flags.server.as_deref().unwrap_or_default());
     let mut credentials = Credentials::read()?;
+    let (login, status) = checked(flags, &credentials, client).await?;
+    credentials.put(&login.serveraddress, &login.username, &login.password)?;
+    println!("{status}");
+    Ok(())
+}
+
+/// The login that the flags or the user give, once the registry has accepted it, and the registry's answer.
+async fn checked(
+    flags: LoginFlags,
+    credentials: &Credentials,
+    client: &Client,
+) -> anyhow::Result<(AuthConfig, String)> {
+    let server = key_of(flags.server.as_deref().unwrap_or_default());
     let (user, password) = if flags.password_stdin {
         let user = flags.username.context("Must provide --username with --password-stdin")?;
         let mut password = String::new();
@@ -56,9 +125,7 @@ pub async fn login(flags: LoginFlags, client: &Client) -> anyhow::Result<()> {
     ensure!(!password.is_empty(), "Error: password is required");
     let request = AuthConfig { username: user, password, serveraddress: server, identitytoken: String::new() };
     let answer: AuthStatus = parse(&client.post("/auth", &request).await?)?;
-    credentials.put(&request.serveraddress, &request.username, &request.password)?;
-    println!("{}", answer.status);
-    Ok(())
+    Ok((request, answer.status))
 }
 
 pub fn logout(flags: &LogoutFlags) -> anyhow::Result<()> {

@@ -99,6 +99,8 @@ enum Action {
         #[command(flatten)]
         how: Box<super::apply::ApplyOptions>,
     },
+    #[command(flatten)]
+    Follow(super::follow::FollowAction),
     /// Remove stacks
     #[command(aliases = ["remove", "down"])]
     Rm {
@@ -188,6 +190,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
             how.until_idle(client, &stack).await?;
             super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await?;
         }
+        Action::Follow(action) => super::follow::run(action, client).await?,
         Action::Rm { stacks } => {
             for stack in &stacks {
                 remove(client, stack).await?;
@@ -245,7 +248,12 @@ async fn revisions_of(client: &Client, stack: &str) -> anyhow::Result<Vec<Revisi
 }
 
 /// The request that returns a stack to a revision.
-async fn rollback(client: &Client, stack: &str, number: Option<u64>, keep_secrets: bool) -> anyhow::Result<Request> {
+pub(super) async fn rollback(
+    client: &Client,
+    stack: &str,
+    number: Option<u64>,
+    keep_secrets: bool,
+) -> anyhow::Result<Request> {
     let revisions = revisions_of(client, stack).await?;
     let found = match number {
         Some(number) => revisions.iter().find(|r| r.number == number),
@@ -282,6 +290,7 @@ async fn labelled<T: DeserializeOwned>(client: &Client, path: &str, stack: &str)
 
 async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
     // Otherwise the leader would continue to create what is removed here.
+    let has_followed = super::follow::forget(client, stack).await?;
     cluster::cancel(client, stack).await?;
     let services = labelled::<Service>(client, "/services?", stack).await?;
     let networks = labelled::<Network>(client, "/networks?", stack).await?;
@@ -292,7 +301,10 @@ async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
         );
     }
     // After an interrupted apply, a stack may have no service.
-    ensure!(!(services.is_empty() && networks.is_empty() && files.is_empty()), "nothing found in stack: {stack}");
+    ensure!(
+        has_followed || !(services.is_empty() && networks.is_empty() && files.is_empty()),
+        "nothing found in stack: {stack}"
+    );
     let gone = stream::iter(&services).map(|service| async move {
         let name = &service.spec.name;
         println!("Removing service {name}");

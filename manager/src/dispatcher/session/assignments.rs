@@ -6,9 +6,10 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::session::{AssignmentChange, Assignments, Position, SpecKey};
 use skep_proto::model::transfer::VolumeOrders;
-use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId, TaskState};
+use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId, TaskState, Version};
 use skep_wire::convert::encode_change;
 
 use super::derive;
@@ -40,6 +41,8 @@ pub struct AssignmentSet {
     specs: HashMap<SpecKey, (Files, Option<Arc<Needs>>)>,
     /// The spec of each own task, by position.
     spec_of: HashMap<u32, SpecKey>,
+    /// The version of the registries' logins in the specs that were sent.
+    logins: Option<Version>,
     networks: BTreeMap<NetworkId, u64>,
     services: BTreeMap<ServiceId, u64>,
     subscriptions: Subscriptions,
@@ -73,6 +76,7 @@ impl AssignmentSet {
             tasks: BTreeMap::new(),
             specs: HashMap::new(),
             spec_of: HashMap::new(),
+            logins: None,
             networks: BTreeMap::new(),
             services: BTreeMap::new(),
             subscriptions: Subscriptions::default(),
@@ -242,6 +246,16 @@ impl AssignmentSet {
         self.endpoints.diff(directory, &Wanted { networks, services, is_hub: *is_hub, partners }, changed)
     }
 
+    /// A new task of a spec that the node has must not pull its image with an earlier password.
+    fn renew_logins(&mut self, view: &dyn ClusterView, out: &mut Vec<AssignmentChange>) {
+        let logins = view.document_at(&Logins::path()).map(|document| document.meta.version);
+        if std::mem::replace(&mut self.logins, logins) != logins {
+            let mut specs = Vec::from_iter(self.specs.keys().filter_map(|key| view.spec(*key)));
+            specs.sort_by_key(|spec| spec.key);
+            out.extend(specs.into_iter().map(AssignmentChange::PutSpec));
+        }
+    }
+
     fn diff_tasks(
         &mut self,
         view: &dyn ClusterView,
@@ -262,6 +276,9 @@ impl AssignmentSet {
             let of_changed = own.filter(|(_, key)| dirty.services.contains(&key.service));
             let starting = of_changed.filter_map(|(handle, _)| view.task_at(*handle));
             tasks.extend(starting.filter(|task| task.state < TaskState::Running).map(|task| (task.handle, Some(task))));
+        }
+        if !tasks.is_empty() {
+            self.renew_logins(view, out);
         }
         for (handle, task) in tasks {
             let mut put = task.as_ref().and_then(|task| derive::assigned(view, task, self.node));

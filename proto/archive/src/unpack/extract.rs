@@ -3,25 +3,11 @@
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 
-use rustix::fs::FileType;
-
+use super::layer::create;
 use super::tree::Tree;
-use super::{ArchiveError, Decompressed, Kind, LimitedReader, Limits, TarStream, clean, create, hard_link, shown};
-
-/// Where and how an archive is unpacked.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Extract {
-    /// The target directory, relative to the root and without links.
-    pub target: Vec<u8>,
-    /// User and group of all entries; `None` for those in the archive.
-    pub owner: Option<(u32, u32)>,
-    /// A directory and something else must not replace each other.
-    pub keep_kinds: bool,
-    /// Leading parts that are taken off the paths in the archive.
-    pub strip: usize,
-    /// The target is what the archive contains, and not the directory around it.
-    pub is_content: bool,
-}
+use super::{
+    ArchiveError, Decompressed, Extract, Kind, LimitedReader, Limits, TarStream, check_kind, clean, hard_link,
+};
 
 /// Unpacks an archive, compressed or not, into a directory below `root`. Links in existing paths are followed as by a
 /// process whose root it is. `go_on` is asked before each entry.
@@ -66,26 +52,6 @@ pub fn extract(
     // The client must not see a broken connection because of unread padding.
     io::copy(&mut archive.into_source(), &mut io::sink())?;
     Ok(())
-}
-
-fn check_kind(
-    existing: Option<FileType>,
-    is_directory: bool,
-    path: &[&[u8]],
-    options: &Extract,
-) -> Result<(), ArchiveError> {
-    let words = match (existing, is_directory) {
-        (Some(FileType::Directory), false) => ("directory", "non-directory"),
-        (Some(FileType::Directory), true) | (None, _) | (Some(_), false) => return Ok(()),
-        (Some(_), true) => ("non-directory", "directory"),
-    };
-    let absolute = |path: &[u8]| format!("/{}", shown(path));
-    Err(ArchiveError::Overwrite {
-        path: absolute(&path.join(&b'/')),
-        target: absolute(&options.target),
-        existing: words.0,
-        given: words.1,
-    })
 }
 
 #[cfg(test)]

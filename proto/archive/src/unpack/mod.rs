@@ -6,29 +6,36 @@
 //! Memory use is bounded for every archive, and no entry can affect files outside the directory.
 
 mod decompress;
+#[cfg(target_os = "linux")]
 mod exercise;
+#[cfg(target_os = "linux")]
 mod extract;
+#[cfg(target_os = "linux")]
+mod layer;
+mod own;
 mod sparse;
 mod tarstream;
+#[cfg(target_os = "linux")]
 mod tree;
 
 use std::io::{self, Read};
-use std::path::Path;
+
+use rustix::fs::FileType;
 
 pub use decompress::Decompressed;
+#[cfg(target_os = "linux")]
 pub use exercise::exercise_tar;
-pub use extract::{Extract, extract};
+#[cfg(target_os = "linux")]
+pub use extract::extract;
+#[cfg(target_os = "linux")]
+pub use layer::{Unpacked, unpack_layer, unpack_plain};
+pub use own::extract_own;
 pub use tarstream::{Entry, Kind, TarStream};
-
-use skep_proto::digest::{Digest, DigestReader};
-use tree::Tree;
 
 /// Prefix of a whiteout's name (OCI image-spec, layer, "Whiteouts").
 pub const WHITEOUT_PREFIX: &[u8] = b".wh.";
 /// An entry that marks its directory as opaque.
 pub const OPAQUE: &[u8] = b".wh..wh..opq";
-/// Other names with this prefix are AUFS metadata, which Docker skips, too.
-const AUFS_PREFIX: &[u8] = b".wh..wh.";
 
 /// Errors of archives.
 #[derive(Debug, thiserror::Error)]
@@ -101,82 +108,39 @@ impl Default for Limits {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Unpacked {
-    /// Digest of the whole uncompressed stream.
-    pub diff_id: Digest,
-    /// Bytes of its regular files.
-    pub size: u64,
+/// Where and how an archive is unpacked.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Extract {
+    /// The target directory, relative to the root and without links.
+    pub target: Vec<u8>,
+    /// User and group of all entries; `None` for those in the archive.
+    pub owner: Option<(u32, u32)>,
+    /// A directory and something else must not replace each other.
+    pub keep_kinds: bool,
+    /// Leading parts that are taken off the paths in the archive.
+    pub strip: usize,
+    /// The target is what the archive contains, and not the directory around it.
+    pub is_content: bool,
 }
 
-/// Unpacks the layer in `source`, compressed or not, into the existing empty directory `root`.
-///
-/// # Errors
-/// [`ArchiveError`]; the directory then contains the entries before the error.
-pub fn unpack_layer(source: impl Read, root: &Path, limits: &Limits) -> Result<Unpacked, ArchiveError> {
-    let mut content = DigestReader::new(LimitedReader::new(Decompressed::new(source)?, limits.bytes));
-    let size = unpack_plain(&mut content, root, limits)?;
-    Ok(Unpacked { diff_id: content.finish().0, size })
-}
-
-/// The same for an archive that is not compressed, without its digest. Returns the bytes of its regular files.
-///
-/// # Errors
-/// As [`unpack_layer`].
-pub fn unpack_plain(source: impl Read, root: &Path, limits: &Limits) -> Result<u64, ArchiveError> {
-    let mut archive = TarStream::new(source);
-    let mut tree = Tree::open(root)?;
-    let (mut entries, mut size) = (0, 0);
-    while let Some(entry) = archive.next_entry()? {
-        entries += 1;
-        if entries > limits.entries {
-            return Err(ArchiveError::TooManyEntries { limit: limits.entries });
-        }
-        size += apply(&entry, &mut archive, &mut tree)?;
-    }
-    tree.finish()?;
-    io::copy(&mut archive.into_source(), &mut io::sink())?;
-    Ok(size)
-}
-
-/// Creates one entry; returns the number of bytes that it adds to the layer's size.
-fn apply<R: Read>(entry: &Entry, archive: &mut TarStream<R>, tree: &mut Tree) -> Result<u64, ArchiveError> {
-    let path = clean(&entry.path)?;
-    let name = path.last().copied().unwrap_or_default();
-    if name == OPAQUE {
-        tree.make_opaque(&path[..path.len() - 1])?;
-        return Ok(0);
-    }
-    if name.starts_with(AUFS_PREFIX) {
-        return Ok(0);
-    }
-    if let Some(hidden) = name.strip_prefix(WHITEOUT_PREFIX) {
-        if matches!(hidden, b"" | b"." | b"..") {
-            return Err(ArchiveError::Escape { path: shown(&entry.path) });
-        }
-        tree.make_whiteout(&path[..path.len() - 1], hidden)?;
-        return Ok(0);
-    }
-    create(&path, &hard_link(entry)?, entry, archive, tree)?;
-    Ok(entry.size)
-}
-
-/// Creates one entry at `path`. `link` is the path of a hard link's target.
-fn create<R: Read>(
+fn check_kind(
+    existing: Option<FileType>,
+    is_directory: bool,
     path: &[&[u8]],
-    link: &[&[u8]],
-    entry: &Entry,
-    archive: &mut TarStream<R>,
-    tree: &mut Tree,
+    options: &Extract,
 ) -> Result<(), ArchiveError> {
-    match &entry.kind {
-        Kind::File => tree.write_file(path, entry, archive),
-        Kind::Sparse(pieces) => tree.write_sparse(path, entry, pieces, archive),
-        Kind::Directory => tree.make_directory(path, entry),
-        Kind::Symlink => tree.make_symlink(path, entry),
-        Kind::HardLink => tree.make_hard_link(path, link),
-        Kind::CharDevice | Kind::BlockDevice | Kind::Fifo => tree.make_node(path, entry),
-    }
+    let words = match (existing, is_directory) {
+        (Some(FileType::Directory), false) => ("directory", "non-directory"),
+        (Some(FileType::Directory), true) | (None, _) | (Some(_), false) => return Ok(()),
+        (Some(_), true) => ("non-directory", "directory"),
+    };
+    let absolute = |path: &[u8]| format!("/{}", shown(path));
+    Err(ArchiveError::Overwrite {
+        path: absolute(&path.join(&b'/')),
+        target: absolute(&options.target),
+        existing: words.0,
+        given: words.1,
+    })
 }
 
 /// The path of a hard link's target; empty for other entries.

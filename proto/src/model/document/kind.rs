@@ -4,25 +4,34 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::records::{ApiSetting, ApplyRecord, ClaimRecord, SessionKey, TokenRecord, Webhook, WorkloadProblem};
+use super::records::{
+    ApiSetting, ApplyRecord, ClaimRecord, SealingKey, SessionKey, TokenRecord, Webhook, WorkloadProblem,
+};
 use super::{Document, Stored, Unreadable};
 use crate::model::certificate::{AcmeAccount, CertificateRecord};
+use crate::model::follow::Follow;
+use crate::model::kube::applied::AppliedPods;
 use crate::model::kube::data;
 use crate::model::kube::namespace::Namespace;
 use crate::model::kube::record::PodRecord;
+use crate::model::registry_auth::Logins;
 use crate::model::route::ingress::IngressRoutes;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     AcmeAccount,
+    Applied,
     Apply,
     Certificate,
     Claim,
+    Follow,
     SessionKey,
+    Logins,
     Namespace,
     Pod,
     Problem,
     Routes,
+    SealingKey,
     Setting,
     Target,
     Token,
@@ -42,16 +51,20 @@ impl Stored for TargetOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 17] = [
         Self::AcmeAccount,
+        Self::Applied,
         Self::Apply,
         Self::Certificate,
         Self::Claim,
+        Self::Follow,
         Self::SessionKey,
+        Self::Logins,
         Self::Namespace,
         Self::Pod,
         Self::Problem,
         Self::Routes,
+        Self::SealingKey,
         Self::Setting,
         Self::Target,
         Self::Token,
@@ -67,14 +80,18 @@ impl Kind {
     pub const fn resource(self) -> &'static str {
         match self {
             Self::AcmeAccount => "acme-accounts.skep",
+            Self::Applied => "applied.skep",
             Self::Apply => "applies.skep",
             Self::Certificate => "certificates.skep",
             Self::Claim => "claims.skep",
+            Self::Follow => "follows.skep",
             Self::SessionKey => "keys.skep",
+            Self::Logins => "logins.skep",
             Self::Namespace => "networks.skep",
             Self::Pod => "pods.skep",
             Self::Problem => "problems.skep",
             Self::Routes => "routes.skep",
+            Self::SealingKey => "sealing-keys.skep",
             Self::Setting => "settings.skep",
             Self::Target => "targets.skep",
             Self::Token => "tokens.skep",
@@ -106,9 +123,13 @@ impl Document {
     pub fn check(&self) -> Result<(), Unreadable> {
         match Kind::of(self) {
             Some(Kind::AcmeAccount) => self.read::<AcmeAccount>().map(drop),
+            Some(Kind::Applied) => self.read::<AppliedPods>().map(drop),
             Some(Kind::Apply) => self.read::<ApplyRecord>().map(drop),
             Some(Kind::Certificate) => self.read::<CertificateRecord>().map(drop),
             Some(Kind::Claim) => self.read::<ClaimRecord>().map(drop),
+            Some(Kind::Follow) => self.read::<Follow>().map(drop),
+            Some(Kind::Logins) => self.read::<Logins>().map(drop),
+            Some(Kind::SealingKey) => self.read::<SealingKey>().map(drop),
             Some(Kind::SessionKey) => self.read::<SessionKey>().map(drop),
             Some(Kind::Namespace) => self.read::<Namespace>().map(drop),
             Some(Kind::Pod) => self.read::<PodRecord>().map(drop),

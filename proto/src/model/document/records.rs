@@ -47,6 +47,13 @@ pub struct ClaimRecord {
     pub highest: u32,
 }
 
+/// The keys that open the encrypted secrets of stacks are derived from it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealingKey {
+    /// Hexadecimal digits.
+    pub key: Confidential,
+}
+
 /// Signs the sessions of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionKey {
@@ -107,6 +114,10 @@ impl Stored for ApplyRecord {
 
 impl Stored for ClaimRecord {
     const KIND: Kind = Kind::Claim;
+}
+
+impl Stored for SealingKey {
+    const KIND: Kind = Kind::SealingKey;
 }
 
 impl Stored for SessionKey {

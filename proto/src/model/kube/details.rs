@@ -10,6 +10,8 @@ use crate::model::{ContainerSpec, Document, TaskSpec};
 
 /// Where clients look for the credentials of a pod's service account.
 pub const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Begins the targets of the secrets and configs that are [attached](DataRef::is_attached), and not mounted.
+const ATTACHED: &str = "kubernetes:";
 
 /// Only `variables`, `folders`, `non_root`, `stdin_once` and `termination` differ between the containers of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +75,10 @@ pub struct DataRef {
     pub name: String,
     /// The object or its keys may be missing.
     pub optional: bool,
+    /// Its keys are secrets or configs of the container, and not a stored object. They never change, so a new value is
+    /// a new spec, which is rolled out and can be rolled back.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_attached: bool,
 }
 
 /// A mounted volume of files in memory.
@@ -139,10 +145,14 @@ impl PodDetails {
 
     /// The paths of the documents that the container reads.
     pub fn documents(&self) -> BTreeSet<String> {
-        let of_variables = self.variables.iter().map(|variable| &variable.from);
-        let all = of_variables.chain(self.projections().map(|file| &file.from));
         let pods = self.projections().filter_map(|file| Some(file.field.as_ref()?.document(&self.namespace)));
-        all.flatten().map(|data| data.path(&self.namespace)).chain(pods).collect()
+        self.data().filter(|data| !data.is_attached).map(|data| data.path(&self.namespace)).chain(pods).collect()
+    }
+
+    /// Its references to ConfigMaps and Secrets.
+    pub fn data(&self) -> impl Iterator<Item = &DataRef> {
+        let of_variables = self.variables.iter().map(|variable| &variable.from);
+        of_variables.chain(self.projections().map(|file| &file.from)).flatten()
     }
 
     /// Whether the container gets a token or the cluster's roots.
@@ -164,6 +174,15 @@ impl PodField {
 impl DataRef {
     pub fn path(&self, namespace: &str) -> String {
         Document::path(if self.is_secret { "secrets" } else { "configmaps" }, namespace, &self.name)
+    }
+
+    /// The target of the secret or config that holds a key. An empty key gives the beginning of all.
+    pub fn target(&self, key: &str) -> String {
+        format!("{ATTACHED}{}/{key}", self.name)
+    }
+
+    pub fn is_target(target: &str) -> bool {
+        target.starts_with(ATTACHED)
     }
 
     /// As the kubelet names it in errors.

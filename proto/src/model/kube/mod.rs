@@ -2,6 +2,7 @@
 //! manifests, since cluster version [`VERSION`].
 
 pub mod access;
+pub mod applied;
 pub mod budget;
 pub mod data;
 pub mod details;

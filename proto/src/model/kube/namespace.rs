@@ -10,6 +10,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
 use super::budget::{Amount, Budget};
+use super::details::PodDetails;
 use super::selector::Selector;
 use crate::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use crate::model::document::{Kind, Stored};
@@ -41,6 +42,9 @@ pub struct Namespace {
     /// The node ports of its Services. They are reserved also while no workload publishes them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub node_ports: Vec<(Protocol, u16)>,
+    /// The version of the [`AppliedPods`](super::applied::AppliedPods) that it includes. An apply waits for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,7 +160,9 @@ impl Namespace {
     pub fn closed<'a>(name: &str, services: impl IntoIterator<Item = &'a Service>) -> Self {
         let is_member = |service: &&Service| {
             let labels = &service.spec.annotations.labels;
-            labels.contains_key(DOCUMENT_LABEL) && labels.get(STACK_LABEL).is_some_and(|stack| stack == name)
+            let is_stored =
+                labels.contains_key(DOCUMENT_LABEL) && labels.get(STACK_LABEL).is_some_and(|stack| stack == name);
+            is_stored || PodDetails::of_task(&service.spec.task).is_some_and(|pod| pod.namespace == name)
         };
         let workload = |service: &Service| Workload {
             service: service.spec.annotations.name.clone(),
@@ -192,6 +198,14 @@ impl Workload {
             }
         }
     }
+}
+
+/// A text as a DNS label (RFC 1123), with dashes for other characters. That of a stack's name is its namespace.
+pub fn dns_label(text: &str) -> String {
+    let lower = text.to_ascii_lowercase();
+    let plain: String = lower.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(63).collect();
+    let trimmed = plain.trim_matches('-');
+    if trimmed.is_empty() { "x".to_owned() } else { trimmed.to_owned() }
 }
 
 /// The parts of the subnet of [`POD_NETWORK`] for pods and for Services.

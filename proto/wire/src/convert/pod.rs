@@ -32,7 +32,7 @@ record!(PodDetails {
 });
 record!(PodTerm { pods, namespaces, namespace_selector, topology_key, same_revision });
 record!(Variable { name, value, from });
-record!(DataRef { is_secret, name, optional });
+record!(DataRef { is_secret, name, optional, is_attached });
 record!(Folder { target, sub_path, gid, files });
 record!(Projection { kind, path, mode, value, from, seconds, field });
 record!(PodField { pod, path });

@@ -256,7 +256,7 @@ structs! {
     PodField { pod, path }
     PodTerm { pods, namespaces, namespace_selector, topology_key, same_revision }
     Variable { name, value, from }
-    DataRef { is_secret, name, optional }
+    DataRef { is_secret, name, optional, is_attached }
     Folder { target, sub_path, gid, files }
     Projection { kind, path, mode, value, from, seconds, field }
     Selector { requirements }

@@ -14,6 +14,7 @@ use skep_proto::model::{ContainerSpec, TaskId, TaskSpec, Timestamp};
 
 use crate::executor::ExecutorError;
 use crate::executor::files::Sent;
+use crate::executor::node::files;
 
 /// Bytes that references may add to a container's variables and command: the usual limit of execve(2).
 const MAX_BYTES: usize = 2 << 20;
@@ -25,6 +26,7 @@ pub type Tree = BTreeMap<String, (u32, Bytes)>;
 #[derive(Clone, Copy)]
 pub struct Sources<'a> {
     pub task: TaskId,
+    pub spec: &'a TaskSpec,
     pub sent: &'a Sent,
     pub now: Timestamp,
 }
@@ -33,7 +35,9 @@ pub struct Sources<'a> {
 pub fn ids(task: TaskId, spec: &TaskSpec) -> Vec<FileId> {
     let all = spec.containers.iter().filter_map(PodDetails::of);
     let identity = all.clone().any(PodDetails::needs_identity).then_some(FileId::Identity(task));
-    all.flat_map(PodDetails::documents).map(|path| data::id(&path)).chain(identity).collect()
+    let attached = all.clone().flat_map(PodDetails::data).filter(|data| data.is_attached);
+    let attached = attached.flat_map(|data| files::attached(spec, data)).map(|(_, id)| id);
+    all.flat_map(PodDetails::documents).map(|path| data::id(&path)).chain(attached).chain(identity).collect()
 }
 
 impl Sources<'_> {
@@ -121,7 +125,12 @@ impl Sources<'_> {
                 Reason::DataMissing { is_secret: from.is_secret, name: from.name.clone(), key: key.map(Into::into) };
             if from.optional { Ok(Values::new()) } else { Err(ExecutorError::Temporary(reason)) }
         };
-        match self.get(data::id(&from.path(&pod.namespace))) {
+        let content = |(key, id)| Some((key, self.sent.get(&id)?.as_ref()?.data.0.clone()));
+        let found = match from.is_attached {
+            true => files::attached(self.spec, from).into_iter().map(content).collect(),
+            false => self.get(data::id(&from.path(&pod.namespace))),
+        };
+        match found {
             None => missing(None),
             Some(all) if key.is_empty() => Ok(all),
             Some(mut all) => match all.remove_entry(key) {

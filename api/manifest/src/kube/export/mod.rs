@@ -5,6 +5,7 @@
 //! silently. Services that do not come from a Kubernetes manifest have `skep.defaults`, so that missing
 //! settings keep Docker's defaults.
 
+mod applied;
 mod container;
 mod data;
 mod names;
@@ -51,10 +52,13 @@ pub fn export(from: &Export<'_>) -> Result<Exported, String> {
     }
     let mut writer = Writer::new(from, &services);
     for (spec, _) in &services {
-        writer.service(spec);
+        match writer.applied(spec) {
+            Some(workload) => writer.objects.push(workload),
+            None => writer.service(spec),
+        }
     }
     let mut documents = writer.documents();
-    let found = read_again(from.stack, &documents)?;
+    let found = read_again(from, &documents)?;
     let mut notes = Vec::new();
     for (index, (spec, shown)) in services.iter().enumerate() {
         let name = &spec.annotations.name;
@@ -72,7 +76,7 @@ pub fn export(from: &Export<'_>) -> Result<Exported, String> {
         let workload = &mut documents[writer.workloads[index]];
         workload["metadata"]["annotations"][extension::SPEC] = json!(patch.to_string());
     }
-    let found = read_again(from.stack, &documents)?;
+    let found = read_again(from, &documents)?;
     for (spec, shown) in &services {
         let name = &spec.annotations.name;
         let again = found.services.get(name).map(|found| writer.seen(found));
@@ -106,11 +110,11 @@ pub fn export(from: &Export<'_>) -> Result<Exported, String> {
     Ok(Exported { text, warnings: writer.warnings })
 }
 
-fn read_again(stack: &str, documents: &[Value]) -> Result<Wanted, String> {
+fn read_again(from: &Export<'_>, documents: &[Value]) -> Result<Wanted, String> {
     let texts: Vec<String> = documents.iter().map(|document| yaml_text::write(document, Dollar::Plain)).collect();
     let input = Input { name: "export".to_owned(), text: texts.join("---\n"), directory: "/".into() };
-    let options = Options { stack: Some(stack.to_owned()), ..Options::default() };
-    let opened = reader::open(&[input], &options, &NoDisk).of_cluster();
+    let options = Options { stack: Some(from.stack.to_owned()), ..Options::default() };
+    let opened = reader::open(&[input], &options, &NoDisk).of_cluster().within(from.cluster.clone());
     let stack = opened.read(&[]).map_err(|problems| problems.to_string())?;
     Ok(Wanted::from(&stack))
 }
@@ -161,6 +165,8 @@ struct Writer<'a> {
     taken: BTreeSet<(&'static str, String, String)>,
     namespaces: BTreeSet<String>,
     warnings: Vec<String>,
+    /// Some workloads are written as they were applied.
+    has_applied: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -176,6 +182,7 @@ impl<'a> Writer<'a> {
             taken: BTreeSet::new(),
             namespaces,
             warnings: Vec::new(),
+            has_applied: false,
         }
     }
 
@@ -210,6 +217,7 @@ impl<'a> Writer<'a> {
             }));
         }
         documents.extend(self.reach.documents(&mut self.objects));
+        self.add_applied(&mut documents);
         let first = documents.len();
         self.workloads = (first..first + self.objects.len()).collect();
         documents.append(&mut self.objects);

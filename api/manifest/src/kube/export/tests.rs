@@ -35,7 +35,13 @@ fn cluster<'a>(stack: &'a Stack, number: &str) -> (Export<'a>, Observed) {
         };
         ((file.kind, in_cluster[&(file.kind, file.name.clone())].clone()), seen)
     });
-    let export = Export { stack: &stack.name, services, networks: wanted.networks.clone(), files: files.collect() };
+    let export = Export {
+        stack: &stack.name,
+        services,
+        networks: wanted.networks.clone(),
+        files: files.collect(),
+        ..Export::default()
+    };
     let service = |spec: &Value| ServiceSeen { id: "s".into(), version: 1, spec: spec.clone() };
     let network = |shown: &Value| NetworkSeen { id: "n".into(), shown: shown.clone() };
     let observed = Observed {

@@ -138,6 +138,10 @@ pub fn read(
                 }
             },
             "stdin" => container.open_stdin = boolean(value, "stdin", problems),
+            "stdinOnce" if context.has_details() => {
+                details::of(&mut container).stdin_once = boolean(value, "stdinOnce", problems)
+            }
+            "stdinOnce" if context.objects.known.is_api => {}
             "tty" => container.tty = boolean(value, "tty", problems),
             "env" | "envFrom" | "ports" | "resources" | "securityContext" => {}
             "terminationMessagePath" | "terminationMessagePolicy" if context.has_life_cycle() => {}

@@ -47,8 +47,8 @@ pub fn name_prefix(name: &str) -> String {
 }
 
 impl<'a> Context<'a> {
-    pub fn new(objects: &'a Objects, stack: &'a str, workload: &'a Workload) -> Self {
-        let (name, model) = (&workload.meta.name, objects.known.model(workload));
+    pub fn new(objects: &'a Objects, stack: &'a str, workload: &'a Workload, model: Model) -> Self {
+        let name = &workload.meta.name;
         let pod_name = match (workload.kind, model) {
             (Kind::StatefulSet, _) => format!("{name}-{ORDINAL}"),
             (Kind::Pod, _) => name.clone(),
@@ -81,9 +81,24 @@ impl<'a> Context<'a> {
         self.model != Model::First
     }
 
+    /// See [`super::attach`].
+    pub fn attaches_data(&self) -> bool {
+        self.has_details() && !self.objects.known.is_api
+    }
+
     /// See [`Model::Second`].
     pub fn has_life_cycle(&self) -> bool {
         matches!(self.model, Model::Second { has_life_cycle: true, .. })
+    }
+
+    /// The namespace that the pods see.
+    pub fn namespace(&self) -> String {
+        if self.has_details() { self.namespace_of(&self.owner.namespace) } else { self.owner.namespace.clone() }
+    }
+
+    /// The name in the cluster of a namespace that the pod names.
+    pub fn namespace_of(&self, written: &str) -> String {
+        self.objects.namespace_of(self.stack, written)
     }
 
     /// The name of the pods' service account.

@@ -27,9 +27,14 @@ pub fn of(container: &mut ContainerSpec) -> &mut PodDetails {
 
 impl Common {
     pub fn new(context: &Context<'_>) -> Self {
-        let (namespace, account) = (context.owner.namespace.clone(), context.account().to_owned());
+        let (namespace, account) = (context.namespace(), context.account().to_owned());
         Self {
-            has_token: context.objects.automounts.get(&account).copied().unwrap_or(true),
+            has_token: context
+                .objects
+                .automounts
+                .get(&(context.owner.namespace.clone(), account.clone()))
+                .copied()
+                .unwrap_or(true),
             details: PodDetails { namespace, account, ..PodDetails::default() },
             subdomain: context.workload.governing.clone().unwrap_or_default(),
             selected: Selector::default(),
@@ -88,7 +93,7 @@ impl Common {
         pod.subdomain = self.subdomain;
         let variables = variables(pod.host_network, context);
         for container in &mut pod.containers {
-            let PodDetails { variables: mut own, mut folders, non_root, termination, .. } =
+            let PodDetails { variables: mut own, mut folders, non_root, stdin_once, termination, .. } =
                 std::mem::take(of(container));
             if own.is_empty() {
                 container.env.splice(..0, variables.iter().map(|(name, value)| format!("{name}={value}")));
@@ -107,7 +112,8 @@ impl Common {
             if self.has_token && !targets.any(|target| target.trim_end_matches('/') == ACCOUNT_FOLDER) {
                 folders.push(folder::of_account(&self.details.namespace, gid));
             }
-            *of(container) = PodDetails { variables: own, folders, non_root, termination, ..self.details.clone() };
+            *of(container) =
+                PodDetails { variables: own, folders, non_root, stdin_once, termination, ..self.details.clone() };
             if has_search && !pod.host_network {
                 let dns = container.dns.get_or_insert_default();
                 dns.search.splice(..0, [domain.clone(), "svc.cluster.local".into(), "cluster.local".into()]);

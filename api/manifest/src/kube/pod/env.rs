@@ -199,7 +199,7 @@ pub fn field_of(node: &Node, context: &Context<'_>, problems: &mut Problems) -> 
     let is_on_host = spec.and_then(|spec| spec.get("hostNetwork")?.as_text()) == Some("true");
     let value = match path.as_str() {
         "metadata.name" => context.pod_name.clone(),
-        "metadata.namespace" => context.owner.namespace.clone(),
+        "metadata.namespace" => context.namespace(),
         "metadata.uid" if context.has_details() => "{{.Task.UID}}".to_owned(),
         "metadata.uid" => "{{.Task.ID}}".to_owned(),
         "spec.nodeName" => "{{.Node.Hostname}}".to_owned(),
@@ -341,13 +341,19 @@ pub fn unresolved(
 /// Reads a reference like `secretKeyRef` or `configMapRef`, and checks that it can be resolved now.
 fn refer(variable: &mut Variable, field: &Entry, context: &Context<'_>, problems: &mut Problems) {
     let (is_secret, needs_key) = (field.key.starts_with("secret"), field.key.ends_with("KeyRef"));
-    reference(if is_secret { FileKind::Secret } else { FileKind::Config }, &field.value, context, needs_key, problems);
+    let kind = if is_secret { FileKind::Secret } else { FileKind::Config };
     let written = |key| field.value.get(key).and_then(|value| value.as_text()).unwrap_or_default().to_owned();
+    // The node reads an attached value from the cluster's secret, so the files need not have it.
+    let data = context.objects.data(kind, &context.owner.namespace, &written("name"));
+    if !(context.attaches_data() && data.is_some_and(|data| data.names.contains_key(&written("key")))) {
+        reference(kind, &field.value, context, needs_key, problems);
+    }
     if needs_key && written("key").is_empty() {
         problems.add(field.location, "a reference to a value needs a key");
     }
     variable.value = written("key");
-    variable.from = Some(DataRef { is_secret, name: written("name"), optional: written("optional") == "true" });
+    variable.from =
+        Some(DataRef { is_secret, name: written("name"), optional: written("optional") == "true", is_attached: false });
 }
 
 fn name(node: &Node, problems: &mut Problems) -> String {

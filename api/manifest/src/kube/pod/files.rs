@@ -213,7 +213,7 @@ pub fn projected(node: &Node, context: &Context<'_>, problems: &mut Problems) ->
                             "secret" => files.extend(of_data(FileKind::Secret, &part.value, context, problems)),
                             "downwardAPI" => files.extend(downward(&part.value, MODE, context, problems)),
                             "serviceAccountToken" | "clusterTrustBundle" => {
-                                let text = format!("is not supported here: {}", crate::kube::known::NEEDS_API);
+                                let text = format!("is not supported here: {}", crate::kube::known::NEEDS_DETAILS);
                                 problems.add(part.location, format!("{} {text}", part.key));
                             }
                             _ => unknown_key(part, "a source", &["configMap", "secret", "downwardAPI"], problems),

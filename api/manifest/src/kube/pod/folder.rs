@@ -28,12 +28,14 @@ pub fn of_account(namespace: &str, gid: Option<u32>) -> Folder {
     Folder { target: ACCOUNT_FOLDER.to_owned(), sub_path: String::new(), gid: gid.unwrap_or(0), files }
 }
 
-/// Whether a field of a volume is read by [`read`]. A ConfigMap or Secret that stands for configs or secrets of the
+/// Whether a field of a volume is read by [`read`]. A stored ConfigMap or Secret that stands for configs or secrets of the
 /// cluster is mounted as those.
 pub fn is_folder(field: &Entry, context: &Context<'_>) -> bool {
     let name = ["name", "secretName"].into_iter().find_map(|key| field.value.get(key)?.as_text()).unwrap_or_default();
-    let has_own =
-        |kind| context.objects.data(kind, &context.owner.namespace, name).is_none_or(|data| data.names.is_empty());
+    let has_own = |kind| {
+        context.attaches_data()
+            || context.objects.data(kind, &context.owner.namespace, name).is_none_or(|data| data.names.is_empty())
+    };
     context.has_details()
         && match field.key.as_str() {
             "configMap" => has_own(FileKind::Config),
@@ -53,7 +55,10 @@ pub fn read(field: &Entry, default: u32, context: &Context<'_>, problems: &mut P
                 let value = String::from_utf8_lossy(&file.content?.0).into_owned();
                 let may_change =
                     ["metadata.labels", "metadata.annotations"].iter().any(|path| file.field.starts_with(path));
-                let is_followed = may_change && context.workload.kind == Kind::Pod && context.has_life_cycle();
+                let is_followed = may_change
+                    && context.workload.kind == Kind::Pod
+                    && context.has_life_cycle()
+                    && context.objects.known.is_api;
                 let field = is_followed.then(|| PodField { pod: context.owner.name.clone(), path: file.field });
                 Some(Projection { path: file.path, mode: file.mode, value, field, ..Projection::default() })
             };
@@ -101,7 +106,9 @@ fn of_data(node: &Node, is_secret: bool, mode: u32, context: &Context<'_>, probl
         let (_, path, mode) = chosen.pop().unwrap_or((String::new(), "ca.crt".to_owned(), mode));
         return vec![Projection { kind: ProjectionKind::Roots, path, mode, ..Projection::default() }];
     }
-    let lacks = |(key, ..): &&(String, String, u32)| data.is_some_and(|data| !data.values.contains_key(key));
+    let lacks = |(key, ..): &&(String, String, u32)| {
+        data.is_some_and(|data| !data.values.contains_key(key) && !data.names.contains_key(key))
+    };
     match (data, chosen.iter().find(lacks)) {
         _ if from.optional => {}
         (None, _) => problems.add_missing(node.location, env::missing(kind, &from.name, context)),

@@ -1,11 +1,13 @@
 //! Pod templates (core/v1, `PodTemplateSpec`, `PodSpec`): the containers of a task and their common settings.
 
+mod attached;
 mod container;
 mod context;
 mod details;
 mod env;
 mod files;
 mod folder;
+mod names;
 mod placement;
 mod pod_term;
 mod probe;
@@ -31,17 +33,19 @@ use crate::problem::{Problems, SourceLocation};
 use crate::stack::DeclaredVolume;
 use crate::yaml::Node;
 
+pub use attached::attach;
 pub use container::default_pull;
 pub use context::{Context, ORDINAL, name_prefix};
 pub use files::File;
 pub use folder::ROOTS;
+pub use names::name;
 pub use pull::is_credentials;
 pub use resources::{Amount, PLAIN_DOMAIN};
 pub use skep_proto::model::kube::namespace::NamedPort as ContainerPort;
 pub use volume::check_persistent_volume;
 
 use super::extension;
-use super::known::NEEDS_API;
+use super::known::NEEDS_DETAILS;
 use super::meta::{self, Meta};
 use super::unread_keys::UnreadKeys;
 use super::uses::Uses;
@@ -121,9 +125,9 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         "imagePullSecrets",
     ],
     refused: &[
-        ("hostPID", NEEDS_API),
-        ("hostIPC", NEEDS_API),
-        ("shareProcessNamespace", NEEDS_API),
+        ("hostPID", NEEDS_DETAILS),
+        ("hostIPC", NEEDS_DETAILS),
+        ("shareProcessNamespace", NEEDS_DETAILS),
         ("runtimeClassName", "there is one runtime"),
         ("schedulerName", "there is one scheduler: remove it"),
         ("activeDeadlineSeconds", "let the program end itself, as with timeout(1)"),
@@ -136,8 +140,8 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         ("os", "use nodeSelector with kubernetes.io/os"),
     ],
     ignored: &[
-        ("serviceAccountName", "only pods of kubectl and Helm have accounts"),
-        ("serviceAccount", "only pods of kubectl and Helm have accounts"),
+        ("serviceAccountName", "pods get accounts when all nodes are upgraded"),
+        ("serviceAccount", "pods get accounts when all nodes are upgraded"),
         ("priorityClassName", "no task is ended to make room for another"),
         ("priority", "no task is ended to make room for another"),
         ("preemptionPolicy", "no task is ended to make room for another"),

@@ -9,7 +9,7 @@ use skep_proto::model::task::Placement;
 
 use super::{Context, pod_term};
 use crate::decode::{entries, items, text, text_map, unknown_key};
-use crate::kube::known::NEEDS_API;
+use crate::kube::known::NEEDS_DETAILS;
 use crate::kube::selector;
 use crate::problem::Problems;
 use crate::yaml::Node;
@@ -181,7 +181,7 @@ fn pod_affinity(node: &Node, context: &Context<'_>, mut terms: Option<&mut Vec<P
         match (field.key.as_str(), terms.as_deref_mut()) {
             (REQUIRED, Some(terms)) => *terms = pod_term::read_all(&field.value, context, problems),
             (REQUIRED, None) => {
-                problems.add(field.location, format!("a required podAffinity is not supported here: {NEEDS_API}"));
+                problems.add(field.location, format!("a required podAffinity is not supported here: {NEEDS_DETAILS}"));
             }
             (PREFERRED, _) => {
                 problems.warn(field.location, "a preferred podAffinity is left out: tasks are spread evenly");
@@ -226,7 +226,7 @@ fn anti_affinity(
                     .warn(item.location, "this preference is left out: tasks keep no distance to other services"),
                 (_, _, true) => {
                     let text = "here tasks can only keep distance to those of their own service, one on each node";
-                    problems.add(item.location, format!("{text}: {NEEDS_API}"));
+                    problems.add(item.location, format!("{text}: {NEEDS_DETAILS}"));
                 }
             }
         }

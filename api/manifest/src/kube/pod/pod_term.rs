@@ -25,7 +25,9 @@ fn read(node: &Node, context: &Context<'_>, problems: &mut Problems) -> PodTerm 
         let (key, value) = (field.key.as_str(), &field.value);
         match key {
             "labelSelector" => term.pods = Some(selector::read(value, problems)),
-            "namespaces" => term.namespaces = texts(value, key, problems),
+            "namespaces" => {
+                term.namespaces = texts(value, key, problems).iter().map(|name| context.namespace_of(name)).collect()
+            }
             "namespaceSelector" => term.namespace_selector = Some(selector::read(value, problems)),
             "topologyKey" => placement::present_label(&text(value, key, problems)).clone_into(&mut term.topology_key),
             "matchLabelKeys" | "mismatchLabelKeys" => {}
@@ -39,7 +41,7 @@ fn read(node: &Node, context: &Context<'_>, problems: &mut Problems) -> PodTerm 
         problems.add(node.location, "a term needs a topologyKey, such as kubernetes.io/hostname");
     }
     if term.namespaces.is_empty() && term.namespace_selector.is_none() {
-        term.namespaces.push(context.owner.namespace.clone());
+        term.namespaces.push(context.namespace());
     }
     term
 }

@@ -207,7 +207,7 @@ fn claim(node: &Node, context: &Context<'_>, volumes: &mut Volumes, problems: &m
         );
         return Volume::Nothing;
     };
-    if let Some(bound) = claim.persistent_volume(context.stack).filter(|_| context.objects.known.is_current()) {
+    if let Some(bound) = claim.persistent_volume(context.stack).filter(|_| context.objects.known.binds_volumes()) {
         let Some(spec) = context.objects.persistent_volumes.get(bound).filter(|_| context.has_details()) else {
             problems.add_missing(node.location, format!("there is no PersistentVolume {bound:?} for the claim {name}"));
             return Volume::Nothing;

@@ -49,7 +49,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
                 "NonIndexed" => {}
                 "Indexed" => {
                     workload.is_indexed = true;
-                    workload.needs_api.push(("an Indexed Job", value.location));
+                    workload.needs_details.push(("an Indexed Job", value.location));
                 }
                 other => {
                     problems.add(value.location, format!("completionMode is NonIndexed or Indexed, not {other:?}"))
@@ -58,7 +58,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
             "activeDeadlineSeconds" => {
                 let seconds: Option<u32> = parsed(value, &field.key, "a number of seconds", problems);
                 workload.order.deadline = seconds.map(|seconds| Duration::from_secs(seconds.into()));
-                workload.needs_api.push(("activeDeadlineSeconds", field.location));
+                workload.needs_details.push(("activeDeadlineSeconds", field.location));
             }
             "suspend" if boolean(value, "suspend", problems) => {
                 problems.add(field.location, "only kubectl and Helm can suspend a Job, and not in a jobTemplate");

@@ -93,8 +93,8 @@ pub struct Workload {
     pub order: Order,
     /// The pods of a Job have numbers.
     pub is_indexed: bool,
-    /// Settings that only the Kubernetes API has.
-    pub needs_api: Vec<(&'static str, SourceLocation)>,
+    /// Settings that the first model of pods cannot have.
+    pub needs_details: Vec<(&'static str, SourceLocation)>,
 }
 
 impl Workload {
@@ -112,7 +112,7 @@ impl Workload {
             restart: Restart::Always,
             order: Order::default(),
             is_indexed: false,
-            needs_api: Vec::new(),
+            needs_details: Vec::new(),
         }
     }
 
@@ -122,7 +122,7 @@ impl Workload {
             "RollingUpdate" => {}
             "OnDelete" => {
                 self.order.partition = Some(ON_DELETE);
-                self.needs_api.push(("OnDelete", node.location));
+                self.needs_details.push(("OnDelete", node.location));
             }
             other => {
                 problems.add(node.location, format!("an update strategy is RollingUpdate or OnDelete, not {other:?}"))

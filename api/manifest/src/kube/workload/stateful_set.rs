@@ -88,7 +88,7 @@ fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) {
                         "partition" => {
                             let partition = parsed(&part.value, "partition", "a whole number", problems);
                             workload.order.partition = workload.order.partition.max(partition);
-                            workload.needs_api.push(("a partition", part.location));
+                            workload.needs_details.push(("a partition", part.location));
                         }
                         "maxUnavailable" => problems
                             .warn(part.location, "maxUnavailable is left out: members are updated one at a time"),

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
 use skep_docker_json::credentials::Credentials;
 use skep_proto::model::container::RegistryAuth;
-use skep_stack::{Answer, Exported, Progress, Request, Revision, RevisionResult};
+use skep_stack::{Answer, Exported, Progress, Request, Revision, RevisionResult, StackContext};
 use tokio::time::Instant;
 
 use super::wait::{POLL, UNREACHABLE_TIMEOUT};
@@ -26,7 +26,7 @@ fn is_unknown(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ApiError>().is_some_and(|error| error.message == "page not found")
 }
 
-fn explained(error: anyhow::Error) -> anyhow::Error {
+pub fn explained(error: anyhow::Error) -> anyhow::Error {
     let is_new_field = |error: &ApiError| error.message.contains("unknown field `needs_version_11`");
     if !is_unknown(&error) && !error.downcast_ref::<ApiError>().is_some_and(is_new_field) {
         return error;
@@ -69,6 +69,14 @@ pub async fn revisions(client: &Client, stack: &str) -> anyhow::Result<Vec<Revis
 
 pub async fn last_revision(client: &Client, stack: &str) -> anyhow::Result<Option<Revision>> {
     Ok(get::<Vec<Revision>>(client, &path(stack, "revisions?last=true")).await?.pop())
+}
+
+/// A daemon of an earlier release runs the pods of its time.
+pub async fn context(client: &Client, stack: &str) -> anyhow::Result<StackContext> {
+    match client.call(Method::GET, &path(stack, "context"), None).await {
+        Err(error) if is_unknown(&error) => Ok(StackContext::default()),
+        answer => serde_json::from_slice(&answer?).context("the daemon's answer has an unexpected form"),
+    }
 }
 
 pub async fn mark(client: &Client, stack: &str, revision: u64, failed: bool) -> anyhow::Result<()> {

@@ -59,7 +59,7 @@ impl Disk for RealDisk {
         }
         let limit = u64::try_from(most).unwrap_or(u64::MAX).saturating_add(1);
         let mut content = Vec::new();
-        std::fs::File::open(path)?.take(limit).read_to_end(&mut content)?;
+        open(path)?.take(limit).read_to_end(&mut content)?;
         if content.len() > most { Err(std::io::ErrorKind::FileTooLarge.into()) } else { Ok(content) }
     }
 }
@@ -89,6 +89,10 @@ impl InputFlags {
     /// The flags of `docker stack deploy`.
     pub fn of_stack(stack: String, file: Vec<PathBuf>) -> Self {
         Self { file, stack: Some(stack), is_swarm: true, ..Self::default() }
+    }
+
+    pub fn of_repository(stack: String, file: Vec<PathBuf>) -> Self {
+        Self { file, stack: Some(stack), ..Self::default() }
     }
 
     /// The named files, or else the Compose file in the current directory.
@@ -205,7 +209,7 @@ fn read(path: &Path, here: &Path) -> anyhow::Result<Input> {
             !is_named_pipe(path),
             "{name} is a pipe, and reading it could block forever: use skep apply -f - < {name}"
         );
-        let file = std::fs::File::open(path).with_context(|| format!("reading {name}"))?;
+        let file = open(path).with_context(|| format!("reading {name}"))?;
         let bytes = read_limited(file).with_context(|| format!("reading {name}"))?;
         // The path that a shell passes for `<(command)` is in no real directory.
         let whole = path.canonicalize().ok().filter(|whole| whole.is_file());
@@ -213,6 +217,17 @@ fn read(path: &Path, here: &Path) -> anyhow::Result<Input> {
     };
     let text = text(bytes).map_err(|problem| anyhow::anyhow!("{name}: {problem}"))?;
     Ok(Input { name, text, directory })
+}
+
+/// "No such file" would puzzle somebody who sees the link.
+fn open(path: &Path) -> std::io::Result<std::fs::File> {
+    std::fs::File::open(path).map_err(|error| match path.read_link() {
+        Ok(target) if error.kind() == std::io::ErrorKind::NotFound => std::io::Error::new(
+            error.kind(),
+            format!("it is a link to {}, which is missing or out of reach", target.display()),
+        ),
+        _ => error,
+    })
 }
 
 /// Whether a path is a named pipe: opening it blocks until somebody writes. The pipe of `<(command)` has a writer

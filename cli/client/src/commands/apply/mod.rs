@@ -6,6 +6,7 @@
 mod builds;
 mod checkout;
 pub mod cluster;
+pub mod commit;
 pub mod export;
 mod files;
 mod inputs;
@@ -21,7 +22,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use skep_manifest::Stack;
 use skep_manifest::plan::directives::Pull;
 use skep_manifest::plan::{How, Prune};
-use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision};
+use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, StackContext};
 
 use crate::client::Client;
 use files::FileFlags;
@@ -29,6 +30,8 @@ pub use inputs::InputFlags;
 use inputs::reading_error;
 use interrupt::Interrupt;
 use wait::Show;
+
+const DEFAULT_TIMEOUT: &str = "10m";
 
 /// Change the cluster to match files: one or more merged Compose files, or Kubernetes manifests
 #[derive(Debug, Args)]
@@ -83,7 +86,7 @@ pub struct ApplyOptions {
     #[arg(short, long)]
     quiet: bool,
     /// Time limit for waiting, like 90s or 5m; 0s for none
-    #[arg(long, default_value = "10m")]
+    #[arg(long, default_value = DEFAULT_TIMEOUT)]
     timeout: String,
     /// Output format
     #[arg(short, long, value_enum, default_value = "text")]
@@ -157,7 +160,7 @@ pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
         return show_plan(client, (inputs, &command.files), flags.how(), flags.output).await;
     }
     let (stack, last) = read(inputs, client, flags.how(), Some(flags)).await?;
-    build_and_apply(&command, client, stack, last).await
+    build_and_apply(&command, client, (stack, inputs.names().join(", ")), last).await
 }
 
 pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
@@ -207,8 +210,14 @@ async fn read(
     // With `--prune`, objects that came from other files are removed, so they must not be referenced.
     let objects =
         last.iter().flatten().next().filter(|_| how.prune != Prune::Labelled).map(|last| &last.wanted.objects[..]);
+    let objects = objects.unwrap_or_default();
+    let cluster = match &last {
+        _ if !(opened.is_sound() && opened.has_manifests(objects)) => StackContext::default(),
+        Ok(_) => cluster::context(client, &opened.name).await?,
+        Err(_) => StackContext::of_any_cluster(),
+    };
     // Problems in the files are reported before those of reaching the cluster.
-    let mut stack = opened.read(objects.unwrap_or_default()).map_err(|problems| reading_error(&problems))?;
+    let mut stack = opened.within(cluster).read(objects).map_err(|problems| reading_error(&problems))?;
     checkout::inspect(&mut stack, client, &inputs.import)?;
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
         stack.parts.directives.pulls.insert(service.spec.annotations.name.clone(), Pull::Now);
@@ -228,17 +237,18 @@ async fn last_revision(
     cluster::last_revision(client, stack).await
 }
 
+/// `source` names the files in the history.
 async fn build_and_apply(
     command: &ApplyCommand,
     client: &Client,
-    mut stack: Stack,
+    (mut stack, source): (Stack, String),
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
     let offers = command.files.offers(stack.checkout.as_ref())?;
     if !command.no_build {
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
-    let request = Request::of(&stack, command.inputs.names().join(", "), last.as_ref());
+    let request = Request::of(&stack, source, last.as_ref());
     apply(client, Request { offers, ..request }, Some(&stack), &command.how).await
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use skep_archive::{ArchiveError, open_folder, pack_context, produce};
+use skep_archive::{Node, pack_context, produce};
 use skep_dockerfile::GitAddress;
 use skep_proto::glob::Ignore;
 
@@ -77,7 +77,7 @@ pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>) -> anyhow::
     // The daemon takes both out again if they are excluded.
     let kept = vec![dockerfile.clone(), ".dockerignore".to_owned()];
     let packed = produce(move |out| {
-        let folder = open_folder(&folder).map_err(ArchiveError::from)?;
+        let folder = Node::of_user(&folder).map_err(std::io::Error::from)?;
         pack_context(Some(&folder), &ignore, &kept, &added, out)
     });
     let body = StreamBody::new(packed.map_ok(Frame::data)).boxed_unsync();

@@ -1,7 +1,7 @@
 //! `skep cp`.
 
 use std::io::{IsTerminal, Read};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
@@ -10,8 +10,9 @@ use futures_util::{StreamExt, TryStreamExt};
 use http::{Method, Response};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
-use rustix::fs::{Mode, OFlags};
-use skep_archive::{self as archive, Extract, Limits, Node, Upload, UploadReader};
+#[cfg(not(target_os = "linux"))]
+use skep_archive::unpack::extract_own as extract;
+use skep_archive::{self as archive, Extract, Node, Upload, UploadReader};
 use skep_docker_json::spec::files::{DIRECTORY, SYMLINK, TYPE, read_stat};
 use skep_docker_json::types::files::PathStat;
 use tokio::fs::File;
@@ -107,13 +108,12 @@ async fn from_container(
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let is_content = !target.is_empty();
     let options = Extract { target, owner: Some((uid, gid)), keep_kinds: true, strip, is_content };
-    let root = open_dir(Path::new(&dir))?;
+    ensure!(Path::new(&dir).is_dir(), "{dir} is no directory");
     let body: Upload = response.into_body().into_data_stream().map_err(std::io::Error::other).boxed();
     let unpack = |reader: UploadReader| {
         tokio::task::spawn_blocking(move || {
             let mut counted = Counted { inner: reader, bytes: 0 };
-            let limits = Limits { bytes: u64::MAX, entries: u64::MAX };
-            archive::extract(&mut counted, root, &options, &limits, &|| Ok(()))?;
+            extract(&mut counted, Path::new(&dir), &options)?;
             Ok::<_, archive::ArchiveError>(counted.bytes)
         })
     };
@@ -203,13 +203,14 @@ fn absolute(path: &str) -> anyhow::Result<String> {
 }
 
 fn root() -> anyhow::Result<Node> {
-    let root = rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-    Ok(Node::new(root)?)
+    Ok(Node::of_user(Path::new("/"))?)
 }
 
-fn open_dir(dir: &Path) -> anyhow::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    rustix::fs::open(dir, flags, Mode::empty()).with_context(|| dir.display().to_string())
+/// It also creates pipes, devices and extended attributes.
+#[cfg(target_os = "linux")]
+fn extract(source: impl Read, dir: &Path, options: &Extract) -> Result<(), archive::ArchiveError> {
+    let limits = archive::Limits { bytes: u64::MAX, entries: u64::MAX };
+    archive::extract(source, std::fs::File::open(dir)?.into(), options, &limits, &|| Ok(()))
 }
 
 struct Counted<R> {

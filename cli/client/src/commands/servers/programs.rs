@@ -59,6 +59,7 @@ impl Program {
 }
 
 fn own() -> anyhow::Result<Programs> {
+    ensure!(cfg!(target_os = "linux"), "they are not for Linux");
     let this = std::env::current_exe()?;
     let read = |path: &Path| Program::read(File::open(path).with_context(|| format!("reading {}", path.display()))?);
     Ok([read(&this)?, read(&this.with_file_name(NAMES[1]))?])

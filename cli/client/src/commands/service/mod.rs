@@ -5,7 +5,7 @@ pub mod health;
 mod lists;
 mod logs;
 pub mod mount;
-mod one_off;
+pub mod one_off;
 pub mod outcome;
 mod pretty;
 mod progress;

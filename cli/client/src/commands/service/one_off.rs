@@ -10,15 +10,18 @@ use http::Method;
 use serde_json::{Value, json};
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::task::Task;
+use skep_proto::model::ContainerId;
 use skep_proto::model::status::Reason;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{POLL, get};
 use crate::client::output::Printed;
-use crate::client::{Client, encode, parse, whole};
+use crate::client::{Client, encode, is_not_found, parse, whole};
+use crate::commands::container::attach;
 use crate::commands::container::exec::{ProcessFlags, execute};
 use crate::commands::{filters, text};
 use crate::output::{Status, broken_pipe, chain};
+use crate::terminal::{self, session::End};
 
 /// The label of a one-off's service, with the name of the original.
 const LABEL: &str = skep_proto::labels::RUN_OF_LABEL;
@@ -27,15 +30,22 @@ const NAME: usize = 50;
 /// How long the output of a command that has ended is asked for again.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Run a command in a running task of a service, on whichever node it is
+/// Flags that choose a task of a service
 #[derive(Debug, Args)]
-pub struct ExecFlags {
+pub struct TaskChoice {
     /// The slot of the task [default: the lowest]
     #[arg(long)]
     slot: Option<u32>,
     /// The node of the task
     #[arg(long)]
     node: Option<String>,
+}
+
+/// Run a command in a running task of a service, on whichever node it is
+#[derive(Debug, Args)]
+pub struct ExecFlags {
+    #[command(flatten)]
+    task: TaskChoice,
     #[command(flatten)]
     process: ProcessFlags,
     /// The service, and the command
@@ -45,7 +55,7 @@ pub struct ExecFlags {
 
 /// Run a command once, with the image, variables, secrets, volumes and networks of a service
 ///
-/// It gets none of the service's connections, and no input. Its output is printed, and its exit code is this command's.
+/// It gets none of the service's connections. Its output is printed, and its exit code is this command's.
 #[derive(Debug, Args)]
 pub struct RunFlags {
     /// Program to run instead of the entry point
@@ -54,6 +64,12 @@ pub struct RunFlags {
     /// Environment variable, NAME=VALUE; may be repeated
     #[arg(short, long)]
     env: Vec<String>,
+    /// Connect standard input
+    #[arg(short, long)]
+    interactive: bool,
+    /// Allocate a terminal
+    #[arg(short, long)]
+    tty: bool,
     /// User, by name or id, with an optional :GROUP
     #[arg(short, long)]
     user: Option<String>,
@@ -65,19 +81,25 @@ pub struct RunFlags {
 pub async fn exec(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
     let (name, command) = split(&flags.service_and_command)?;
     ensure!(!command.is_empty(), "a command is required");
-    let mut wanted = vec![("service", [get(client, name).await?.id]), ("desired-state", ["running".to_owned()])];
-    wanted.extend(flags.node.map(|node| ("node", [node])));
-    let mut tasks: Vec<Task> = client.get(&format!("/tasks?filters={}", filters(&wanted))).await?;
-    tasks.retain(|task| flags.slot.is_none_or(|slot| slot == task.slot));
-    // One that is not healthy yet can be entered too.
-    let is_step = |task: &Task| {
-        task.spec.container_spec.iter().any(|own| own.labels.contains_key(skep_proto::labels::PRE_DEPLOY_LABEL))
-    };
-    tasks.sort_by_key(|task| (is_step(task), task.status.state != "running", task.slot));
-    let mut live = tasks.iter().filter(|task| ["running", "starting"].contains(&task.status.state.as_str()));
-    let container = live.find_map(container_of);
-    let container = container.with_context(|| format!("no such task runs: see skep service ps {name}"))?;
-    execute(flags.process, container, command, client).await
+    execute(flags.process, &flags.task.container(client, name).await?, command, client).await
+}
+
+impl TaskChoice {
+    /// The id of the task's container.
+    pub async fn container(&self, client: &Client, name: &str) -> anyhow::Result<String> {
+        let mut wanted = vec![("service", [get(client, name).await?.id]), ("desired-state", ["running".to_owned()])];
+        wanted.extend(self.node.clone().map(|node| ("node", [node])));
+        let mut tasks: Vec<Task> = client.get(&format!("/tasks?filters={}", filters(&wanted))).await?;
+        tasks.retain(|task| self.slot.is_none_or(|slot| slot == task.slot));
+        // One that is not healthy yet can be entered too.
+        let is_step = |task: &Task| {
+            task.spec.container_spec.iter().any(|own| own.labels.contains_key(skep_proto::labels::PRE_DEPLOY_LABEL))
+        };
+        tasks.sort_by_key(|task| (is_step(task), task.status.state != "running", task.slot));
+        let mut live = tasks.iter().filter(|task| ["running", "starting"].contains(&task.status.state.as_str()));
+        let container = live.find_map(container_of).map(str::to_owned);
+        container.with_context(|| format!("no such task runs: see skep service ps {name}"))
+    }
 }
 
 /// The service and the command, between which users of kubectl put `--`.
@@ -92,6 +114,10 @@ fn container_of(task: &Task) -> Option<&str> {
 
 pub async fn run(flags: RunFlags, client: &Client) -> anyhow::Result<ExitCode> {
     let (name, command) = split(&flags.service_and_command)?;
+    ensure!(
+        !(flags.tty && flags.interactive) || terminal::is_input_a_terminal(),
+        "the input device is not a TTY: -t needs one"
+    );
     // Untyped, so that settings of a later release are kept.
     let original: Value = client.get(&format!("/services/{}", encode(name))).await?;
     let spec = one_off(&original["Spec"], command, &flags)?;
@@ -99,7 +125,7 @@ pub async fn run(flags: RunFlags, client: &Client) -> anyhow::Result<ExitCode> {
     let mut signals = signals.map(signal).into_iter().collect::<Result<Vec<_>, _>>()?;
     let id = parse::<CreatedId>(&client.post("/services/create", &spec).await?)?.id;
     let result = tokio::select! {
-        result = follow(client, &id) => result,
+        result = follow(client, &id, &flags) => result,
         _ = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => {
             Err(Status { code: 130, message: "the command was stopped".into() }.into())
         }
@@ -122,8 +148,8 @@ fn one_off(original: &Value, command: &[String], flags: &RunFlags) -> anyhow::Re
     }
     let container = &mut task["ContainerSpec"];
     container["Healthcheck"] = json!({"Test": ["NONE"]});
-    container["OpenStdin"] = json!(false);
-    container["TTY"] = json!(false);
+    container["OpenStdin"] = json!(flags.interactive);
+    container["TTY"] = json!(flags.tty);
     if !command.is_empty() || flags.entrypoint.is_some() {
         container["Args"] = json!(command);
     }
@@ -138,12 +164,15 @@ fn one_off(original: &Value, command: &[String], flags: &RunFlags) -> anyhow::Re
 }
 
 /// Prints the output of the job's task until it has ended.
-async fn follow(client: &Client, service: &str) -> anyhow::Result<ExitCode> {
+async fn follow(client: &Client, service: &str, flags: &RunFlags) -> anyhow::Result<ExitCode> {
     let path = format!("/tasks?filters={}", filters(&[("service", [service.to_owned()])]));
     let (mut output, mut reported) = (Output::default(), String::new());
     loop {
         if let Some(task) = client.get::<Vec<Task>>(&path).await?.first() {
             let status = &task.status;
+            if (flags.interactive || flags.tty) && status.state == "starting" && !output.is_over {
+                output.is_over = converse(client, task, flags).await?;
+            }
             let has_run = ["running", "complete", "failed"].contains(&status.state.as_str());
             if let Some(container) = container_of(task).filter(|_| has_run) {
                 output.print(client, container).await;
@@ -169,6 +198,33 @@ async fn follow(client: &Client, service: &str) -> anyhow::Result<ExitCode> {
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Connects to the task's container, whose start waits for that, until its output ends. Returns false while the container
+/// does not exist.
+async fn converse(client: &Client, task: &Task, flags: &RunFlags) -> anyhow::Result<bool> {
+    let path = format!("/containers/{}", ContainerId::of_task(task.id.parse()?, 0));
+    let session = attach::session(&path, flags.tty, flags.interactive, "");
+    let streams = format!("{path}/attach?stream=1&stdout=1&stderr=1&stdin={}", u8::from(flags.interactive));
+    let connection = match client.hijack(&streams, Bytes::new()).await {
+        Err(error) if is_not_found(&error) => return Ok(false),
+        connection => connection?,
+    };
+    // A container that cannot start never closes its streams.
+    let failed = async {
+        while !client.get::<Task>(&format!("/tasks/{}", task.id)).await.is_ok_and(|task| has_not_started(&task)) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::select! {
+        end = session.run(client, connection) => ensure!(end? == End::Output, "read escape sequence: the command is stopped"),
+        () = failed => {}
+    }
+    Ok(true)
+}
+
+fn has_not_started(task: &Task) -> bool {
+    task.has_ended() && task.status.state != "complete" && !matches!(task.status.reason(), Some(Reason::Exited { .. }))
 }
 
 /// The command is not stopped for the sake of its output, which is resumed when its node can be reached again.

@@ -6,7 +6,7 @@ use skep_proto::model::{ContainerSpec, FileKind};
 
 use super::{Volume, Volumes, of_claim};
 use crate::decode::{boolean, entries, items, text, unknown_key};
-use crate::kube::known::NEEDS_API;
+use crate::kube::known::NEEDS_DETAILS;
 use crate::kube::pod::container::expanded;
 use crate::kube::pod::env::Environment;
 use crate::kube::pod::files::{File, relative};
@@ -100,7 +100,7 @@ impl VolumeMount {
                     mount.sub_path = expanded(&relative(value, problems), known, context, value.location, problems);
                 }
                 "subPathExpr" => {
-                    problems.add(field.location, format!("subPathExpr is not supported here: {NEEDS_API}"))
+                    problems.add(field.location, format!("subPathExpr is not supported here: {NEEDS_DETAILS}"))
                 }
                 "recursiveReadOnly" => problems.warn(field.location, "recursiveReadOnly is left out"),
                 _ => unknown_key(

@@ -1,0 +1,68 @@
+//! `/skep/follows` and `/skep/hooks`: stacks that the cluster deploys from git. They are not below `/skep/stacks`, which
+//! a stack's limited token may call.
+
+use axum::body::Body;
+use axum::extract::Path;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use futures_util::StreamExt;
+use http::{HeaderMap, StatusCode};
+use skep_stack::follow::hook::{MAX_BYTES, Verifier};
+use skep_stack::follow::{self, FollowRequest, Followed, Following};
+
+use crate::error::ApiError;
+use crate::extract;
+use crate::state::App;
+
+/// The beginning of the paths that need no token.
+pub(crate) const HOOKS: &str = "/skep/hooks/";
+
+pub(crate) fn routes() -> Router<App> {
+    Router::new()
+        .route("/skep/follows", get(list))
+        .route("/skep/follows/{stack}", post(start).delete(stop))
+        .route("/skep/hooks/{stack}", post(hook))
+}
+
+/// `GET /skep/follows`: the followed stacks, each with its last commit and what became of it.
+async fn list(app: App) -> Result<Json<Vec<Following>>, ApiError> {
+    Ok(Json(follow::list(&*app.control()?.current_state().await?)))
+}
+
+/// `POST /skep/follows/{stack}`: deploys each new commit of a repository (`skep stack follow`).
+async fn start(
+    app: App,
+    Path(stack): Path<String>,
+    extract::Json(request): extract::Json<FollowRequest>,
+) -> Result<Json<Followed>, ApiError> {
+    Ok(Json(follow::follow(&*app.control()?, &stack, request).await?))
+}
+
+/// `DELETE /skep/follows/{stack}`: deploys no further commit.
+async fn stop(app: App, Path(stack): Path<String>) -> Result<StatusCode, ApiError> {
+    follow::unfollow(&*app.control()?, &stack).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/hooks/{stack}`: has the leader look at the repository now. Signed with the stack's secret.
+async fn hook(app: App, Path(stack): Path<String>, headers: HeaderMap, body: Body) -> Result<StatusCode, ApiError> {
+    // The same answer for a stack that follows nothing, so that strangers learn no names.
+    let refusal =
+        || ApiError::unauthorized("the request is not signed with the secret that `skep stack follow` printed");
+    let control = app.control()?;
+    let mut verifier = Verifier::of(&*control.state(), &stack).ok_or_else(refusal)?;
+    let (mut parts, mut bytes) = (body.into_data_stream(), 0);
+    while let Some(part) = parts.next().await {
+        let part = part.map_err(|_| refusal())?;
+        bytes += part.len();
+        if bytes > MAX_BYTES {
+            return Err(refusal());
+        }
+        verifier.update(&part);
+    }
+    if !verifier.accepts(|name| headers.get(name)?.to_str().ok()) {
+        return Err(refusal());
+    }
+    follow::wake(&*control, &stack).await?;
+    Ok(StatusCode::ACCEPTED)
+}

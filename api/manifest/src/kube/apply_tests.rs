@@ -1,0 +1,236 @@
+//! Manifests under `skep apply`, for a cluster whose nodes all run the second model of pods.
+
+use serde_json::{Value, json};
+use skep_docker_json::requests::read_service_spec;
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::namespace::{POD_NETWORK, PolicyPeer};
+use skep_proto::model::{FileKind, ServiceSpec};
+
+use super::known::{ClusterContext, Model, PresentPods, StackContext};
+use crate::export::{Export, ExportedFile};
+use crate::fake::{self, FakeDisk};
+use crate::plan::tests::carried_out;
+use crate::plan::{How, Observed, Plan, Prune, Step, Wanted, plan, remembered};
+use crate::reader::{self, Input};
+use crate::stack::{Object, Stack};
+
+const SHOP: &str = r#"
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: site}
+data: {index.html: one, COLOUR: red}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: site}
+stringData: {PIN: 4711, unused: hunter2}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80, targetPort: http}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: own}
+spec:
+  podSelector: {}
+  ingress: [{from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: default}}}]}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      shareProcessNamespace: true
+      volumes: [{name: site, configMap: {name: site, defaultMode: 0440}}]
+      containers:
+      - name: web
+        image: nginx:1
+        ports: [{name: http, containerPort: 8080}]
+        volumeMounts: [{name: site, mountPath: /site}]
+        env:
+        - {name: PIN, valueFrom: {secretKeyRef: {name: site, key: PIN}}}
+        - {name: HOME_OF, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+        - {name: PASSWORD, value: first}
+"#;
+
+fn read(text: &str, cluster: &StackContext, earlier: &[Object]) -> Stack {
+    read_as("shop.yml", text, cluster, earlier)
+}
+
+fn read_as(name: &str, text: &str, cluster: &StackContext, earlier: &[Object]) -> Stack {
+    let (options, disk) = (fake::options(), FakeDisk::default());
+    let input = Input { name: name.into(), text: text.into(), directory: "/project".into() };
+    reader::open(&[input], &options, &disk).within(cluster.clone()).read(earlier).unwrap_or_else(|why| panic!("{why}"))
+}
+
+fn with_web(model: Model) -> StackContext {
+    let present = PresentPods { model, images: ["nginx:1@sha256:0".into()].into() };
+    StackContext { services: [("demo_web".into(), present)].into(), ..StackContext::of_any_cluster() }
+}
+
+/// The plan, and the cluster after it. `changed` are the files whose content differs from that in the cluster.
+fn apply(stack: &Stack, mut observed: Observed, changed: &[&str]) -> (Plan, Observed) {
+    observed.files.iter_mut().filter(|file| changed.contains(&&*file.name)).for_each(|file| file.same_as = None);
+    let wanted = Wanted::from(stack);
+    let plan = plan(&wanted, &observed, How { force: false, prune: Prune::Owned });
+    let last = Some(remembered(&wanted, &plan, &observed));
+    let after = Observed { last, ..carried_out(&plan, &wanted, observed) };
+    (plan, after)
+}
+
+fn web(observed: &Observed) -> ServiceSpec {
+    read_service_spec(observed.services["demo_web"].spec.clone()).unwrap()
+}
+
+#[test]
+fn a_manifest_makes_the_same_pod_as_under_kubectl() {
+    let cluster = StackContext::of_any_cluster();
+    let names = ["guestbook", "log-collector", "migration-job", "pod-sidecar", "postgres-claim", "redis-cluster"];
+    let recorded = names.iter().chain(&["web-probes", "backup-cronjob", "replication-controller"]).map(|name| {
+        std::fs::read_to_string(format!("{}/src/kube/testdata/{name}.yml", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    });
+    for text in recorded.chain([SHOP.to_owned()]) {
+        // kubectl gives each object its namespace.
+        let in_stack = |mut object: Value| {
+            object["metadata"]["namespace"] = json!("demo");
+            object
+        };
+        let items = |node: std::rc::Rc<crate::yaml::Node>| {
+            let object = super::earlier::to_typed_json("", &node);
+            object["items"].as_array().cloned().unwrap_or_else(|| vec![object])
+        };
+        let mut problems = crate::Problems::new();
+        let nodes = crate::yaml::parse(problems.file("", &text), &text, &mut problems);
+        let objects = Vec::from_iter(nodes.into_iter().filter(|node| !node.is_null()).flat_map(items).map(in_stack));
+        let known = ClusterContext { subnet: cluster.subnet, has_life_cycle: true, ..ClusterContext::default() };
+        let stored = super::objects::read_with("demo", &Vec::from_iter(&objects), known);
+        let files = Vec::from_iter(objects.iter().map(Value::to_string)).join("\n---\n");
+        let applied = read(&files, &cluster, &[]);
+        assert_eq!(applied.parts.services.len(), stored.parts.services.len());
+        for (applied, stored) in applied.parts.services.iter().zip(&stored.parts.services) {
+            // They differ only in where the node finds the values of ConfigMaps and Secrets.
+            let mut spec = applied.whole_spec();
+            for container in &mut spec.task.containers {
+                (container.secrets, container.configs) = Default::default();
+                let pod = container.pod.as_mut().unwrap().details.as_mut().unwrap();
+                let files = pod.folders.iter_mut().flat_map(|folder| &mut folder.files).map(|file| &mut file.from);
+                let all = pod.variables.iter_mut().map(|variable| &mut variable.from).chain(files);
+                all.flatten().for_each(|from| from.is_attached = false);
+            }
+            assert_eq!(spec, stored.whole_spec());
+        }
+    }
+}
+
+#[test]
+fn values_of_secrets_are_neither_in_the_spec_nor_in_the_revision() {
+    let stack = read(SHOP, &StackContext::of_any_cluster(), &[]);
+    let stored = serde_json::to_string(&Wanted::from(&stack)).unwrap();
+    assert!(!stored.contains("4711") && !stored.contains("hunter2"), "{stored}");
+    let container = &stack.parts.services[0].spec.task.containers[0];
+    let secrets = Vec::from_iter(container.secrets.iter().map(|secret| &*secret.name));
+    let configs = Vec::from_iter(container.configs.iter().map(|config| &*config.name));
+    assert_eq!((secrets, configs), (vec!["demo_site.PIN"], vec!["demo_site.COLOUR", "demo_site.index.html"]));
+    assert_eq!(stack.warnings, [""; 0]);
+}
+
+#[test]
+fn the_plan_shows_services_and_policies_and_no_value_of_a_variable() {
+    let cluster = StackContext::of_any_cluster();
+    let (first, observed) = apply(&read(SHOP, &cluster, &[]), Observed::default(), &[]);
+    let lines = "+ create namespace demo\n    Service web: (none) -> port 80:http of app=web\n    \
+                 NetworkPolicy: (none) -> one for all pods\n+ create service demo_web\n";
+    assert!(first.to_string().contains(lines), "{first}");
+    let policy = &observed.namespaces["demo"].policies[0];
+    let PolicyPeer::Pods { namespaces, .. } = &policy.ingress.as_ref().unwrap()[0].peers[0] else { panic!() };
+    assert_eq!(namespaces.as_ref().unwrap().requirements[0].values, ["demo"]);
+    assert!(apply(&read(SHOP, &cluster, &[]), observed.clone(), &[]).0.is_empty());
+
+    let (changed, _) = apply(&read(&SHOP.replace("value: first", "value: second"), &cluster, &[]), observed, &[]);
+    let shown = format!("{changed}{}", json!(changed.report()));
+    assert!(shown.contains("~ change service demo_web") && !shown.contains("second"), "{shown}");
+}
+
+#[test]
+fn a_config_map_of_a_later_file_is_rolled_out_and_the_pod_keeps_its_address() {
+    let cluster = StackContext::of_any_cluster();
+    let (_, observed) = apply(&read(SHOP, &cluster, &[]), Observed::default(), &[]);
+    let later = "{apiVersion: v1, kind: ConfigMap, metadata: {name: site}, data: {index.html: two, COLOUR: red}}";
+    let stack = read_as("site.yml", later, &cluster, &observed.last.as_ref().unwrap().objects);
+    let (_, after) = apply(&stack, observed.clone(), &["demo_site.index.html"]);
+    let (mut before, after) = (web(&observed).task, web(&after).task);
+    assert_eq!(after.networks[0].target, POD_NETWORK);
+    before.containers[0].configs[1].name = "demo_site.index.html-2".into();
+    before.containers[0].env.sort();
+    assert_eq!(after.containers, before.containers);
+}
+
+#[test]
+fn pods_of_an_earlier_release_stay_until_they_are_replaced_anyway() {
+    let plain = SHOP.replace("      shareProcessNamespace: true\n", "");
+    let (without_policy, _) = plain.split_once("---\napiVersion: networking").unwrap();
+    let earlier = format!("{without_policy}---\n{}", &plain[plain.find("apiVersion: apps/v1").unwrap()..]);
+    let (_, observed) = apply(&read(&earlier, &StackContext::default(), &[]), Observed::default(), &[]);
+    let cluster = with_web(Model::First);
+    let (again, _) = apply(&read(&earlier, &cluster, &[]), observed.clone(), &[]);
+    assert_eq!(again.to_string(), "stack demo: no changes\n");
+
+    let (guarded, _) = apply(&read(&plain, &cluster, &[]), observed.clone(), &[]);
+    assert!(matches!(&guarded.steps[..], [Step::SetNamespace { .. }]), "{guarded}");
+    for replaced in [earlier.replace("nginx:1", "nginx:2"), SHOP.to_owned()] {
+        let task = web(&apply(&read(&replaced, &cluster, &[]), observed.clone(), &[]).1).task;
+        // Pods that have not changed yet cannot reach the shared network.
+        assert_eq!((PodDetails::of_task(&task).is_some(), &*task.networks[0].target), (true, "demo_default"));
+    }
+}
+
+#[test]
+fn the_namespaces_of_the_files_belong_to_the_stack() {
+    let text = SHOP.replace("metadata: {name: ", "metadata: {namespace: front, name: ");
+    let stack = read(&text, &StackContext::of_any_cluster(), &[]);
+    let spec = &stack.parts.services[0].spec;
+    let pod = PodDetails::of_task(&spec.task).unwrap();
+    assert_eq!((&*spec.annotations.name, &*pod.namespace), ("demo_front-web", "demo-front"));
+    assert!(spec.task.networks[1].aliases.contains(&"web.front.svc.cluster.local".to_owned()));
+    let (_, mut observed) = apply(&stack, Observed::default(), &[]);
+    observed.namespaces.get_mut("demo-front").unwrap().stack = "demo-front".into();
+    let refusals = apply(&stack, observed, &[]).0.refusals;
+    assert!(refusals[0].message.contains("has pods of the stack demo-front"), "{refusals:?}");
+}
+
+#[test]
+fn an_export_has_the_policies_and_changes_nothing() {
+    let stack = read(SHOP, &StackContext::of_any_cluster(), &[]);
+    let (_, observed) = apply(&stack, Observed::default(), &[]);
+    let stack = read(&SHOP.replace("one", "two"), &StackContext::of_any_cluster(), &[]);
+    let (_, observed) = apply(&stack, observed, &["demo_site.index.html"]);
+    let exported = |seen: &crate::plan::FileSeen| {
+        let file = stack.parts.files.iter().find(|file| Some(&file.name) == seen.same_as.as_ref())?;
+        let content = file.content.clone().filter(|_| file.kind == FileKind::Config);
+        Some((
+            (seen.kind, seen.name.clone()),
+            ExportedFile { key: Some(file.key.clone()), content, is_template: false },
+        ))
+    };
+    let from = Export {
+        stack: "demo",
+        services: observed.services.iter().map(|(name, seen)| (name.clone(), seen.spec.clone())).collect(),
+        networks: observed.networks.iter().map(|(name, seen)| (name.clone(), seen.shown.clone())).collect(),
+        files: observed.files.iter().filter_map(exported).collect(),
+        objects: observed.last.as_ref().unwrap().objects.clone(),
+        cluster: with_web(Model::Second { shared_first: true, has_life_cycle: true }),
+    };
+    let text = super::export::export(&from).unwrap_or_else(|why| panic!("{why}")).text;
+    for part in ["kind: NetworkPolicy", "defaultMode: 288", "containerPort: 8080"] {
+        assert!(text.contains(part), "{part}\n{text}");
+    }
+    assert!(!text.contains("skep.spec") && !text.contains("4711"), "{text}");
+    let (again, _) = apply(&read_as("export.yml", &text, &from.cluster, &from.objects), observed, &[]);
+    assert_eq!(again.to_string(), "stack demo: no changes\n");
+}

@@ -1,0 +1,34 @@
+//! `skep apply-commit`: confines the process to a checkout, and applies it (`daemon/src/repositories.rs`).
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::Args;
+use rustix::process::{Gid, Uid};
+use rustix::thread;
+use skep_client::client::Client;
+use skep_client::commands::{CommitFlags, apply_commit, block_on};
+use skep_daemon::repositories::{CHECKOUT, SOCKET};
+
+const NOBODY: u32 = 65534;
+
+#[derive(Debug, Args)]
+pub struct ConfinedFlags {
+    #[arg(long)]
+    root: PathBuf,
+    #[command(flatten)]
+    commit: CommitFlags,
+}
+
+pub fn run(flags: ConfinedFlags) -> anyhow::Result<()> {
+    // The process has one thread so far, and later ones inherit its ids.
+    let confine = || {
+        rustix::process::chroot(&flags.root)?;
+        rustix::process::chdir(format!("/{CHECKOUT}"))?;
+        thread::set_thread_groups(&[])?;
+        thread::set_thread_gid(Gid::from_raw(NOBODY))?;
+        thread::set_thread_uid(Uid::from_raw(NOBODY))
+    };
+    confine().context("confining the apply to its checkout")?;
+    block_on(apply_commit(flags.commit, &Client::new(format!("/{SOCKET}"))))
+}

@@ -1,0 +1,93 @@
+//! Unpacks a layer into a directory in overlay form.
+
+use std::io::{self, Read};
+use std::path::Path;
+
+use skep_proto::digest::{Digest, DigestReader};
+
+use super::tree::Tree;
+use super::{
+    ArchiveError, Decompressed, Entry, Kind, LimitedReader, Limits, OPAQUE, TarStream, WHITEOUT_PREFIX, clean,
+    hard_link, shown,
+};
+
+/// Other names with this prefix are AUFS metadata, which Docker skips, too.
+const AUFS_PREFIX: &[u8] = b".wh..wh.";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Unpacked {
+    /// Digest of the whole uncompressed stream.
+    pub diff_id: Digest,
+    /// Bytes of its regular files.
+    pub size: u64,
+}
+
+/// Unpacks the layer in `source`, compressed or not, into the existing empty directory `root`.
+///
+/// # Errors
+/// [`ArchiveError`]; the directory then contains the entries before the error.
+pub fn unpack_layer(source: impl Read, root: &Path, limits: &Limits) -> Result<Unpacked, ArchiveError> {
+    let mut content = DigestReader::new(LimitedReader::new(Decompressed::new(source)?, limits.bytes));
+    let size = unpack_plain(&mut content, root, limits)?;
+    Ok(Unpacked { diff_id: content.finish().0, size })
+}
+
+/// The same for an archive that is not compressed, without its digest. Returns the bytes of its regular files.
+///
+/// # Errors
+/// As [`unpack_layer`].
+pub fn unpack_plain(source: impl Read, root: &Path, limits: &Limits) -> Result<u64, ArchiveError> {
+    let mut archive = TarStream::new(source);
+    let mut tree = Tree::open(root)?;
+    let (mut entries, mut size) = (0, 0);
+    while let Some(entry) = archive.next_entry()? {
+        entries += 1;
+        if entries > limits.entries {
+            return Err(ArchiveError::TooManyEntries { limit: limits.entries });
+        }
+        size += apply(&entry, &mut archive, &mut tree)?;
+    }
+    tree.finish()?;
+    io::copy(&mut archive.into_source(), &mut io::sink())?;
+    Ok(size)
+}
+
+/// Creates one entry; returns the number of bytes that it adds to the layer's size.
+fn apply<R: Read>(entry: &Entry, archive: &mut TarStream<R>, tree: &mut Tree) -> Result<u64, ArchiveError> {
+    let path = clean(&entry.path)?;
+    let name = path.last().copied().unwrap_or_default();
+    if name == OPAQUE {
+        tree.make_opaque(&path[..path.len() - 1])?;
+        return Ok(0);
+    }
+    if name.starts_with(AUFS_PREFIX) {
+        return Ok(0);
+    }
+    if let Some(hidden) = name.strip_prefix(WHITEOUT_PREFIX) {
+        if matches!(hidden, b"" | b"." | b"..") {
+            return Err(ArchiveError::Escape { path: shown(&entry.path) });
+        }
+        tree.make_whiteout(&path[..path.len() - 1], hidden)?;
+        return Ok(0);
+    }
+    create(&path, &hard_link(entry)?, entry, archive, tree)?;
+    Ok(entry.size)
+}
+
+/// Creates one entry at `path`. `link` is the path of a hard link's target.
+pub(super) fn create<R: Read>(
+    path: &[&[u8]],
+    link: &[&[u8]],
+    entry: &Entry,
+    archive: &mut TarStream<R>,
+    tree: &mut Tree,
+) -> Result<(), ArchiveError> {
+    match &entry.kind {
+        Kind::File => tree.write_file(path, entry, archive),
+        Kind::Sparse(pieces) => tree.write_sparse(path, entry, pieces, archive),
+        Kind::Directory => tree.make_directory(path, entry),
+        Kind::Symlink => tree.make_symlink(path, entry),
+        Kind::HardLink => tree.make_hard_link(path, link),
+        Kind::CharDevice | Kind::BlockDevice | Kind::Fifo => tree.make_node(path, entry),
+    }
+}

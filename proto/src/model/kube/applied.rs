@@ -1,0 +1,39 @@
+//! What `skep apply` adds to a namespace. Its workloads are services without stored objects, so the planner of the
+//! Kubernetes API finds their labels, Services and policies here.
+
+use serde::{Deserialize, Serialize};
+
+use super::namespace::{KubeService, Policy, Workload};
+use crate::model::Labels;
+use crate::model::document::{Kind, Stored};
+
+/// Since this cluster version the pods of `skep apply` are those of kubectl, and nodes read
+/// [attached data](super::details::DataRef::is_attached).
+pub const VERSION: u32 = 15;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedPods {
+    pub stack: String,
+    /// Of the Namespace in the files.
+    pub labels: Labels,
+    pub workloads: Vec<Workload>,
+    pub services: Vec<AppliedService>,
+    pub policies: Vec<Policy>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedService {
+    /// Its address is the one that the file asks for.
+    pub service: KubeService,
+    pub needs_address: bool,
+}
+
+impl Stored for AppliedPods {
+    const KIND: Kind = Kind::Applied;
+}
+
+impl AppliedPods {
+    pub fn path(namespace: &str) -> String {
+        Self::KIND.path(namespace, "pods")
+    }
+}
