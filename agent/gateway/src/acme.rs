@@ -15,8 +15,10 @@ use instant_acme::{
 use skep_backend::authority::{Account, Authority, AuthorityError, Window};
 use skep_proto::model::Timestamp;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
-use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
 use skep_proto::model::repository::Confidential;
+
+use crate::dns;
 
 /// For one request, and for a validation or an issuance.
 const REQUEST: Duration = Duration::from_secs(30);
@@ -53,6 +55,10 @@ impl Authority for Acme {
         host: &str,
         record: &CertificateRecord,
     ) -> Result<PendingOrder, AuthorityError> {
+        let by_dns = account.settings.dns_for(host).is_some();
+        if host.starts_with('*') && !by_dns {
+            return Err(AuthorityError::Dns(explain_missing_dns(host)));
+        }
         let (http, own) = open(account).await?;
         let (names, profile) = ([Identifier::Dns(host.to_owned())], &*account.settings.acme_profile);
         // An authority without profiles would ignore it.
@@ -69,11 +75,15 @@ impl Authority for Acme {
             Some(order) => order,
             None => own.new_order(&new()).await.map_err(|error| http.explain(error))?,
         };
-        let mut digest = None;
-        if let Some(authorization) = order.authorizations().next().await.filter(|_| record.by_alpn) {
+        let (mut digest, mut dns_value) = (None, String::new());
+        if let Some(authorization) = order.authorizations().next().await.filter(|_| by_dns || record.by_alpn) {
             let mut authorization = authorization.map_err(|error| http.explain(error))?;
-            let challenge = authorization.challenge(ChallengeType::TlsAlpn01);
-            digest = challenge.and_then(|challenge| challenge.key_authorization().digest().as_ref().try_into().ok());
+            let kind = if by_dns { ChallengeType::Dns01 } else { ChallengeType::TlsAlpn01 };
+            match authorization.challenge(kind).map(|challenge| challenge.key_authorization()) {
+                Some(proof) if by_dns => dns_value = proof.dns_value(),
+                Some(proof) => digest = proof.digest().as_ref().try_into().ok(),
+                None => {}
+            }
         }
         let key = Confidential(rcgen::KeyPair::generate().map_err(refused)?.serialize_pem());
         Ok(PendingOrder {
@@ -81,6 +91,7 @@ impl Authority for Acme {
             key,
             thumbprint: own.key_thumbprint().into(),
             digest,
+            dns_value,
             settings: String::new(),
         })
     }
@@ -94,11 +105,24 @@ impl Authority for Acme {
         let (http, own) = open(account).await?;
         let explain = |error| http.explain(error);
         let mut order = own.order(pending.url.clone()).await.map_err(explain)?;
-        if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
-            let kind = if pending.digest.is_some() { ChallengeType::TlsAlpn01 } else { ChallengeType::Http01 };
-            if let Some(why) = validate(&mut order, kind).await.map_err(explain)? {
-                return Err(AuthorityError::NotValidated(why));
-            }
+        let by_dns = (!pending.dns_value.is_empty()).then(|| dns::Challenge::new(account, host, &pending.dns_value));
+        let (by_dns, status) = (by_dns.transpose()?, order.state().status);
+        let kind = match &by_dns {
+            Some(_) => ChallengeType::Dns01,
+            None if pending.digest.is_some() => ChallengeType::TlsAlpn01,
+            None => ChallengeType::Http01,
+        };
+        if let Some(challenge) = by_dns.as_ref().filter(|_| status == OrderStatus::Pending) {
+            challenge.publish().await?;
+        }
+        let is_open = matches!(status, OrderStatus::Pending | OrderStatus::Invalid);
+        let refusal = if is_open { validate(&mut order, kind).await.map_err(explain) } else { Ok(None) };
+        // Also if the order is valid already: an earlier leader may have left the record.
+        if let Some(challenge) = &by_dns {
+            challenge.withdraw().await;
+        }
+        if let Some(why) = refusal? {
+            return Err(AuthorityError::NotValidated(why));
         }
         if order.state().status == OrderStatus::Ready {
             let mut params = rcgen::CertificateParams::new([host.to_owned()]).map_err(refused)?;
@@ -128,6 +152,12 @@ impl Authority for Acme {
         let addresses = found.into_iter().flatten().flatten().map(|address| address.ip());
         std::collections::BTreeSet::from_iter(addresses).into_iter().take(16).collect()
     }
+}
+
+pub(crate) fn http_client() -> reqwest::ClientBuilder {
+    // It fails if the process has a provider already.
+    _ = rustls::crypto::ring::default_provider().install_default();
+    reqwest::Client::builder().user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
 }
 
 async fn open(account: &Account<'_>) -> Result<(Http, instant_acme::Account), AuthorityError> {
@@ -178,12 +208,8 @@ fn refused(why: impl ToString) -> AuthorityError {
 
 impl Http {
     fn new(settings: &GatewaySettings) -> Result<Self, AuthorityError> {
-        // It fails if the process has a provider already.
-        _ = rustls::crypto::ring::default_provider().install_default();
         let roots = reqwest::Certificate::from_pem_bundle(settings.acme_root.as_bytes()).map_err(refused)?;
-        let builder =
-            reqwest::Client::builder().user_agent(concat!("skep/", env!("CARGO_PKG_VERSION"))).https_only(true);
-        let client = builder.timeout(REQUEST).tls_certs_merge(roots).build();
+        let client = http_client().https_only(true).timeout(REQUEST).tls_certs_merge(roots).build();
         let client = client.map_err(|error| AuthorityError::Unreachable(skep_proto::chain(&error)))?;
         Ok(Self { client, retry_after: Arc::default() })
     }

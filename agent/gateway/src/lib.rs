@@ -7,6 +7,7 @@ pub mod acme;
 pub mod client;
 mod connection;
 mod control;
+mod dns;
 mod log;
 mod request;
 mod sys;
@@ -35,6 +36,7 @@ struct Gateway {
     /// Listeners, connections and upgraded streams. A retiring process ends with the last of them.
     open: TaskTracker,
     admission: connection::admission::Admission,
+    limiter: request::filters::rate::Limiter,
     log: log::AccessLog,
 }
 

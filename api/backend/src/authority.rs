@@ -37,6 +37,8 @@ pub trait Authority: Send + Sync + 'static {
 pub struct Account<'a> {
     pub settings: &'a GatewaySettings,
     pub credentials: Confidential,
+    /// The content of the DNS provider's secret; empty without one.
+    pub dns_secret: Confidential,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub enum AuthorityError {
     NoAccount,
     #[error("the authority refuses: {0}")]
     Refused(String),
+    #[error("no record for DNS-01 was set: {0}")]
+    Dns(String),
     /// The stored account. The authority was not asked.
     #[error(transparent)]
     Unreadable(Unreadable),

@@ -184,17 +184,20 @@ impl Parts {
 
     async fn account<'a>(&self, settings: &'a GatewaySettings) -> Result<Account<'a>, AuthorityError> {
         let (_alone, path) = (self.registering.lock().await, account_path(settings));
+        // The store keeps the secret while the settings name it.
+        let dns_secret = settings.dns.as_ref().and_then(|dns| super::dns::secret(dns, &self.store.view()).ok());
+        let dns_secret = Confidential(dns_secret.unwrap_or_default());
         if let Some(stored) = self.store.view().documents().named(&path) {
             let account: AcmeAccount = stored.read().map_err(AuthorityError::Unreadable)?;
             let credentials = Confidential(serde_json::to_string(&account).expect("an account is JSON"));
-            return Ok(Account { settings, credentials });
+            return Ok(Account { settings, credentials, dns_secret });
         }
         let credentials = self.authority.register(settings).await?;
         let account: AcmeAccount = serde_json::from_str(&credentials.0)
             .map_err(|_| AuthorityError::Refused("its account has no URL or no key".into()))?;
         let is_stored = self.put(None, path, &account).await;
         let lost = || AuthorityError::Unreachable("the new account could not be stored".into());
-        is_stored.then_some(Account { settings, credentials }).ok_or_else(lost)
+        is_stored.then_some(Account { settings, credentials, dns_secret }).ok_or_else(lost)
     }
 
     async fn put(&self, stored: Option<&Document>, path: String, value: &(impl Stored + Sync)) -> bool {

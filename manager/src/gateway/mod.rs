@@ -1,6 +1,7 @@
 //! The managers' part of the gateway: what nodes are sent for it, and the [`certificates`] of its hosts.
 
 pub mod certificates;
+mod dns;
 pub mod orders;
 mod pem;
 pub mod renewal;
@@ -9,10 +10,12 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use skep_proto::labels::DOCUMENT_LABEL;
-use skep_proto::model::gateway::GatewaySettings;
-use skep_proto::model::route::{self, Tls};
-use skep_proto::model::{ServiceSpec, autoscale, canary::CanaryRules};
+use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
+use skep_proto::model::route::{self, FILTERS_VERSION, Route, Tls};
+use skep_proto::model::{Node, ServiceSpec, autoscale, canary::CanaryRules};
 
 use self::secrets::{MAX_SECRET, Secrets};
 use crate::placement::constraint;
@@ -31,9 +34,18 @@ pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
     if route::has_any(labels) && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
         return Err("routes need the routing mesh, whose ingress network was removed: create one".into());
     }
+    let routes = route::of(labels);
+    check_filters_version(spec, &routes, state)?;
     // The planner of Kubernetes objects does not choose its Secrets, and a route must not stop a workload. The gateway
     // keeps such a route closed.
-    let checked = if labels.contains_key(DOCUMENT_LABEL) { Vec::new() } else { route::of(labels) };
+    let checked = if labels.contains_key(DOCUMENT_LABEL) { Vec::new() } else { routes };
+    // A service keeps a wildcard that it has when the settings change, so that it can still be updated.
+    let is_new = |route: &Route| !state.routes_of(&route.host).iter().any(|(known, _)| known.needs_dns());
+    let lacks_dns =
+        |route: &&Route| route.needs_dns() && state.gateway().dns_for(&route.host).is_none() && is_new(route);
+    if let Some(route) = checked.iter().find(lacks_dns) {
+        return Err(explain_missing_dns(&route.host));
+    }
     let mut secrets = Secrets::new(state);
     checked.iter().try_for_each(|route| secrets.check_certificate(&route.tls).and(secrets.check_users(route)))
 }
@@ -46,6 +58,7 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), S
         http_port, https_port, nodes, trusted_proxies, acme_directory, acme_email, acme_root, ..
     } = settings;
     nodes.iter().try_for_each(|text| constraint::parse(text).map(drop)).map_err(|error| error.to_string())?;
+    settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
     let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());
     Err(match () {
         () if *http_port == 0 || *https_port == 0 || http_port == https_port => {
@@ -74,6 +87,27 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), S
 pub fn source(state: &State, host: &str) -> Tls {
     let routes = if state.has_routes() { state.routes_of(host) } else { Vec::new() };
     routes.into_iter().map(|(route, _)| &route.tls).max().cloned().unwrap_or(Tls::None)
+}
+
+/// A node of an earlier release runs no gateway while a route has later options ([`orders::settings`]). So the first such
+/// route is refused while that would end one.
+fn check_filters_version(spec: &ServiceSpec, routes: &[Route], state: &State) -> Result<(), String> {
+    let Some(route) = routes.iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
+    let stored = state.services().named(&spec.annotations.name).map(|own| route::of(&own.spec.annotations.labels));
+    if stored.is_some_and(|stored| stored == routes) {
+        return Ok(());
+    }
+    let is_earlier = |node: &&Arc<Node>| node.description.cluster_version < FILTERS_VERSION;
+    let serving = state.nodes().values().filter(is_earlier).filter(|node| orders::is_chosen(state, node));
+    let serving = serving.filter(|_| !orders::needs_filters_version(state));
+    state.managers().filter(is_earlier).chain(serving).next().map_or(Ok(()), |node| {
+        Err(format!(
+            "the route {} has an option or a wildcard certificate that the release on node {} lacks: upgrade the node \
+             first",
+            route.address(),
+            node.description.hostname
+        ))
+    })
 }
 
 fn check_managers(state: &State) -> Result<(), String> {

@@ -17,11 +17,13 @@ use crate::store::{GATEWAY_VERSION, State};
 
 /// `None` if the node runs no gateway.
 pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
-    if !state.needs_gateway() || node.description.cluster_version < GATEWAY_VERSION {
+    // An earlier gateway would take options for further routes, or let a broader route have the requests.
+    let would_misread = || node.description.cluster_version < route::FILTERS_VERSION && needs_filters_version(state);
+    if !state.needs_gateway() || would_misread() {
         return None;
     }
     let all = state.gateway();
-    all.nodes.iter().all(|text| constraint::parse(text).is_ok_and(|one| one.matches(node))).then(|| NodeGateway {
+    is_chosen(state, node).then(|| NodeGateway {
         http_port: all.http_port,
         https_port: all.https_port,
         trusted_proxies: all.trusted_proxies.clone(),
@@ -29,6 +31,16 @@ pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
         access_log: all.access_log,
         is_drained: node.spec.availability == Availability::Drain,
     })
+}
+
+/// Whether the node's release has a gateway, and the settings select the node.
+pub(super) fn is_chosen(state: &State, node: &Node) -> bool {
+    node.description.cluster_version >= GATEWAY_VERSION
+        && state.gateway().nodes.iter().all(|text| constraint::parse(text).is_ok_and(|one| one.matches(node)))
+}
+
+pub(super) fn needs_filters_version(state: &State) -> bool {
+    state.routes().any(|(route, _)| route.needs_filters_version())
 }
 
 pub fn service(state: &State, service: &Service) -> Option<RoutedService> {

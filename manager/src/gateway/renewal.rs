@@ -59,7 +59,9 @@ pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
                 (_, at) if is_good(&settings.acme_directory) => {
                     Step::Rest(at.into_iter().chain([record.renew_at]).min())
                 }
-                (Some(failure), _) if failure.is_limited || is_open => Step::Rest(Some(failure.retry_at)),
+                (Some(failure), _) if failure.is_limited || is_open || settings.dns_for(host).is_some() => {
+                    Step::Rest(Some(failure.retry_at))
+                }
                 (Some(_), _) => Step::LookUp,
                 (None, _) if is_open => Step::Finish,
                 (None, _) => Step::Order,
@@ -145,8 +147,11 @@ pub fn own_issuer(state: &State) -> String {
 pub fn fingerprint(settings: &GatewaySettings) -> String {
     let GatewaySettings { acme_directory, acme_email, acme_root, acme_profile, http_port, https_port, nodes, .. } =
         settings;
+    // Without DNS-01 it is the digest of earlier releases, whose orders continue.
+    let dns =
+        settings.dns.as_ref().map(|dns| serde_json::to_string(dns).expect("settings are JSON")).unwrap_or_default();
     digest(&format!(
-        "{acme_directory} {acme_email} {acme_profile} {http_port} {https_port} {} {acme_root}",
+        "{acme_directory} {acme_email} {acme_profile} {http_port} {https_port} {} {acme_root}{dns}",
         nodes.join(",")
     ))
 }

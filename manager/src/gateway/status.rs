@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::model::ServiceId;
 use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
-use skep_proto::model::route::Tls;
+use skep_proto::model::route::filters::forward_auth::Server;
 use skep_proto::model::route::ingress::{IngressRoutes, IngressRule};
+use skep_proto::model::route::{self, Route, Tls};
 use skep_proto::model::traffic::RouteTraffic;
 
 use super::secrets::{self, Secrets};
@@ -25,7 +26,7 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
             port: route.port,
             tasks: running.into(),
             certificate: certificates.entry(&route.host).or_insert_with(status).clone(),
-            problem: secrets.check_users(route).err().unwrap_or_default(),
+            problem: secrets.check_users(route).err().or_else(|| lacks_authenticator(state, route)).unwrap_or_default(),
             traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
         });
     }
@@ -41,6 +42,19 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
     }
     all.sort_by(|a, b| (&a.route, &a.service).cmp(&(&b.route, &b.service)));
     all
+}
+
+/// Why the route is closed, if no route leads to its authentication service.
+fn lacks_authenticator(state: &State, guarded: &Route) -> Option<String> {
+    let auth = guarded.forward_auth()?;
+    let serves = |route: &Route| auth.is_served_by(route, guarded);
+    let is_served = match &auth.server {
+        Server::Service(name, _) => {
+            state.services().named(name).is_some_and(|own| route::of(&own.spec.annotations.labels).iter().any(serves))
+        }
+        Server::Host(_) | Server::SameHost => state.routes_of(auth.host(guarded)?).iter().any(|(own, _)| serves(own)),
+    };
+    (!is_served).then(|| auth.explain_missing(guarded))
 }
 
 /// `None` for a host without TLS.

@@ -3,6 +3,7 @@ use std::time::Duration;
 use skep_backend::authority::AuthorityError;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
 use skep_proto::model::document::Stored;
+use skep_proto::model::gateway::DnsSettings;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{Service, ServiceId, ServiceMode};
@@ -183,4 +184,66 @@ fn only_the_loss_of_an_address_ends_the_pause_after_a_failed_order() {
     let [a, b, c] = [1, 2, 3].map(|last| std::net::IpAddr::from([192, 0, 2, last]));
     let found = [&[a][..], &[c], &[a, b], &[a, c], &[]].map(|now| renewal::has_moved(&[a, b], now));
     assert_eq!(found, [true, true, false, false, false]);
+}
+
+/// The spec of a service with one more label.
+fn with_label(world: &World, id: ServiceId, key: &str, value: &str) -> ServiceSpec {
+    let mut spec = world.service(id).unwrap().spec.clone();
+    label(key, value)(&mut spec);
+    spec
+}
+
+#[test]
+fn no_gateway_of_an_earlier_release_gets_a_route_that_it_would_misread() {
+    let mut world = world();
+    let (key, url) = ("skep.route.forward-auth", "http://sso/verify");
+    let id = world.add_site("shop", HOST);
+    let guarded = with_label(&world, id, key, url);
+    assert_eq!(check(&guarded, &world.view()), Ok(()));
+    world.add_node("old", |node| node.description.cluster_version = FILTERS_VERSION - 1);
+    assert!(check(&guarded, &world.view()).unwrap_err().contains("the release on node old lacks"));
+
+    let runs = |world: &World, name: &str| {
+        let state = world.view();
+        state.nodes().values().any(|node| node.description.hostname == name && orders::settings(&state, node).is_some())
+    };
+    assert!(runs(&world, "old"));
+    // As if the node had joined later.
+    world.try_change(id, label(key, url)).unwrap();
+    assert!(!runs(&world, "old") && runs(&world, "n2"));
+    assert_eq!(check(&guarded, &world.view()), Ok(()));
+}
+
+#[test]
+fn a_route_without_its_authentication_service_says_so() {
+    let mut world = world();
+    let id = world.add_site("shop", HOST);
+    world.try_change(id, label("skep.route.forward-auth", "http://sso:9091/verify")).unwrap();
+    let problem = |world: &World| status::routes(&world.view(), [].into()).remove(0).problem;
+    assert!(problem(&world).contains("a route of the service sso with port 9091"), "{}", problem(&world));
+    world.add_site("sso", "sso.example.com -> 9091");
+    assert_eq!(problem(&world), "");
+}
+
+#[test]
+fn a_wildcard_needs_a_provider_for_its_zone() {
+    let mut world = world();
+    let id = world.add_site("shop", "");
+    let accepts = |world: &World, route| check(&with_label(world, id, "skep.route", route), &world.view());
+    assert!(accepts(&world, "*.example.com").unwrap_err().contains("--dns-provider"));
+    let dns = DnsSettings { provider: "command:/hook".into(), zones: vec!["example.com".into()], ..Default::default() };
+    let with = |dns| GatewaySettings { dns: Some(dns), ..GatewaySettings::default() };
+    for (wrong, part) in [
+        (DnsSettings { zones: Vec::new(), ..dns.clone() }, "--dns-zone"),
+        (DnsSettings { provider: "cloudflare".into(), ..dns.clone() }, "--dns-secret"),
+        (DnsSettings { secret: "key".into(), ..dns.clone() }, "secret not found: key"),
+    ] {
+        assert!(check_settings(&with(wrong), &world.view()).unwrap_err().contains(part), "{part}");
+    }
+    let settings = with(dns);
+    assert_eq!(check_settings(&settings, &world.view()), Ok(()));
+    assert!(settings.dns_for(HOST).is_none(), "a limited token, which may have no wildcard, runs no command");
+    world.update_cluster(|cluster| cluster.gateway = Some(settings));
+    assert_eq!(accepts(&world, "*.pr.example.com"), Ok(()));
+    assert!(accepts(&world, "*.myexample.com").is_err());
 }

@@ -482,6 +482,7 @@ impl State {
                         || (self.has_routes() && route::secrets(&s.spec.annotations.labels).any(|used| used == name))
                 });
                 self.unused(kind, &name, by)?;
+                self.check_dns_secret_unused(&name)?;
                 remove_plain(&mut self.secrets, id, &mut self.digest)
             }
             Kind::Config => {

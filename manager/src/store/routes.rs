@@ -81,6 +81,16 @@ impl State {
         check_ports(settings, self.services.values().filter(|_| self.has_routes()).map(|service| &**service))
     }
 
+    /// Only clusters of [`route::FILTERS_VERSION`] have these settings.
+    pub(super) fn check_dns_secret_unused(&self, name: &str) -> Result<(), Refusal> {
+        if self.gateway().dns.as_ref().is_none_or(|dns| dns.secret != name) {
+            return Ok(());
+        }
+        let reason =
+            format!("the gateway uses the secret {name} for DNS-01: change that with skep gateway update first");
+        Err(Refusal::Invalid { reason })
+    }
+
     fn check_owner(&self, route: &Route, service: &Service) -> Result<(), Refusal> {
         let address = route.address();
         let key = |handle| (route.host.clone(), address.clone(), handle);

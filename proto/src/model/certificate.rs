@@ -46,6 +46,9 @@ pub struct PendingOrder {
     /// See [`super::gateway::HostCertificate`].
     pub thumbprint: String,
     pub digest: Option<[u8; 32]>,
+    /// The content of the TXT record, if the order uses DNS-01.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub dns_value: String,
     /// A digest of the settings under which it was made.
     pub settings: String,
 }
@@ -83,6 +86,9 @@ impl Stored for CertificateRecord {
 
 impl OrderFailure {
     pub fn explain(&self, host: &str) -> String {
+        if host.starts_with('*') {
+            return self.reason.clone();
+        }
         let addresses = Vec::from_iter(self.addresses.iter().map(IpAddr::to_string)).join(", ");
         let target = if addresses.is_empty() { "no address" } else { &addresses };
         format!("{} ({host} resolves to {target})", self.reason)

@@ -33,6 +33,25 @@ pub struct GatewaySettings {
     /// PEM: a root for the directory's own certificate, besides those of the system.
     pub acme_root: String,
     pub acme_profile: String,
+    /// Earlier clients refuse a key that they do not know, so it is left out unless it is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dns: Option<DnsSettings>,
+}
+
+/// For certificates by DNS-01.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct DnsSettings {
+    /// See [`super::dns_provider::DnsProvider`].
+    pub provider: String,
+    /// The name of the secret with the provider's key; a command may have none.
+    pub secret: String,
+    /// Those that the provider may change.
+    pub zones: Vec<String>,
+    /// The time for a new record to reach all name servers of its zone.
+    pub wait_seconds: u32,
+    /// Hosts in the zones use it too, not only wildcards.
+    pub all_hosts: bool,
 }
 
 /// The settings for one node.
@@ -180,8 +199,32 @@ impl Default for GatewaySettings {
             acme_email: String::new(),
             acme_root: String::new(),
             acme_profile: String::new(),
+            dns: None,
         }
     }
+}
+
+impl GatewaySettings {
+    /// The settings and the zone for a host that is proved by DNS-01; `None` for any other.
+    pub fn dns_for(&self, host: &str) -> Option<(&DnsSettings, &str)> {
+        let dns = self.dns.as_ref().filter(|dns| dns.all_hosts || host.starts_with('*'))?;
+        let has_it = |zone: &&String| host.strip_suffix(*zone).is_some_and(|own| own.is_empty() || own.ends_with('.'));
+        Some((dns, dns.zones.iter().filter(has_it).max_by_key(|zone| zone.len())?))
+    }
+}
+
+impl Default for DnsSettings {
+    fn default() -> Self {
+        Self { provider: String::new(), secret: String::new(), zones: Vec::new(), wait_seconds: 60, all_hosts: false }
+    }
+}
+
+/// For a wildcard that is in no zone of the settings.
+pub fn explain_missing_dns(host: &str) -> String {
+    format!(
+        "a certificate for {host} needs DNS-01: set it up with skep gateway update --dns-provider … --dns-zone …, or \
+         name a secret in the option tls"
+    )
 }
 
 impl RoutedService {

@@ -11,6 +11,7 @@ pub mod cgroup;
 pub mod cluster;
 pub mod container;
 pub mod dependency;
+pub mod dns_provider;
 pub mod doctor;
 pub mod document;
 pub mod engine;

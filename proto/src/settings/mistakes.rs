@@ -7,7 +7,9 @@ use std::fmt;
 use ipnet::IpNet;
 
 use super::{Object, Setting, Type, Writer, find, foreign_guards, is_reserved, option_in, options, similar};
-use crate::labels::{NAMED_ROUTE_LABEL, OBJECT_LABEL, ROUTE_ALLOW_LABEL, ROUTE_LABEL};
+use crate::labels::{
+    NAMED_ROUTE_LABEL, OBJECT_LABEL, ROUTE_ALLOW_LABEL, ROUTE_CORS_ORIGINS_LABEL, ROUTE_FORWARD_AUTH_LABEL, ROUTE_LABEL,
+};
 use crate::model::{ContainerSpec, Labels, ServiceSpec, protection, route};
 use crate::text::printable;
 use crate::units::parse_flag;
@@ -19,7 +21,7 @@ const MAX_SHOWN: usize = 200;
 /// Endings that the name of a secret may have, and no host has.
 const FILE_ENDINGS: [&str; 8] = ["htpasswd", "passwd", "users", "secret", "txt", "pem", "crt", "key"];
 /// What people guess to be options of routes, from other proxies.
-const GUESSED_OPTIONS: &str = "deny denylist blacklist block ips users compress gzip headers cors ratelimit rewrite";
+const GUESSED_OPTIONS: &str = "deny denylist blacklist block ips users gzip headers cors rewrite";
 
 /// `Display` says what is wrong, and names the right key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,7 +158,13 @@ fn of_route<'a>(key: &'a str, value: &str) -> Option<Mistake<'a>> {
     let is_letter = |letter: &char| *letter != '-';
     let same = options(ROUTE_LABEL).find(|(option, _)| option.chars().filter(is_letter).eq(name.chars()));
     if value.split(',').any(is_clearly_route) {
-        return mistake(Kind::NotAnOption, Some(same?.1), false);
+        // The values of these two options look like routes.
+        let takes_it = |option: &&Setting| option.kind.parse(value).is_some();
+        let auth =
+            similar::route_option(&name).filter(|option| option.key == ROUTE_FORWARD_AUTH_LABEL).filter(takes_it);
+        let cors = find(ROUTE_CORS_ORIGINS_LABEL).filter(|_| name == "cors").filter(takes_it);
+        let meant = auth.or(cors).or(same.map(|(_, option)| option))?;
+        return mistake(Kind::NotAnOption, Some(meant), auth.is_some());
     }
     // A host need not have a dot, so `skep.route.old=nas` is a route, though its name is close to `hold`.
     let fits = |option: &&Setting| {
@@ -227,9 +235,9 @@ impl fmt::Display for Mistake<'_> {
             None if matches!(self.kind, Kind::Unknown | Kind::NotAnOption) => {
                 f.write_str("; docs/settings.md lists the settings of skep")
             }
-            None if self.kind == Kind::ForeignGuard => {
-                f.write_str(": give the route allow or basic-auth, or remove the label if the site is public")
-            }
+            None if self.kind == Kind::ForeignGuard => f.write_str(
+                ": give the route allow, basic-auth or forward-auth, or remove the label if the site is public",
+            ),
             None => Ok(()),
         }
     }

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Object, Setting, TABLE, Type, Writer, find};
 use crate::labels::{PRE_DEPLOY_KEY, ROUTE_KEY, ROUTE_LABEL};
+use crate::model::route::filters::Syntax;
 
 const RECORD: &str = "SKEP_RECORD=1 cargo test -p skep-proto --lib settings";
 
@@ -34,7 +35,7 @@ programs get no warning, nor does an `x-` key at the top of a file, where anchor
 
 These mistakes are refused:
 
-- A misspelt or misplaced `allow` or `basic-auth`, which would leave a route open.
+- A misspelt or misplaced `allow`, `basic-auth` or `forward-auth`, which would leave a route open.
 - A misspelt option that would be the name of a route, like `skep.route.ports=8080`. If a route is meant, write its
   scheme: `skep.route.auth=https://sso`.
 - Another proxy's password or allow list beside a route that has none of skep's.
@@ -166,6 +167,13 @@ fn extension(setting: &Setting) -> Value {
         if matches!(label.kind, Type::Routes | Type::Steps | Type::Networks) {
             schema["type"] = json!(["string", "number", "array"]);
         }
+        match label.kind {
+            Type::Filter(Syntax::Headers) => schema["type"] = json!(["string", "array", "object"]),
+            Type::Filter(Syntax::Names | Syntax::OwnNames | Syntax::Origins | Syntax::Rates) => {
+                schema["type"] = json!(["string", "array"]);
+            }
+            _ => {}
+        }
         if label.key == ROUTE_LABEL {
             schema["description"] = json!(format!("The route's {name}, or a list of them"));
         }
@@ -198,6 +206,9 @@ fn scalar(setting: &Setting) -> Value {
         Type::Flag => json!({"type": ["boolean", "string", "integer"]}),
         Type::Number(least, most) => json!({"type": ["integer", "string"], "minimum": least, "maximum": most}),
         Type::Percent => json!({"type": ["integer", "string"], "minimum": 0, "maximum": 100}),
+        Type::Choice(words) if words.iter().all(|word| word.parse::<u16>().is_ok()) => {
+            json!({"type": ["integer", "string"]})
+        }
         Type::Choice(words) => json!({"anyOf": [{"enum": words}, {"type": "string", "pattern": "[$A-Z]"}]}),
         _ => json!({"type": ["string", "number"]}),
     };

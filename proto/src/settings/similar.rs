@@ -1,7 +1,9 @@
 //! The setting that a wrong key was meant to be.
 
 use super::{Object, Setting, TABLE, find, options};
-use crate::labels::{DEPENDS_ON_LABEL, ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL, ROUTE_LABEL};
+use crate::labels::{
+    DEPENDS_ON_LABEL, ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL, ROUTE_FORWARD_AUTH_LABEL, ROUTE_LABEL,
+};
 use crate::text::distance;
 
 /// No longer key is a misspelling. This bounds the cost of comparing.
@@ -9,9 +11,10 @@ const MAX_KEY: usize = 100;
 /// Words of their own, though they are close to a key.
 const OTHER_WORDS: [&str; 2] = ["root", "roots"];
 /// The options that keep clients out of a route, with the names that other proxies have for them.
-pub(super) const GUARDS: [(&str, &[&str]); 2] = [
+pub(super) const GUARDS: [(&str, &[&str]); 3] = [
     (ROUTE_ALLOW_LABEL, &["whitelist", "ipwhitelist", "ipallow", "sourcerange"]),
     (ROUTE_BASIC_AUTH_LABEL, &["auth", "htpasswd", "password"]),
+    (ROUTE_FORWARD_AUTH_LABEL, &["authurl", "authrequest"]),
 ];
 
 /// For a label or an annotation. `None` for the keys of other programs.

@@ -7,10 +7,11 @@ use super::Object::{
     KubernetesService, Network, Node, PodTemplate, SecretOrConfig, Service, Volume, Workload,
 };
 use super::Type::{
-    Choice, Cpu, Flag, Mapping, Memory, Networks, Number, Percent, Routes, Schedule, Seconds, Secret, Size, Steps,
-    Text, Url,
+    Choice, Cpu, Filter, Flag, Mapping, Memory, Networks, Number, Percent, Routes, Schedule, Seconds, Secret, Size,
+    Steps, Text, Url,
 };
 use super::{Setting, Type, Writer};
+use crate::model::route::filters::Syntax;
 use crate::model::volume::{MANY, ONE, POLICIES};
 
 const HOUR: u64 = 3600;
@@ -91,6 +92,47 @@ table! {
         "Services that name the same group may share a route";
     ROUTE_WEIGHT_LABEL = "skep.route.weight", [Service, Ingress], Percent, "", Stack,
         "The service's share of its group's requests";
+    ROUTE_REQUEST_HEADERS_LABEL = "skep.route.request-headers", [Service, Ingress], Filter(Syntax::Headers), "", Stack,
+        "Headers that tasks get; an empty value removes one";
+    ROUTE_RESPONSE_HEADERS_LABEL = "skep.route.response-headers", [Service, Ingress],
+        Filter(Syntax::Headers), "", Stack, "Headers that clients get; an empty value removes one";
+    ROUTE_HSTS_LABEL = "skep.route.hsts", [Service, Ingress], seconds(0, 3650 * DAY), "", Stack,
+        "How long browsers use only HTTPS for the host";
+    ROUTE_HSTS_SUBDOMAINS_LABEL = "skep.route.hsts-subdomains", [Service, Ingress], Flag, "false", Stack,
+        "Also for all names below it";
+    ROUTE_HSTS_PRELOAD_LABEL = "skep.route.hsts-preload", [Service, Ingress], Flag, "false", Stack,
+        "The host may be added to the browsers' own list";
+    ROUTE_CORS_ORIGINS_LABEL = "skep.route.cors-origins", [Service, Ingress], Filter(Syntax::Origins), "", Stack,
+        "The sites whose scripts may read responses";
+    ROUTE_CORS_METHODS_LABEL = "skep.route.cors-methods", [Service, Ingress],
+        Filter(Syntax::Names), "GET,HEAD,POST,PUT,PATCH,DELETE", Stack, "The methods that they may use";
+    ROUTE_CORS_HEADERS_LABEL = "skep.route.cors-headers", [Service, Ingress], Filter(Syntax::Names), "", Stack,
+        "The headers that they may send, if not all";
+    ROUTE_CORS_EXPOSE_LABEL = "skep.route.cors-expose", [Service, Ingress], Filter(Syntax::Names), "", Stack,
+        "Further headers that they may read";
+    ROUTE_CORS_CREDENTIALS_LABEL = "skep.route.cors-credentials", [Service, Ingress], Flag, "false", Stack,
+        "They may use the user's cookies";
+    ROUTE_CORS_MAX_AGE_LABEL = "skep.route.cors-max-age", [Service, Ingress], seconds(0, 365 * DAY), "10m", Stack,
+        "How long browsers keep the answer to a preflight";
+    ROUTE_FORWARD_AUTH_LABEL = "skep.route.forward-auth", [Service, Ingress], Filter(Syntax::AuthUrl), "", Stack,
+        "It is asked about each request, and admits it with a status of 2xx";
+    ROUTE_AUTH_HEADERS_LABEL = "skep.route.forward-auth-headers", [Service, Ingress],
+        Filter(Syntax::OwnNames), "", Stack,
+        "The headers of its answer that tasks get, if not those of Authelia and oauth2-proxy";
+    ROUTE_AUTH_SIGN_IN_LABEL = "skep.route.forward-auth-sign-in", [Service, Ingress],
+        Filter(Syntax::Template), "", Stack, "Where a client is redirected if it answers 401";
+    ROUTE_RATE_LIMIT_LABEL = "skep.route.rate-limit", [Service, Ingress], Filter(Syntax::Rates), "", Stack,
+        "The requests of one client on one node; further ones get 429";
+    ROUTE_RATE_EXEMPT_LABEL = "skep.route.rate-limit-exempt", [Service, Ingress], Networks, "", Stack,
+        "The clients without that limit";
+    ROUTE_COMPRESS_LABEL = "skep.route.compress", [Service, Ingress], Flag, "false", Stack,
+        "Text is sent with zstd or gzip";
+    ROUTE_REDIRECT_URL_LABEL = "skep.route.redirect-url", [Service, Ingress], Filter(Syntax::Template), "", Stack,
+        "Where requests are redirected, without their path";
+    ROUTE_REDIRECT_STATUS_LABEL = "skep.route.redirect-status", [Service, Ingress],
+        Choice(&["301", "302", "303", "307", "308"]), "308", Stack, "The status of `redirect-to` and `redirect-url`";
+    ROUTE_REDIRECT_ROOT_LABEL = "skep.route.redirect-root", [Service, Ingress], Filter(Syntax::Template), "", Stack,
+        "Where requests for the route's own path are redirected, with 302";
 
     // Autoscaling and canaries
     AUTOSCALE_MIN_LABEL = "skep.autoscale.min", [Service], Number(0, MAX_TASKS), "1", Stack,

@@ -48,7 +48,8 @@ fn readers_have_the_defaults_of_the_table() {
         let own = TABLE.iter().filter(|setting| setting.key.starts_with(family) && !setting.default.is_empty());
         own.map(|setting| (setting.key.to_owned(), setting.default.to_owned())).chain(labels(text)).collect::<Labels>()
     };
-    let (route, autoscale, canary) = ("skep.route=a.test", "skep.autoscale.max=3", "skep.canary.no-traffic=pause");
+    let route = "skep.route=a.test|skep.route.hsts=1h|skep.route.cors-origins=*|skep.route.redirect-url=/a";
+    let (autoscale, canary) = ("skep.autoscale.max=3", "skep.canary.no-traffic=pause");
     assert_eq!(route::read(&with_defaults(route, ROUTE_LABEL)), route::read(&labels(route)));
     assert_eq!(Autoscale::read(&with_defaults(autoscale, AUTOSCALE_LABEL)), Autoscale::read(&labels(autoscale)));
     assert_eq!(CanaryRules::read(&with_defaults(canary, CANARY_LABEL)), CanaryRules::read(&labels(canary)));
@@ -109,6 +110,7 @@ fn valid_and_hopeless_values_stay_as_they_are() {
     assert_eq!(normalised, all);
     let error = check_values(&labels("skep.route.old.drain=2d"), None).unwrap_err();
     assert_eq!(error, "the label skep.route.old.drain is a duration from 0s to 1h, not \"2d\"");
+    assert!(check_values(&labels("skep.route.forward-auth=sso.test/verify"), None).is_err(), "it would be a route");
     assert_eq!(check_values(&all, Some(&all)), Ok(()));
 }
 
@@ -168,6 +170,9 @@ fn a_misspelt_or_misplaced_guard_is_refused() {
         ("skep.route.basicauth=users", "", "skep.route.basic-auth?"),
         ("skep.route.basic_auth=users.htpasswd", "", "skep.route.basic-auth?"),
         ("skep.route.auth=users", "", "skep.route.basic-auth?"),
+        ("skep.route.forward_auth=https://sso.test/verify", "", "skep.route.forward-auth?"),
+        ("skep.route.auth-url=https://sso.test/verify", "", "skep.route.forward-auth?"),
+        ("", "skep.route.forward-auth=http://sso/verify", "deploy.labels"),
         ("", "skep.route.allow=192.0.2.0/24", "deploy.labels"),
         ("", "skep.route.basicauth=users", "skep.route.basic-auth, a label of the service"),
     ] {
@@ -188,7 +193,8 @@ fn an_option_does_not_become_a_second_route() {
         ("enable=true", "names no host"),
         ("target=8080", "names no host"),
         ("deny=192.0.2.1", "is no option"),
-        ("compress=gzip", "is no option"),
+        ("gzip=all", "is no option"),
+        ("ratelimit=10/s", "skep.route.rate-limit?"),
     ] {
         let spec = service(&format!("skep.route=a.test|skep.route.{label}"), "");
         let error = mistakes::check_service(&spec, None).unwrap_err();

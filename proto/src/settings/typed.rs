@@ -1,6 +1,7 @@
 //! Values as people type them, rewritten to the form that every release reads.
 
 use super::Type;
+use crate::model::route::filters::{Syntax, forward_auth};
 use crate::model::schedule::Times;
 use crate::units::{format_duration, parse_flag, parse_typed_duration};
 
@@ -17,6 +18,7 @@ impl Type {
         let stored = match self {
             // This changes only what no release accepts.
             Self::Routes => Vec::from_iter(text.split(',').map(address)).join(","),
+            Self::Filter(Syntax::AuthUrl) => forward_auth::stored(text)?,
             _ if is_stored(text) => return None,
             _ => self.rewritten(text.trim()).filter(|stored| is_stored(stored))?,
         };
@@ -48,7 +50,7 @@ impl Type {
                 }
                 other => other,
             },
-            Self::Secret(_) | Self::Routes | Self::Text(_) | Self::Mapping { .. } => return None,
+            Self::Filter(_) | Self::Secret(_) | Self::Routes | Self::Text(_) | Self::Mapping { .. } => return None,
         })
     }
 }

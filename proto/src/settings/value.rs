@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use crate::model::route::filters::Syntax;
 use crate::model::route::parse_network;
 use crate::units::{format_duration, parse_duration, parse_size};
 
@@ -26,6 +27,7 @@ pub enum Type {
     Memory,
     Networks,
     Url,
+    Filter(Syntax),
     /// Any text but an empty one.
     Secret(&'static str),
     /// This and the following types have a grammar of their own, which their reader checks.
@@ -86,6 +88,7 @@ impl Type {
                 let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"?#".contains(&byte);
                 (rest.starts_with(char::is_alphanumeric) && rest.bytes().all(is_plain)).then_some(Value::Text(text))
             }
+            Self::Filter(syntax) => syntax.accepts(text).then_some(Value::Text(text)),
             Self::Secret(_) => (!text.is_empty()).then_some(Value::Text(text)),
             Self::Routes | Self::Schedule(_) | Self::Text(_) | Self::Mapping { .. } => Some(Value::Text(text)),
         }
@@ -120,6 +123,7 @@ impl fmt::Display for Type {
             Self::Memory => f.write_str("a share like 80%, or a size like 512m"),
             Self::Networks => f.write_str("a list like 192.0.2.0/24,2001:db8::1"),
             Self::Url => f.write_str("a URL without a query, like https://example.com"),
+            Self::Filter(syntax) => f.write_str(syntax.describe()),
             Self::Routes => f.write_str("a list of routes like shop.example.com/api -> 3000"),
             Self::Secret(what) | Self::Schedule(what) | Self::Text(what) => f.write_str(what),
             Self::Mapping { short, .. } => write!(f, "a mapping, or {short}"),

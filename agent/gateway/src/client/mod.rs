@@ -14,6 +14,7 @@ use futures_util::future::select_all;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use skep_proto::model::TaskId;
 use skep_proto::model::gateway::{GatewayOrders, GatewayRequest};
+use skep_proto::model::route::{self, Route};
 use skep_proto::model::traffic::RouteUsage;
 use skep_proto::model::view::NetworkView;
 use tokio::net::UnixStream;
@@ -21,6 +22,8 @@ use tokio::net::UnixStream;
 use self::process::Process;
 
 const SUFFIX: &str = ".sock";
+/// Ends the names of the processes that read the options of [`route::FILTERS_VERSION`].
+const FILTERS_SUFFIX: &str = ".15.sock";
 /// The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
@@ -59,10 +62,8 @@ impl Client {
             Some(settings) => self.run(&mut processes, [settings.http_port, settings.https_port], orders, view).await,
             None => {
                 self.listeners.clear();
-                for mut process in processes.drain(..) {
-                    // Its end is the answer.
-                    _ = process.call(GatewayRequest { stop: true, ..GatewayRequest::default() }, &mut Vec::new()).await;
-                    self.forget(&process);
+                for process in processes.drain(..) {
+                    self.stop(process).await;
                 }
                 Ok(())
             }
@@ -111,6 +112,11 @@ impl Client {
         }
         let mut current = None;
         for mut process in std::mem::take(processes) {
+            // It would misread the options, and serve its open connections without them.
+            if !process.name.ends_with(FILTERS_SUFFIX) && needs_filters_version(orders) {
+                self.stop(process).await;
+                continue;
+            }
             match process.apply(orders, view, &mut self.usage).await {
                 Ok(()) => {
                     current = current.or(is_right(&process).then_some(processes.len()));
@@ -143,7 +149,7 @@ impl Client {
                 .map_err(|error| format!("it cannot listen on port {port}: {error}"))
         };
         self.listeners = ports.iter().map(open).collect::<Result<_, _>>()?;
-        let name = format!("{}-{:08x}{SUFFIX}", self.program, rand::random::<u32>());
+        let name = format!("{}-{:08x}{FILTERS_SUFFIX}", self.program, rand::random::<u32>());
         let started = async {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             let dir = File::open(&self.dir)?;
@@ -174,9 +180,19 @@ impl Client {
         Ok(processes)
     }
 
+    async fn stop(&self, mut process: Process) {
+        // Its end is the answer.
+        _ = process.call(GatewayRequest { stop: true, ..GatewayRequest::default() }, &mut Vec::new()).await;
+        self.forget(&process);
+    }
+
     fn forget(&self, process: &Process) {
         _ = fs::remove_file(self.dir.join(&process.name));
     }
+}
+
+fn needs_filters_version(orders: &GatewayOrders) -> bool {
+    orders.services.values().any(|service| route::of(&service.labels).iter().any(Route::needs_filters_version))
 }
 
 /// The address of a Unix socket has at most 107 bytes.

@@ -35,7 +35,8 @@ impl Admission {
     }
 }
 
-fn client(address: IpAddr) -> IpAddr {
+/// The address under which a client is counted.
+pub fn client(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

@@ -11,6 +11,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use skep_proto::model::route::{Route, TaskProtocol};
 
 use super::exchange::Exchange;
+use super::filters::compress::Compressor;
 use super::local_response::LocalResponse;
 use crate::connection::Client;
 use crate::table::task::Lease;
@@ -36,6 +37,8 @@ pub enum UploadError {
     Broken,
 }
 
+pub type AnswerError = Box<dyn Error + Send + Sync>;
+
 /// A response's body. Its request is in flight until it is dropped.
 pub struct Answer {
     content: Content,
@@ -47,6 +50,7 @@ pub struct Answer {
 enum Content {
     LocalResponse(Bytes),
     Relayed(Incoming),
+    Compressed(Incoming, Box<Compressor>),
 }
 
 impl Upload {
@@ -123,6 +127,18 @@ impl Answer {
         Self::new(Content::Relayed(body), Some(lease), exchange)
     }
 
+    pub fn is_relayed(&self) -> bool {
+        matches!(self.content, Content::Relayed(_))
+    }
+
+    /// For one that [`Self::is_relayed`].
+    pub fn compress(&mut self, compressor: Compressor) {
+        self.content = match std::mem::replace(&mut self.content, Content::LocalResponse(Bytes::new())) {
+            Content::Relayed(body) => Content::Compressed(body, Box::new(compressor)),
+            other @ (Content::LocalResponse(_) | Content::Compressed(..)) => other,
+        };
+    }
+
     /// hyper asks for the next part when the client has room for it, so until then the client is waited for.
     fn new(content: Content, lease: Option<Lease>, exchange: Exchange) -> Self {
         let mut is_stalled = false;
@@ -133,15 +149,16 @@ impl Answer {
 
 impl Body for Answer {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = AnswerError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, AnswerError>>> {
         let Self { content, exchange, is_stalled, .. } = &mut *self;
         let polled = match content {
             Content::LocalResponse(text) => {
                 Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
             }
-            Content::Relayed(body) => Pin::new(body).poll_frame(cx),
+            Content::Relayed(body) => Pin::new(body).poll_frame(cx).map_err(AnswerError::from),
+            Content::Compressed(body, compressor) => compressor.poll(body, cx),
         };
         if let Some(exchange) = exchange {
             exchange.client.activity.set_stalled(is_stalled, polled.is_ready());
@@ -162,6 +179,7 @@ impl Body for Answer {
         match &self.content {
             Content::LocalResponse(text) => text.is_empty(),
             Content::Relayed(body) => body.is_end_stream(),
+            Content::Compressed(_, compressor) => compressor.has_ended(),
         }
     }
 
@@ -169,6 +187,7 @@ impl Body for Answer {
         match &self.content {
             Content::LocalResponse(text) => SizeHint::with_exact(text.len() as u64),
             Content::Relayed(body) => body.size_hint(),
+            Content::Compressed(..) => SizeHint::default(),
         }
     }
 }

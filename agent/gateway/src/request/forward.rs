@@ -98,7 +98,7 @@ async fn acquire(
     is_repeatable: bool,
 ) -> Result<Lease, LocalResponse> {
     let (mut held, mut now) = (None, exchange.began);
-    if exchange.retries > 0 || target.passwords.is_some() {
+    if exchange.retries > 0 || target.passwords.is_some() || target.route.filters.is_some() {
         now = Instant::now();
     }
     loop {

@@ -3,9 +3,12 @@
 pub mod auth;
 pub mod body;
 mod exchange;
+pub mod filters;
 mod forward;
+mod guard;
 mod headers;
 mod local_response;
+mod selection;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -13,18 +16,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use hyper::body::{Body, Incoming};
-use hyper::header::{AUTHORIZATION, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{AUTHORIZATION, HeaderValue, SET_COOKIE, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use skep_proto::model::route::{Route, TaskProtocol, Tls, path};
+use skep_proto::model::route::{TaskProtocol, path};
 
 use self::body::{Answer, Upload};
 use self::exchange::Exchange;
+use self::filters::ResponseFilters;
+use self::filters::forward_auth::{self, Admission, Denial};
 use self::local_response::LocalResponse;
+use self::selection::Selection;
 use crate::connection::Client;
-use crate::table::{Rule, Table};
+use crate::table::Table;
 
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
 /// For load balancers, under every host.
@@ -45,24 +51,67 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
     if !body.is_end_stream() {
         client.activity.has_uploaded.store(true, Relaxed);
     }
-    let (rule, origin) = match select(client, &mut head, &mut exchange) {
-        Ok(found) => found,
-        Err(own) => return own.into_response(exchange),
+    let (selection, verdict) = {
+        let table = client.gateway.table.load();
+        let selection = match select(client, &table, &mut head, &mut exchange) {
+            Ok(found) => found,
+            Err(own) => return own.into_response(exchange),
+        };
+        let verdict = guard::check(&client.gateway, &table, &selection, &head);
+        (selection, verdict)
     };
+    let filters = selection.rule.first().route.filters.as_ref();
+    let filters = filters.map(|filters| Box::new(ResponseFilters::new(filters, &head, selection.origin.is_https)));
+    let mut response = match verdict {
+        Ok(()) => pass_on(client, &selection, head, body, exchange).await,
+        Err(own) => own.into_response(exchange),
+    };
+    if let Some(filters) = filters {
+        filters.apply(&mut response);
+    }
+    response
+}
+
+/// Authenticates the request, and has a task answer it.
+async fn pass_on(
+    client: &Arc<Client>,
+    selection: &Selection,
+    mut head: Parts,
+    body: Incoming,
+    mut exchange: Exchange,
+) -> Response<Answer> {
+    let Selection { rule, origin, .. } = selection;
     for passwords in rule.targets.iter().filter_map(|target| target.passwords.as_ref()) {
         if let Err(own) = Box::pin(passwords.check(head.headers.get(AUTHORIZATION))).await {
             return own.into_response(exchange);
         }
+    }
+    let mut admission = Admission::default();
+    if rule.routes().any(|route| route.forward_auth().is_some()) {
+        admission = match Box::pin(forward_auth::check(client, selection, &head)).await {
+            Ok(admission) => admission,
+            Err(Denial::Local(own)) => return own.into_response(exchange),
+            Err(Denial::Relayed(denial)) => {
+                let (mut response, lease) = *denial;
+                headers::to_client(&mut response, None);
+                exchange.answered(response.status(), false);
+                return response.map(|body| Answer::relayed(body, lease, exchange));
+            }
+        };
     }
     let (first, max_body) = (rule.first(), rule.routes().filter_map(|route| route.max_body).min());
     if max_body.is_some_and(|most| body.size_hint().lower() > most) {
         return LocalResponse::TooLarge.into_response(exchange);
     }
 
-    let (target, mark) = headers::sticky(&rule, &head.headers).unwrap_or_else(|| (rule.draw(), None));
+    let (target, mark) = headers::sticky(rule, &head.headers).unwrap_or_else(|| (rule.draw(), None));
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| target.route.protocol != TaskProtocol::H2c);
     let upgrade = upgrade.filter(|_| headers::may_upgrade(&head.headers));
-    headers::to_task(&mut head, client, &origin, &first.route, target.route.protocol, upgrade.is_some());
+    headers::to_task(&mut head, client, origin, &first.route, target.route.protocol, upgrade.is_some());
+    admission.identify(rule, &mut head.headers);
+    if let Some(own) = &first.route.filters {
+        filters::set_headers(&own.request_headers, &mut head.headers);
+    }
     // Without this header hyper's client drops the body of a GET whose length is unknown.
     if !body.is_end_stream() && body.size_hint().exact().is_none() && target.route.protocol != TaskProtocol::H2c {
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -73,11 +122,14 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
         Err(own) => return own.into_response(exchange),
     };
     let cookie = (first.route.is_sticky && mark != Some(lease.task.mark()))
-        .then(|| headers::cookie(target, &lease.task, &origin));
+        .then(|| headers::cookie(target, &lease.task, origin));
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let is_stream = is_upgrade || headers::is_event_stream(response.headers());
     exchange.read_grpc_status(response.headers());
     headers::to_client(&mut response, cookie);
+    for cookie in admission.cookies {
+        response.headers_mut().append(SET_COOKIE, cookie);
+    }
     if is_upgrade && upgrade.is_none() {
         return LocalResponse::Failed.into_response(exchange);
     }
@@ -97,8 +149,12 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
 }
 
 /// Finds the rule, and makes the request's target the one by which it was found.
-fn select(client: &Client, head: &mut Parts, exchange: &mut Exchange) -> Result<(Arc<Rule>, Origin), LocalResponse> {
-    let table = client.gateway.table.load();
+fn select(
+    client: &Client,
+    table: &Table,
+    head: &mut Parts,
+    exchange: &mut Exchange,
+) -> Result<Selection, LocalResponse> {
     let origin = headers::origin(client, &table.settings, &head.headers);
     let host = headers::take_host(head);
     if table.settings.access_log {
@@ -124,7 +180,7 @@ fn select(client: &Client, head: &mut Parts, exchange: &mut Exchange) -> Result<
         return Err(LocalResponse::TooMany);
     }
     let path = path::normalised(head.uri.path()).ok_or(LocalResponse::Invalid)?;
-    if let Some(answer) = challenge(&table, &host, &path) {
+    if let Some(answer) = challenge(table, &host, &path) {
         return Err(LocalResponse::Text(answer));
     }
     let rule = table.rule(&host, &path).ok_or(LocalResponse::NoRoute)?;
@@ -149,38 +205,7 @@ fn select(client: &Client, head: &mut Parts, exchange: &mut Exchange) -> Result<
         }
     }
     exchange.count_for(rule.first());
-    guard(&table, rule, &host, &head.uri, &origin).map(|()| (Arc::clone(rule), origin))
-}
-
-fn guard(table: &Table, rule: &Rule, host: &str, uri: &Uri, origin: &Origin) -> Result<(), LocalResponse> {
-    if rule.first().is_reserved {
-        return Err(LocalResponse::Incomplete);
-    }
-    let allows = |route: &Route| !origin.is_unknown && route.allow.iter().any(|net| net.contains(&origin.address));
-    if !rule.routes().all(|route| route.allow.is_empty() || allows(route)) {
-        return Err(LocalResponse::Forbidden);
-    }
-    let route = &rule.first().route;
-    let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    if !route.redirect_to.is_empty() {
-        let rest = &target[route.path.trim_end_matches('/').len()..];
-        let url = if rest.starts_with('/') { route.redirect_to.trim_end_matches('/') } else { &route.redirect_to };
-        return Err(LocalResponse::Redirect(format!("{url}{rest}")));
-    }
-    if !origin.is_https && rule.routes().any(|route| route.redirects_http && route.tls != Tls::None) {
-        let port = Some(table.settings.https_port).filter(|port| *port != 443).map(|port| format!(":{port}"));
-        match table.certificate(Some(host)) {
-            Some(_) => {
-                return Err(LocalResponse::Redirect(format!("https://{host}{}{target}", port.unwrap_or_default())));
-            }
-            // Nobody is asked for a password in the clear by accident.
-            None if rule.routes().any(|route| !route.basic_auth.is_empty()) => {
-                return Err(LocalResponse::NoCertificate);
-            }
-            None => {}
-        }
-    }
-    Ok(())
+    Ok(Selection { rule: Arc::clone(rule), origin, host })
 }
 
 /// HTTP-01 needs no state: the answer is the token and the account's thumbprint (RFC 8555 section 8.1). At other

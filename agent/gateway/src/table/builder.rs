@@ -19,6 +19,7 @@ use super::task::Task;
 use super::{Host, Rule, Table, Target};
 use crate::connection::tls;
 use crate::request::auth::Passwords;
+use crate::request::filters::forward_auth;
 
 pub struct Builder {
     urgent: Arc<Notify>,
@@ -64,8 +65,8 @@ impl Builder {
         for change in request.changes {
             match change {
                 GatewayChange::Set(settings) => table.settings = settings,
-                GatewayChange::PutService(service) => self.put_service(service.id, Some(service)),
-                GatewayChange::RemoveService(id) => self.put_service(id, None),
+                GatewayChange::PutService(service) => self.put_service(service.id, Some(service), &mut table),
+                GatewayChange::RemoveService(id) => self.put_service(id, None, &mut table),
                 GatewayChange::PutCertificate(one) => {
                     self.certificates.insert(one.host.clone(), Managed::of(&one));
                     self.touched.0.insert(one.host.clone());
@@ -142,7 +143,7 @@ impl Builder {
         request.removed_endpoints.extend(self.owners.keys().filter(|task| !named.contains(task)));
     }
 
-    fn put_service(&mut self, id: ServiceId, orders: Option<Arc<RoutedService>>) {
+    fn put_service(&mut self, id: ServiceId, orders: Option<Arc<RoutedService>>, table: &mut Table) {
         let service = self.services.entry(id).or_default();
         let before = std::mem::take(&mut service.targets);
         for (address, target) in &before {
@@ -153,7 +154,9 @@ impl Builder {
             |name: &str| orders.as_ref().and_then(|orders| orders.secrets.get(name)).map_or("", |text| &text.0);
         let routes = orders.as_ref().map(|orders| route::read(&orders.labels)).transpose();
         let routes = routes.inspect_err(|error| tracing::warn!(error, "a service has no routes"));
-        let routes = routes.into_iter().flatten().flatten().map(|route| (route, false));
+        let routes = routes.ok().flatten().unwrap_or_default();
+        let identity = forward_auth::identity_headers(&routes);
+        let routes = routes.into_iter().map(|route| (route, false));
         let reserved =
             orders.iter().flat_map(|orders| &orders.reserved).map(|address| (Route::new(address.clone()), true));
         // A thousand routes may use one secret.
@@ -173,12 +176,21 @@ impl Builder {
                 counters: before.get(&address).map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
                 passwords: passwords.entry(users.clone()).or_insert_with(read_users).clone(),
                 certificate: certificates.entry(route.tls.clone()).or_insert_with(load).clone(),
+                identity: Arc::clone(&identity),
                 is_reserved,
                 route,
             });
             self.targets.entry(host.clone()).or_default().insert((address.clone(), id), Arc::clone(&target));
             service.targets.insert(address, target);
             self.touched.0.insert(host);
+        }
+        // A new service may have taken the name of one that is removed in the same request.
+        let name = service.orders.as_ref().map_or("", |before| &before.name);
+        if table.services.get(name).is_some_and(|(owner, _)| *owner == id) {
+            table.services.remove(name);
+        }
+        if let Some(orders) = orders.as_ref().filter(|orders| orders.reserved.is_empty()) {
+            table.services.insert(orders.name.clone(), (id, service.targets.values().cloned().collect()));
         }
         service.orders = orders;
         self.touched.1.insert(id);

@@ -10,8 +10,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
+use skep_proto::model::ServiceId;
 use skep_proto::model::gateway::NodeGateway;
 use skep_proto::model::route::Route;
+use skep_proto::model::route::filters::forward_auth::{ForwardAuth, Server};
 
 use self::backend::Backend;
 use self::counters::Counters;
@@ -22,9 +24,13 @@ pub struct Table {
     pub settings: Arc<NodeGateway>,
     /// Wildcards are under `*.NAME`, and the rules for all hosts under the empty name.
     hosts: imbl::HashMap<String, Arc<Host>>,
+    /// The routes of each service, by its name.
+    services: imbl::HashMap<String, ServiceRoutes>,
     /// A host that is an address, for clients that name no server.
     nameless: Option<String>,
 }
+
+type ServiceRoutes = (ServiceId, Arc<[Arc<Target>]>);
 
 #[derive(Default)]
 pub struct Host {
@@ -53,6 +59,8 @@ pub struct Target {
     pub backend: Arc<Backend>,
     pub counters: Arc<Counters>,
     pub passwords: Option<Arc<Passwords>>,
+    /// The headers that only an authentication service may set.
+    pub identity: Arc<[String]>,
     /// It only keeps the requests of an Ingress's rule from broader rules, and has no tasks.
     pub is_reserved: bool,
     /// From a secret.
@@ -64,6 +72,24 @@ impl Table {
     pub fn rule(&self, host: &str, path: &str) -> Option<&Arc<Rule>> {
         let of = |name: &str| self.hosts.get(name)?.rule(path);
         of(host).or_else(|| of(&wildcard(host)?)).or_else(|| of(""))
+    }
+
+    /// The route through which the authentication service of `guarded` is asked. No wildcard stands in for its host, and
+    /// no broader route for one that has a guard.
+    pub fn authenticator(&self, auth: &ForwardAuth, guarded: &Route) -> Option<Arc<Target>> {
+        let open_rule = |name: &str| {
+            let host = self.hosts.get(name)?;
+            let is_open = |path: &str| host.rule(path).is_none_or(|rule| !rule.is_guarded());
+            host.rule(&auth.path).filter(|rule| !rule.is_guarded() && is_open(&auth.path.to_ascii_lowercase()))
+        };
+        let serves = |target: &&Arc<Target>| auth.is_served_by(&target.route, guarded);
+        let Server::Service(name, _) = &auth.server else {
+            return Some(open_rule(auth.host(guarded)?)?.draw()).filter(serves).cloned();
+        };
+        let is_reached = |target: &&Arc<Target>| {
+            open_rule(&target.route.host).is_some_and(|rule| rule.targets.iter().any(|own| Arc::ptr_eq(own, target)))
+        };
+        self.services.get(name)?.1.iter().filter(serves).find(is_reached).cloned()
     }
 
     pub fn host(&self, name: &str) -> Option<&Host> {

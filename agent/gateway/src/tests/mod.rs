@@ -3,6 +3,8 @@
 mod canary;
 mod continuity;
 mod fairness;
+mod filters;
+mod forward_auth;
 mod guards;
 mod rules;
 mod silence;
@@ -70,11 +72,12 @@ impl Node {
         self.orders.apply(GatewayChange::Set(Arc::new(settings)));
     }
 
-    /// `options` are like `exact=true`, with spaces between them.
+    /// `options` are like `exact=true`, with spaces between them. A `~` stands for a space, and `|` for a new line.
     fn route(&mut self, id: u8, route: &str, options: &str) -> &mut RoutedService {
         let port = format!("port={}", self.ports[2]);
         let options = options.split_whitespace().chain([&*port]).map(|option| option.split_once('=').unwrap());
-        let labels = options.map(|(name, value)| (format!("skep.route.{name}"), value.to_owned()));
+        let labels =
+            options.map(|(name, value)| (format!("skep.route.{name}"), value.replace('~', " ").replace('|', "\n")));
         let labels = labels.chain([("skep.route".into(), route.into())]).collect();
         skep_proto::model::route::read(&labels).unwrap();
         let id = ServiceId(id.into());
@@ -105,14 +108,27 @@ impl Node {
 
     /// Starts and offers a task that answers with its number and the request. Aborting it ends its connections.
     async fn start(&mut self, service: u8, task: u8) -> tokio::task::JoinHandle<()> {
+        self.start_with(service, task, move |request| echo(task, request)).await
+    }
+
+    async fn start_with<F, B>(
+        &mut self,
+        service: u8,
+        task: u8,
+        answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+    ) -> tokio::task::JoinHandle<()>
+    where
+        F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+        B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + 'static,
+    {
         self.offer(service, task);
         let listener = self.listen(task).await;
         tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
+                let service = hyper::service::service_fn(answer.clone());
                 connections.spawn(async move {
                     let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-                    let service = hyper::service::service_fn(move |request| echo(task, request));
                     _ = builder.serve_connection(TokioIo::new(stream), service).await;
                 });
             }
@@ -171,6 +187,12 @@ fn status(answer: &str) -> u16 {
 fn outcome(answer: &str) -> u16 {
     let task = answer.split_once("\r\n\r\ntask ").and_then(|(_, rest)| rest.split_once(':')?.0.parse().ok());
     task.unwrap_or_else(|| status(answer))
+}
+
+/// The values of a header of the response.
+fn header<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
+    let head = answer.lines().take_while(|line| !line.is_empty());
+    head.filter_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).collect()
 }
 
 #[track_caller]

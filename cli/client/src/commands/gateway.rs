@@ -4,9 +4,10 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
+use skep_proto::model::gateway::{DnsSettings, GatewaySettings, RouteStatus};
 use skep_proto::model::route::parse_network;
 use skep_proto::text::printable;
+use skep_proto::units::parse_typed_duration;
 
 use crate::client::Client;
 use crate::output::format::Format;
@@ -82,13 +83,34 @@ struct UpdateFlags {
     /// The authority's profile of certificates, like tlsserver
     #[arg(long)]
     acme_profile: Option<String>,
+    #[command(flatten)]
+    dns: DnsFlags,
+}
+
+#[derive(Debug, Args)]
+struct DnsFlags {
+    /// Who sets the records for wildcard certificates: rfc2136:SERVER[:PORT], cloudflare or command:/PATH
+    #[arg(long)]
+    dns_provider: Option<String>,
+    /// Secret with the provider's key or token
+    #[arg(long)]
+    dns_secret: Option<String>,
+    /// Zone that the provider may change, like example.com; may be repeated
+    #[arg(long)]
+    dns_zone: Vec<String>,
+    /// Time for a new record to reach all name servers of its zone [at first: 1m]
+    #[arg(long)]
+    dns_wait: Option<String>,
+    /// Prove all hosts in the zones by DNS-01, not only wildcards
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    dns_all_hosts: Option<bool>,
 }
 
 pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         RouteAction::Ls { format } => list(format, client).await,
         RouteAction::Retry { host } => {
-            let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+            let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.*".contains(c));
             anyhow::ensure!(is_host, "give a host without a path, like shop.example.com, not {host:?}");
             client.post(&format!("/skep/routes/{host}/retry"), &()).await?;
             println!("{host}");
@@ -128,12 +150,6 @@ pub async fn run(command: GatewayCommand, client: &Client) -> anyhow::Result<()>
 
 impl UpdateFlags {
     fn apply(self, settings: &mut GatewaySettings) -> anyhow::Result<()> {
-        fn set<T>(setting: &mut T, value: Option<T>) {
-            value.into_iter().for_each(|value| *setting = value);
-        }
-        let list = |texts: Vec<String>| {
-            (!texts.is_empty()).then(|| Vec::from_iter(texts.into_iter().filter(|text| !text.is_empty())))
-        };
         let network = |text: &String| {
             parse_network(text).with_context(|| format!("--trusted-proxy is like 192.0.2.0/24, not {text:?}"))
         };
@@ -144,10 +160,10 @@ impl UpdateFlags {
         let usual = |url: String| if url.is_empty() { GatewaySettings::default().acme_directory } else { url };
         set(&mut settings.http_port, self.http_port);
         set(&mut settings.https_port, self.https_port);
-        set(&mut settings.nodes, list(self.nodes));
+        set(&mut settings.nodes, repeated(self.nodes));
         set(
             &mut settings.trusted_proxies,
-            list(self.trusted_proxy).map(|all| all.iter().map(network).collect()).transpose()?,
+            repeated(self.trusted_proxy).map(|all| all.iter().map(network).collect()).transpose()?,
         );
         set(&mut settings.proxy_protocol, self.proxy_protocol);
         set(&mut settings.access_log, self.access_log);
@@ -155,6 +171,38 @@ impl UpdateFlags {
         set(&mut settings.acme_email, self.acme_email);
         set(&mut settings.acme_root, self.acme_root.map(read).transpose()?);
         set(&mut settings.acme_profile, self.acme_profile);
+        settings.dns = self.dns.apply(settings.dns.take().unwrap_or_default())?;
         Ok(())
     }
+}
+
+impl DnsFlags {
+    /// `None` without any setting. An empty provider removes the others too.
+    fn apply(self, mut dns: DnsSettings) -> anyhow::Result<Option<DnsSettings>> {
+        if self.dns_provider.as_deref() == Some("") {
+            dns = DnsSettings::default();
+        }
+        let seconds = |text: String| match text.as_str() {
+            "" => Ok(DnsSettings::default().wait_seconds),
+            _ => parse_typed_duration(&text)
+                .and_then(|time| time.as_secs().try_into().ok())
+                .with_context(|| format!("--dns-wait is a duration like 90s, not {text:?}")),
+        };
+        let zones = self.dns_zone.iter().map(|zone| zone.trim_end_matches('.').to_ascii_lowercase());
+        set(&mut dns.provider, self.dns_provider);
+        set(&mut dns.secret, self.dns_secret);
+        set(&mut dns.zones, repeated(zones.collect()));
+        set(&mut dns.wait_seconds, self.dns_wait.map(seconds).transpose()?);
+        set(&mut dns.all_hosts, self.dns_all_hosts);
+        Ok(Some(dns).filter(|dns| *dns != DnsSettings::default()))
+    }
+}
+
+fn set<T>(setting: &mut T, value: Option<T>) {
+    value.into_iter().for_each(|value| *setting = value);
+}
+
+/// `None` if the flag is not given.
+fn repeated(texts: Vec<String>) -> Option<Vec<String>> {
+    (!texts.is_empty()).then(|| texts.into_iter().filter(|text| !text.is_empty()).collect())
 }

@@ -5,23 +5,30 @@
 //! | `skep.route`, `skep.route.NAME` | `[http://]HOST[/PATH] [-> PORT]`; several with commas between them |
 //! | `skep.route.OPTION`, `skep.route.NAME.OPTION` | a row of [`crate::settings`], for the routes of that label |
 
+pub mod filters;
 pub mod ingress;
 pub mod path;
 mod read;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use self::filters::Filters;
+use self::filters::forward_auth::ForwardAuth;
 use super::{Labels, ServiceSpec};
 use crate::labels::{ROUTE_LABEL, family};
 pub use read::{parse_network, read};
 
 /// Routes of one service at most.
 pub const MAX_ROUTES: usize = 1000;
+
+/// Since this cluster version routes have [`filters`], and certificates are ordered by DNS-01.
+pub const FILTERS_VERSION: u32 = 15;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
@@ -55,6 +62,8 @@ pub struct Route {
     pub group: String,
     /// The percentage of the group's requests; the others share the rest by their numbers of tasks.
     pub weight: Option<u8>,
+    /// `None` if it has none of their options.
+    pub filters: Option<Arc<Filters>>,
 }
 
 /// The requests that a route is for. The fields are as in [`Route`].
@@ -110,6 +119,7 @@ impl Route {
             max_body: None,
             group: String::new(),
             weight: None,
+            filters: None,
         }
     }
 
@@ -120,7 +130,21 @@ impl Route {
 
     /// Whether it refuses some clients.
     pub fn has_guard(&self) -> bool {
-        !(self.allow.is_empty() && self.basic_auth.is_empty())
+        !(self.allow.is_empty() && self.basic_auth.is_empty()) || self.forward_auth().is_some()
+    }
+
+    pub fn forward_auth(&self) -> Option<&ForwardAuth> {
+        self.filters.as_ref()?.forward_auth.as_ref()
+    }
+
+    /// Whether only DNS-01 can prove its host.
+    pub fn needs_dns(&self) -> bool {
+        self.tls == Tls::Acme && self.host.starts_with('*')
+    }
+
+    /// Whether a release before [`FILTERS_VERSION`] misreads its labels: as further routes, or as none at all.
+    pub fn needs_filters_version(&self) -> bool {
+        self.filters.is_some() || self.needs_dns()
     }
 }
 

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use super::filters::{self, Filters};
 use super::{MAX_ROUTES, Route, RouteAddress, TaskProtocol, Tls, path};
 use crate::labels::{self, ROUTE_LABEL, family};
 use crate::model::Labels;
@@ -20,7 +22,7 @@ const MAX_PATH: usize = 1024;
 pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
     let mut named: BTreeMap<&str, (Option<&str>, Vec<_>)> = BTreeMap::new();
     for (rest, value) in family(labels, ROUTE_LABEL) {
-        match rest.split_once('.').or_else(|| settings::option(ROUTE_LABEL, rest).map(|_| ("", rest))) {
+        match rest.split_once('.').or_else(|| is_option(rest, value).then_some(("", rest))) {
             Some((name, option)) => named.entry(name).or_default().1.push((option, value)),
             None => named.entry(rest).or_default().0 = Some(value),
         }
@@ -29,8 +31,13 @@ pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
     for (name, (texts, options)) in named {
         let label = if name.is_empty() { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{name}") };
         let texts = texts.ok_or_else(|| format!("there are options for the label {label}, which is missing"))?;
+        let invalid = |why| format!("the label {label} {why}");
+        let filters = Filters::read(&options).map_err(invalid)?.map(Arc::new);
         for text in texts.split(',') {
-            let route = read_one(text.trim(), &options).map_err(|why| format!("the label {label} {why}"))?;
+            let mut route = Route { filters: filters.clone(), ..read_one(text.trim(), &options).map_err(invalid)? };
+            if let Some(url) = filters.as_ref().and_then(|filters| filters.redirect_url.as_ref()) {
+                route.redirect_to = url.as_str().into();
+            }
             if !addresses.insert(route.address()) {
                 return Err(format!("the service has two routes for {}", route.address()));
             }
@@ -46,6 +53,14 @@ pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
 /// An address with or without the length of a prefix.
 pub fn parse_network(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
+/// Earlier releases have stored routes under names that are options now. New labels with such values are refused by
+/// [`settings::check_values`].
+fn is_option(name: &str, value: &str) -> bool {
+    let is_route = || value.split(',').all(|text| read_one(text.trim(), &[]).is_ok());
+    settings::option(ROUTE_LABEL, name)
+        .is_some_and(|setting| !filters::is_option(setting.key) || setting.kind.parse(value).is_some() || !is_route())
 }
 
 fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, String> {
@@ -78,9 +93,6 @@ fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, String> {
         route.path.truncate(route.path.trim_end_matches('/').len());
     }
     match &route.tls {
-        Tls::Acme if route.host.starts_with('*') => {
-            Err("is a wildcard, which needs DNS-01; skep lacks that, so name a secret in the option tls".into())
-        }
         Tls::Internal if route.host.is_empty() => Err("needs a host for its certificate".into()),
         _ if route.weight.is_some() && route.group.is_empty() => Err("has a weight, which needs a group".into()),
         _ => Ok(route),
@@ -142,6 +154,7 @@ fn set(route: &mut Route, key: &str, value: Value<'_>) -> Result<(), &'static st
         (labels::ROUTE_MAX_BODY_LABEL, Value::Number(bytes)) => route.max_body = Some(bytes).filter(|bytes| *bytes > 0),
         (labels::ROUTE_GROUP_LABEL, Value::Text(group)) => route.group = group.into(),
         (labels::ROUTE_WEIGHT_LABEL, Value::Number(percent)) => route.weight = percent.try_into().ok(),
+        _ if filters::is_option(key) => {}
         _ => return Err("not supported"),
     }
     Ok(())

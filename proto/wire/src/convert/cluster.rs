@@ -3,7 +3,7 @@
 use super::field::record;
 use crate::objects as wire;
 use skep_proto::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
-use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::gateway::{DnsSettings, GatewaySettings};
 use skep_proto::model::{Cluster, ClusterSpec};
 
 record!(Cluster {
@@ -35,7 +35,9 @@ record!(GatewaySettings {
     acme_email,
     acme_root,
     acme_profile,
+    dns,
 });
+record!(DnsSettings { provider, secret, zones, wait_seconds, all_hosts });
 record!(RootRotation { root, cross_signed, join_tokens });
 record!(Unlock { key });
 record!(ClusterSpec {

@@ -13,7 +13,7 @@ use skep_proto::model::backup::*;
 use skep_proto::model::canary::Canary;
 use skep_proto::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
 use skep_proto::model::container::*;
-use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::gateway::{DnsSettings, GatewaySettings};
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::isolation::DeviceMapping;
 use skep_proto::model::kube::details::{
@@ -208,8 +208,9 @@ structs! {
     Decision { at, text }
     GatewaySettings {
         http_port, https_port, nodes, trusted_proxies, proxy_protocol, access_log, acme_directory, acme_email, acme_root,
-        acme_profile
+        acme_profile, dns
     }
+    DnsSettings { provider, secret, zones, wait_seconds, all_hosts }
     ScheduledRuns { decided_at, last_at, iteration }
     ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage }
     ServiceStorage { volumes, anonymous, beside, nodes, home, relative }

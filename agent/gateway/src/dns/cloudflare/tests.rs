@@ -1,0 +1,91 @@
+//! Against a mock that follows Cloudflare's API documentation. Nothing here has run against Cloudflare itself.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+
+use super::*;
+use crate::lock;
+
+const ZONE: &str = "023e105f4ecef8ad9ca31a8372d0c353";
+
+type Records = Arc<Mutex<Vec<Value>>>;
+
+async fn answer(records: Records, request: Request<Incoming>) -> Result<Response<String>, Infallible> {
+    let (head, body) = request.into_parts();
+    let body = body.collect().await.unwrap().to_bytes();
+    let failure = |status: u16, code: u32, message: &str| {
+        let body = json!({"success": false, "errors": [{"code": code, "message": message}], "result": null});
+        Ok(Response::builder().status(status).body(body.to_string()).unwrap())
+    };
+    if head.headers["authorization"] != "Bearer right" {
+        return failure(403, 9109, "Invalid access token");
+    }
+    let has = |pair: &str| head.uri.query().unwrap_or_default().split('&').any(|sent| sent == pair);
+    let (path, mut records) = (Vec::from_iter(head.uri.path().split('/').skip(3)), lock(&records));
+    let result = match (head.method.as_str(), &path[..]) {
+        ("GET", ["zones"]) if has("name=example.com") => json!([{"id": ZONE, "name": "example.com"}]),
+        ("GET", ["zones"]) => json!([]),
+        ("GET", ["zones", ZONE, "dns_records"]) => {
+            records.iter().filter(|one| has(&format!("name={}", one["name"].as_str().unwrap()))).cloned().collect()
+        }
+        ("POST", ["zones", ZONE, "dns_records"]) if head.headers["content-type"] == "application/json" => {
+            let mut new: Value = serde_json::from_slice(&body).unwrap();
+            if records.iter().any(|known| known["content"] == new["content"]) {
+                return failure(400, 81058, "An identical record already exists.");
+            }
+            new["id"] = format!("{:032x}", records.len()).into();
+            records.push(new.clone());
+            new
+        }
+        ("DELETE", ["zones", ZONE, "dns_records", id]) => {
+            records.retain(|known| known["id"] != *id);
+            // The documentation shows this answer without `success`.
+            return Ok(Response::new(json!({"result": {"id": id}}).to_string()));
+        }
+        _ => return failure(404, 7003, "Could not route to the path"),
+    };
+    Ok(Response::new(json!({"success": true, "errors": [], "messages": [], "result": result}).to_string()))
+}
+
+async fn start() -> (String, Records) {
+    let (listener, records) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Records::default());
+    let (base, shared) = (format!("http://{}/client/v4", listener.local_addr().unwrap()), Arc::clone(&records));
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let records = Arc::clone(&shared);
+            let service = hyper::service::service_fn(move |request| answer(Arc::clone(&records), request));
+            tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        }
+    });
+    (base, records)
+}
+
+#[tokio::test]
+async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
+    let (base, records) = start().await;
+    let [first, second] = ["first", "second"].map(|value| Record::example(value, "right\n"));
+    for (record, step) in [
+        (&first, Change::Add),
+        (&second, Change::Add),
+        (&first, Change::Add),
+        (&first, Change::Remove),
+        (&first, Change::Remove),
+    ] {
+        assert_eq!(change(&base, record, step).await, Ok(()));
+    }
+    let (id, name) = (format!("{:032x}", 1), "_acme-challenge.example.com");
+    assert_eq!(*lock(&records), [json!({"id": id, "type": "TXT", "name": name, "content": "\"second\"", "ttl": 60})]);
+}
+
+#[tokio::test]
+async fn a_wrong_token_and_an_unknown_zone_are_named() {
+    let (base, _) = start().await;
+    let refused = change(&base, &Record::example("a", "wrong"), Change::Add).await;
+    assert_eq!(refused.unwrap_err(), "Cloudflare answers 403 Forbidden: Invalid access token");
+    let unknown = change(&base, &Record { zone: "example.org", ..Record::example("a", "right") }, Change::Add).await;
+    assert!(unknown.unwrap_err().contains("no zone example.org"));
+}

@@ -1,0 +1,106 @@
+//! Where the leader writes the TXT records of DNS-01 (RFC 8555 section 8.4).
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DnsProvider {
+    /// `HOST:PORT` of a name server that takes dynamic updates.
+    Rfc2136(String),
+    Cloudflare,
+    /// The absolute path of a program on each manager.
+    Command(String),
+}
+
+/// A key that signs updates (RFC 8945).
+pub struct TsigKey {
+    pub algorithm: TsigAlgorithm,
+    pub name: String,
+    pub secret: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TsigAlgorithm {
+    Sha256,
+    Sha384,
+    Sha512,
+}
+
+impl DnsProvider {
+    /// # Errors
+    /// A text that says what it may be.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let server = |server: &str| {
+            let url =
+                url::Url::parse(&format!("dns://{server}")).ok().filter(|_| !server.contains(['/', '@', '?', '#']))?;
+            Some(Self::Rfc2136(format!("{}:{}", url.host_str()?, url.port().unwrap_or(53))))
+        };
+        let provider = match text.split_once(':') {
+            _ if text.len() > 1000 || text.contains(char::is_control) => None,
+            None if text == "cloudflare" => Some(Self::Cloudflare),
+            Some(("rfc2136", rest)) => server(rest),
+            Some(("command", path)) if path.starts_with('/') => Some(Self::Command(path.into())),
+            Some(_) | None => None,
+        };
+        provider.ok_or("the DNS provider is rfc2136:SERVER[:PORT], cloudflare or command:/PATH")
+    }
+
+    /// # Errors
+    /// A text that says what the secret must have, and nothing of what it has.
+    pub fn check_secret(&self, secret: &str) -> Result<(), &'static str> {
+        let token = secret.trim();
+        match self {
+            Self::Rfc2136(_) => TsigKey::parse(secret).map(drop),
+            Self::Cloudflare if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                Err("Cloudflare needs a secret with an API token alone")
+            }
+            Self::Cloudflare | Self::Command(_) => Ok(()),
+        }
+    }
+}
+
+impl TsigKey {
+    /// Reads the format of `nsupdate -y`.
+    ///
+    /// # Errors
+    /// A text that says what it may be.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let key = || {
+            let [algorithm, name, secret] = text.trim().splitn(3, ':').collect::<Vec<_>>()[..] else { return None };
+            let algorithm = match algorithm {
+                "hmac-sha256" => TsigAlgorithm::Sha256,
+                "hmac-sha384" => TsigAlgorithm::Sha384,
+                "hmac-sha512" => TsigAlgorithm::Sha512,
+                _ => return None,
+            };
+            let secret = BASE64_STANDARD.decode(secret).ok().filter(|secret| !secret.is_empty())?;
+            let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+            is_name(&name).then_some(Self { algorithm, name, secret })
+        };
+        key().ok_or("RFC 2136 needs a secret like hmac-sha256:NAME:BASE64, with hmac-sha256, -sha384 or -sha512")
+    }
+}
+
+/// Whether it is a domain name in lower case, without the final dot.
+pub fn is_name(text: &str) -> bool {
+    let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
+    text.len() <= 253 && text.split('.').all(|label| (1..=63).contains(&label.len()) && label.bytes().all(is_letter))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn providers_and_keys_are_read_or_refused() {
+        assert_eq!(DnsProvider::parse("rfc2136:ns.test"), Ok(DnsProvider::Rfc2136("ns.test:53".into())));
+        assert_eq!(DnsProvider::parse("rfc2136:[::1]:54"), Ok(DnsProvider::Rfc2136("[::1]:54".into())));
+        for text in ["", "route53", "rfc2136:", "rfc2136:a:b", "rfc2136://ns.test", "command:hook"] {
+            assert!(DnsProvider::parse(text).is_err(), "{text}");
+        }
+        let key = TsigKey::parse("hmac-sha512:Acme.:YWJj\n").unwrap();
+        assert_eq!((key.algorithm, &*key.name, &*key.secret), (TsigAlgorithm::Sha512, "acme", &b"abc"[..]));
+        for text in ["", "acme:YWJj", "hmac-md5:acme:YWJj", "hmac-sha256:acme:", "hmac-sha256::YWJj"] {
+            assert!(TsigKey::parse(text).is_err(), "{text}");
+        }
+    }
+}

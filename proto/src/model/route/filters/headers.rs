@@ -1,0 +1,58 @@
+//! Headers that a route sets or removes, and lists of their names.
+
+const MAX_HEADERS: usize = 64;
+/// They describe the connection, or how the body is sent: a wrong one would corrupt this or the next message.
+const RESERVED: [&str; 11] = [
+    "connection",
+    "content-encoding",
+    "content-length",
+    "expect",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Header {
+    /// In lower case.
+    pub name: String,
+    /// Empty to remove the header.
+    pub value: String,
+}
+
+/// Reads lines of `NAME: VALUE`.
+pub fn parse(text: &str) -> Option<Vec<Header>> {
+    let header = |line: &str| {
+        let (name, value) = line.split_once(':')?;
+        let is_text = value.bytes().all(|byte| byte.is_ascii_graphic() || b" \t".contains(&byte));
+        is_text.then_some(Header { name: own_name(name.trim_start())?, value: value.trim().to_owned() })
+    };
+    bounded(text.lines().filter(|line| !line.trim().is_empty()).map(header))
+}
+
+/// Reads a list of tokens, which keep their case.
+pub fn names(text: &str) -> Option<Vec<&str>> {
+    bounded(text.split(',').map(|name| Some(name.trim()).filter(|name| is_token(name))))
+}
+
+/// Reads a list of headers that a route may set, in lower case.
+pub fn own_names(text: &str) -> Option<Vec<String>> {
+    names(text)?.into_iter().map(own_name).collect()
+}
+
+fn own_name(text: &str) -> Option<String> {
+    Some(text.to_ascii_lowercase()).filter(|name| is_token(name) && !RESERVED.contains(&name.as_str()))
+}
+
+/// RFC 9110 section 5.6.2.
+fn is_token(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+}
+
+fn bounded<T>(items: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
+    items.collect::<Option<Vec<T>>>().filter(|all| (1..=MAX_HEADERS).contains(&all.len()))
+}
