@@ -16,6 +16,7 @@ mod network;
 mod paths;
 mod service;
 mod settings;
+mod traefik;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -71,6 +72,7 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     let names = Names { scope, variables: &project.variables, services: keys, volumes };
     let mut services: Vec<StackService> =
         top.services.iter().map(|entry| service::read(entry, &names, &mut networks, &mut files, problems)).collect();
+    traefik::suggest_routes(&services, problems);
     service::read_links(top.services, &mut services, problems);
     if !scope.options.is_swarm {
         service::read_shared_networks(top.services, &mut services, problems);

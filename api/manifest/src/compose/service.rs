@@ -342,6 +342,7 @@ impl<'a> Reader<'a> {
         older.apply_to(&mut deploy);
         labels.insert(IMAGE_LABEL.to_owned(), container.image.clone());
         labels.extend(deploy.labels);
+        routes::name_authenticators(&mut labels, names);
         endpoint.mode = deploy.endpoint_mode;
         deploy.placement.platforms = self.platforms;
         let mode = deploy.mode.unwrap_or(ServiceMode::Replicated { replicas: 1 });

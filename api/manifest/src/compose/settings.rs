@@ -1,6 +1,6 @@
 //! Reports mistakes in skep's own labels and `x-` keys.
 
-use skep_proto::labels::{ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL, ROUTE_LABEL};
+use skep_proto::labels::{ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL, ROUTE_FORWARD_AUTH_LABEL, ROUTE_LABEL};
 use skep_proto::model::{Labels, ServiceSpec, route};
 use skep_proto::settings::mistakes::{self, MAX_REPORTED, Mistake};
 use skep_proto::settings::{self, Object};
@@ -52,9 +52,11 @@ pub fn service(spec: &mut ServiceSpec, entry: &Entry, problems: &mut Problems) {
 /// A guard in `deploy.labels` is for all entries of `x-route`, though only the first has the label's name.
 fn spread_guards(labels: &mut Labels, service: &Node) {
     let Some(Value::Sequence(routes)) = service.get("x-route").map(|node| &node.value) else { return };
-    for (option, label) in [("allow", ROUTE_ALLOW_LABEL), ("basic-auth", ROUTE_BASIC_AUTH_LABEL)] {
+    for option in ["allow", "basic-auth", "forward-auth", "forward-auth-headers", "forward-auth-sign-in"] {
         let is_of_first = routes.first().is_some_and(|first| first.get(option).is_some());
-        let Some(value) = labels.get(label).filter(|_| !is_of_first).cloned() else { continue };
+        let Some(value) = labels.get(&format!("{ROUTE_LABEL}.{option}")).filter(|_| !is_of_first).cloned() else {
+            continue;
+        };
         for route in (2..=routes.len()).map(|number| format!("{ROUTE_LABEL}.{number}")) {
             if labels.contains_key(&route) {
                 labels.entry(format!("{route}.{option}")).or_insert_with(|| value.clone());
@@ -74,6 +76,7 @@ fn stray_guards(mapping: &Node, labels: &Labels, problems: &mut Problems) {
             let (option, label) = match name.to_lowercase().replace(['-', '_'], "").as_str() {
                 "allow" | "allowlist" | "whitelist" => ("allow", ROUTE_ALLOW_LABEL),
                 "basicauth" => ("basic-auth", ROUTE_BASIC_AUTH_LABEL),
+                "forwardauth" => ("forward-auth", ROUTE_FORWARD_AUTH_LABEL),
                 _ => continue,
             };
             if !labels.keys().any(|key| settings::find(key).is_some_and(|setting| setting.key == label)) {

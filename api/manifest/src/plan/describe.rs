@@ -80,7 +80,9 @@ fn settings(spec: &Value) -> impl Iterator<Item = (&String, String)> {
         find(key).is_some_and(|setting| matches!(setting.writer, Writer::Stack | Writer::Admin))
             && ![DEPENDS_ON_LABEL, CONTAINER_NAME_LABEL, REACHABLE_LABEL].contains(&key.as_str())
     });
-    own.map(|(key, value)| (key, super::passwords::in_label(key, value.as_str().unwrap_or_default())))
+    own.map(|(key, value)| {
+        (key, super::passwords::in_label(key, value.as_str().unwrap_or_default()).replace('\n', "\\n"))
+    })
 }
 
 fn of_networks(task: &Value) -> Vec<String> {

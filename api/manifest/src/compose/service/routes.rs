@@ -3,18 +3,23 @@
 use std::rc::Rc;
 
 use skep_proto::labels::{
-    AUTOSCALE_KEY, AUTOSCALE_LABEL, CANARY_KEY, CANARY_LABEL, CANARY_STEPS_LABEL, ROUTE_KEY, ROUTE_LABEL,
+    AUTOSCALE_KEY, AUTOSCALE_LABEL, CANARY_KEY, CANARY_LABEL, CANARY_STEPS_LABEL, ROUTE_FORWARD_AUTH_LABEL, ROUTE_KEY,
+    ROUTE_LABEL,
 };
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::canary::CanaryRules;
+use skep_proto::model::route::filters::Syntax;
+use skep_proto::model::route::filters::forward_auth::{ForwardAuth, Server};
 use skep_proto::model::{Labels, route};
-use skep_proto::settings::{self, Object, Setting, mistakes};
+use skep_proto::settings::{self, Object, Setting, Type, mistakes};
 use skep_proto::units::parse_flag;
 
+use super::service_name;
+use crate::compose::Names;
 use crate::compose::files::Files;
 use crate::decode::{boolean, entries, items, text, texts, unknown_key};
 use crate::problem::Problems;
-use crate::yaml::{Node, Value};
+use crate::yaml::{Entry, Node, Value};
 
 /// Reads a route or a list of them. Each is a text like the label's, or a mapping with options.
 pub fn routes(node: &Rc<Node>, files: &mut Files<'_>, problems: &mut Problems) -> Labels {
@@ -30,6 +35,18 @@ pub fn routes(node: &Rc<Node>, files: &mut Files<'_>, problems: &mut Problems) -
         labels.extend(checked(own, |labels| route::read(labels).map(drop), one, problems));
     }
     labels
+}
+
+/// Gives an authentication service of the same file its name in the cluster.
+pub fn name_authenticators(labels: &mut Labels, names: &Names<'_>) {
+    let is_auth = |key: &str| settings::find(key).is_some_and(|setting| setting.key == ROUTE_FORWARD_AUTH_LABEL);
+    for (_, url) in labels.iter_mut().filter(|(key, _)| is_auth(key)) {
+        if let Some(ForwardAuth { server: Server::Service(key, _), .. }) = ForwardAuth::parse(url)
+            && names.services.contains(key.as_str())
+        {
+            *url = url.replacen(&format!("://{key}"), &format!("://{}", service_name(names.scope.stack, &key)), 1);
+        }
+    }
 }
 
 /// Reads `MIN-MAX`, or a mapping.
@@ -92,8 +109,12 @@ fn options(node: &Node, key: &str, family: &str, problems: &mut Problems) -> Lab
     let mut labels = Labels::new();
     for field in entries(node, family, problems) {
         let label = format!("{family}.{}", field.key);
-        if known.contains(&field.key.as_str()) {
-            labels.insert(label, texts(&field.value, &field.key, problems).join(","));
+        if let Some((_, setting)) = fields.iter().find(|(name, _)| *name == field.key) {
+            let value = match setting.kind {
+                Type::Filter(Syntax::Headers) => headers(&field.value, &field.key, problems),
+                _ => texts(&field.value, &field.key, problems).join(","),
+            };
+            labels.insert(label, value);
             continue;
         }
         let guard = mistakes::of_key(&label, &[]).filter(|mistake| mistake.is_about_guard());
@@ -105,6 +126,20 @@ fn options(node: &Node, key: &str, family: &str, problems: &mut Problems) -> Lab
         }
     }
     labels
+}
+
+/// Reads a mapping of headers, or lines of `NAME: VALUE`.
+fn headers(node: &Node, what: &str, problems: &mut Problems) -> String {
+    let Value::Mapping(fields) = &node.value else { return texts(node, what, problems).join("\n") };
+    let line = |field: &Entry| {
+        let value = text(&field.value, &field.key, problems);
+        let line = format!("{}: {}", field.key, value.trim_end());
+        if field.key.contains(':') || line.contains('\n') {
+            problems.add(field.location, "a header has one line, and no colon in its name: fold a long value with >-");
+        }
+        line
+    };
+    Vec::from_iter(fields.iter().map(line)).join("\n")
 }
 
 /// None of the labels if they are wrong, so that the mistake is reported once, with its line.

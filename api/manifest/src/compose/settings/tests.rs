@@ -132,3 +132,19 @@ fn objects_of_kubernetes_are_checked_by_the_same_table() {
     let open = deployment("skep.route: a.test", "skep.route.allow: 192.0.2.0/24", "").unwrap_err();
     assert!(open.contains("open to anybody"), "{open}");
 }
+
+#[test]
+fn forward_authentication_names_a_service_of_the_file_and_guards_all_routes() {
+    let all = labels("x-route: [a.test, b.test], deploy: {labels: {skep.route.forward-auth: 'http://web:81/web'}}");
+    let url = format!("http://{}_web:81/web", all[skep_proto::labels::STACK_LABEL]);
+    assert_eq!([&all["skep.route.forward-auth"], &all["skep.route.2.forward-auth"]], [&url; 2]);
+    for (keys, part) in [
+        ("x-route: {host: a.test, forward-auth: sso.test/verify}", "a URL of a service"),
+        ("x-route: {host: a.test, forwardauth: 'http://sso/verify'}", "did you mean forward-auth?"),
+        ("x-route: a.test, x-forward-auth: 'http://sso/verify'", "open to anybody"),
+        ("x-route: {host: a.test, response-headers: {X-A: \"b\\nSet-Cookie: c\"}}", "one line"),
+    ] {
+        let error = compose(keys, "").unwrap_err();
+        assert!(error.contains(part), "{error}");
+    }
+}

@@ -4,6 +4,7 @@ use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::{Labels, route};
 use skep_proto::settings::{self, Object, foreign_guards};
 
+use super::filters::{self, Outcome};
 use crate::kube::meta::Meta;
 use crate::problem::Problems;
 
@@ -12,7 +13,12 @@ const TRAEFIK: &str = "traefik.ingress.kubernetes.io/";
 /// The usual names of Traefik's public entry points, and whether each has TLS. Any other may be a private one.
 const ENTRY_POINTS: [(&str, bool); 4] = [("web", false), ("http", false), ("websecure", true), ("https", true)];
 /// They tune nginx, or name what skep names itself.
-const IGNORED: [&str; 13] = [
+const IGNORED: [&str; 18] = [
+    "auth-cache-duration",
+    "auth-cache-key",
+    "auth-keepalive",
+    "auth-keepalive-requests",
+    "auth-keepalive-timeout",
     "auth-realm",
     "affinity-mode",
     "client-body-buffer-size",
@@ -34,6 +40,8 @@ pub struct Options {
     pub route: Labels,
     /// The Secret whose key `auth` has the users.
     pub users: Option<String>,
+    /// The ConfigMap with headers for responses.
+    pub headers: Option<String>,
     pub redirects_www: bool,
     pub rewrite: Option<String>,
     pub is_regex: bool,
@@ -54,6 +62,16 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
             options.read_foreign((key, value), meta, problems);
             continue;
         };
+        if let Some(outcome) = filters::read(name, nginx, &mut options.route) {
+            match outcome {
+                Outcome::Followed => {}
+                Outcome::NoEffect => problems.warn(meta.location, format!("the annotation {key} has no effect")),
+                Outcome::Refused(why) => {
+                    problems.add(meta.location, format!("the annotation {key} is not supported with this value: {why}"))
+                }
+            }
+            continue;
+        }
         let mut set = |option: &str, value: &str| drop(options.route.insert(option.to_owned(), value.to_owned()));
         match (name, value.to_ascii_lowercase().as_str()) {
             ("backend-protocol", protocol @ ("http" | "https" | "grpc")) => set("protocol", protocol),
@@ -66,6 +84,7 @@ pub fn read(meta: &Meta, problems: &mut Problems) -> Options {
             ("canary", "true") => set("weight", Some(nginx("canary-weight")).filter(|n| !n.is_empty()).unwrap_or("0")),
             ("auth-type", "basic") if nginx("auth-secret").is_empty() => refuse(problems, "needs auth-secret"),
             ("auth-secret", _) => options.users = Some(value.clone()),
+            ("custom-headers", _) => options.headers = Some(value.clone()),
             ("from-to-www-redirect", flag) => options.redirects_www = flag == "true",
             ("rewrite-target", _) => options.rewrite = Some(value.clone()),
             ("use-regex", flag) => options.is_regex = flag == "true",
@@ -111,16 +130,19 @@ impl Options {
             None => return,
         };
         self.ignored_guard = format!("the annotation {key} {why}");
-        let advice = format!("use {NGINX}allowlist-source-range or auth-secret instead");
+        let advice = format!("use {NGINX}allowlist-source-range, auth-secret or auth-url instead");
         problems.refuse_if_new(meta.location, format!("{}: {advice}", self.ignored_guard));
+    }
+
+    pub fn has_guard(&self) -> bool {
+        self.users.is_some() || ["allow", "forward-auth"].iter().any(|option| self.route.contains_key(*option))
     }
 
     /// Whether nginx would apply a guard to more than the segments below the path.
     pub fn is_guarded_pattern(&self, path: &str) -> bool {
-        let has_guard = self.users.is_some() || self.route.contains_key("allow");
         let rest = self.prefix(path).filter(|(prefix, _)| !(prefix.is_empty() || prefix.ends_with('/')));
         let is_open_ended = rest.is_some_and(|(prefix, _)| ["", "/?(.*)"].contains(&&path[prefix.len()..]));
-        has_guard && (self.is_regex || self.rewrite.is_some()) && is_open_ended
+        self.has_guard() && (self.is_regex || self.rewrite.is_some()) && is_open_ended
     }
 
     /// The prefix that a path means, and whether it is stripped. `None` for any other regular expression or rewriting.

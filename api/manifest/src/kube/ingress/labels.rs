@@ -10,8 +10,9 @@ use skep_proto::model::service::Protocol;
 use skep_proto::model::{FileKind, Labels};
 use skep_proto::settings::{Object, normalise};
 
-use super::{Ingress, Rule};
-use crate::kube::build::service_name;
+use super::{Ingress, Rule, filters};
+use crate::kube::build::{cluster_name, service_name};
+use crate::kube::meta::Meta;
 use crate::kube::object::Objects;
 use crate::kube::pod::Pod;
 use crate::kube::service::{Service, ServicePort, TargetPort};
@@ -190,6 +191,14 @@ impl<'a> Resolver<'a> {
         let namespace = &ingress.meta.namespace;
         let mut labels = Labels::from([(key(name, "group"), format!("{}/{namespace}", self.stack))]);
         labels.extend(main.options.route.get("allow").map(|networks| (key(name, "allow"), networks.clone())));
+        let guarded = if main.options.route.contains_key("forward-auth") { main } else { ingress };
+        for (option, value) in guarded.options.route.iter().filter(|(option, _)| option.starts_with("forward-auth")) {
+            let url = self.authenticator(value).filter(|_| option == "forward-auth");
+            labels.insert(key(name, option), url.unwrap_or_else(|| value.clone()));
+        }
+        if let Some(object) = &ingress.options.headers {
+            labels.insert(key(name, "response-headers"), self.headers(ingress, object, problems)?);
+        }
         normalise(&mut labels, Object::Service);
         let with_tls = if ingress.secret_for(&rule.host).is_some() { ingress } else { main };
         if let Some(object) = with_tls.secret_for(&rule.host) {
@@ -210,6 +219,32 @@ impl<'a> Resolver<'a> {
             labels.insert(key(name, "basic-auth"), users.ok_or_else(lacking)?);
         }
         Ok(labels)
+    }
+
+    /// For the URL of a Service: that of the workload with its name. The port is the one of that workload's route.
+    fn authenticator(&self, url: &str) -> Option<String> {
+        let (name, namespace, target) = filters::service_in(url)?;
+        let is_here = self.objects.services.iter().any(|own| own.meta.namespace == namespace && own.meta.name == name);
+        Some(format!("http://{}{target}", cluster_name(if is_here { self.stack } else { namespace }, namespace, name)))
+    }
+
+    /// Those of a ConfigMap of the same namespace, after those of a snippet.
+    fn headers(&self, ingress: &Ingress, written: &str, problems: &mut Problems) -> Result<String, String> {
+        let Meta { namespace, location, .. } = &ingress.meta;
+        let object = written.strip_prefix(&format!("{namespace}/")).unwrap_or(written);
+        let data = self.objects.data(FileKind::Config, namespace, object);
+        let data = data.ok_or_else(|| lacks(*location, &format!("ConfigMap {object} in this namespace"), problems))?;
+        let mut lines = Vec::from_iter(ingress.options.route.get("response-headers").cloned());
+        for (name, (content, _)) in &data.values {
+            let value = String::from_utf8_lossy(&content.0);
+            if value.trim().contains(['\n', '$']) {
+                let text = format!("the header {name} of the ConfigMap {object} has a variable or several lines");
+                problems.add_missing(*location, &text);
+                return Err(text);
+            }
+            lines.push(format!("{name}: {}", value.trim()));
+        }
+        Ok(lines.join("\n"))
     }
 
     /// The declared name of a key of a Secret.
@@ -239,7 +274,8 @@ impl Ingress {
             return [route, (key(name, "redirect-to"), format!("{scheme}://{to}"))].into();
         }
         let mut labels = rule.labels(name, port);
-        labels.extend(self.options.route.iter().map(|(option, value)| (key(name, option), value.clone())));
+        let options = self.options.route.iter().filter(|(option, _)| *option != "redirect-root" || rule.is_root());
+        labels.extend(options.map(|(option, value)| (key(name, option), value.clone())));
         normalise(&mut labels, Object::Service);
         labels
     }

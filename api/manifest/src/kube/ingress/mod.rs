@@ -1,6 +1,7 @@
 //! `networking.k8s.io/v1` Ingress. Its rules become [`labels`] for routes on the workloads behind its Services.
 
 mod annotations;
+mod filters;
 pub mod labels;
 #[cfg(test)]
 mod tests;
@@ -70,7 +71,7 @@ pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Option<Ingress>
     let has_foreign_guard = meta.annotations.keys().any(|key| foreign_guards::is_annotation(key));
     let mut ingress = read_spec(spec, meta, &mut Problems::new());
     ingress.options.ignored_guard.clear();
-    let is_guarded = has_foreign_guard || ingress.options.route.contains_key("allow");
+    let is_guarded = has_foreign_guard || ingress.options.has_guard();
     is_guarded.then_some(Ingress { fault: Some(fault), is_foreign: true, ..ingress })
 }
 
@@ -99,6 +100,9 @@ fn read_spec(spec: &Node, meta: Meta, problems: &mut Problems) -> Ingress {
         }
     }
     ingress.rules.extend(spec.get("defaultBackend").and_then(|backend| read_backend(backend, problems)));
+    if ingress.options.route.contains_key("redirect-root") && !ingress.rules.iter().any(Rule::is_root) {
+        problems.warn(ingress.meta.location, "app-root has no effect without a rule for the path /");
+    }
     ingress.add_redirects();
     for rule in std::mem::take(&mut ingress.rules) {
         let address = ingress.address_of(&rule);
@@ -112,7 +116,7 @@ fn read_spec(spec: &Node, meta: Meta, problems: &mut Problems) -> Ingress {
 impl Ingress {
     /// Adds a rule for the other form of each host, unless the Ingress serves that too.
     fn add_redirects(&mut self) {
-        let own = self.rules.iter().filter(|rule| rule.path.trim_end_matches('/').is_empty() && !rule.is_exact);
+        let own = self.rules.iter().filter(|rule| rule.is_root() && !rule.is_exact);
         let mut hosts = BTreeSet::from_iter(own.map(|rule| rule.host.clone()));
         let named =
             self.rules.iter().enumerate().filter(|(_, rule)| self.options.redirects_www && !rule.host.is_empty());
@@ -153,6 +157,12 @@ impl Ingress {
             strips_path,
             ..rule
         }));
+    }
+}
+
+impl Rule {
+    fn is_root(&self) -> bool {
+        self.path.trim_end_matches('/').is_empty()
     }
 }
 

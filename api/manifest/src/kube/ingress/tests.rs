@@ -71,6 +71,10 @@ fn annotations_of_ingress_nginx_are_followed_or_refused() {
     assert_eq!((route.max_body, route.allow.len()), (Some(8 << 20), 1));
     for (annotation, path, expected) in [
         ("auth-url: https://sso.example.com", "/", "auth-url is not supported"),
+        ("configuration-snippet: 'deny all;'", "/", "only have more_set_headers"),
+        ("custom-headers: other/headers", "/", "no ConfigMap other/headers"),
+        ("limit-rps: many", "/", "limits are numbers"),
+        ("auth-signin: https://sso.example.com", "/", "needs forward-auth"),
         ("auth-secret: users", "/", "no Secret users"),
         ("use-regex: 'true'", "/v[0-9]", "is not supported"),
         ("rewrite-target: /other", "/a", "can only strip a prefix"),
@@ -82,6 +86,55 @@ fn annotations_of_ingress_nginx_are_followed_or_refused() {
         let error = routes(&[annotation], path, "").unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+/// The annotations and their defaults are from the manuals of ingress-nginx and Authelia.
+#[test]
+fn annotations_for_filters_say_the_same_as_options() {
+    let headers = "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: more}\ndata: {X-B: c}";
+    for (annotations, options) in [
+        (
+            "auth-url: 'https://$host/oauth2/auth'|auth-signin: 'https://$host/oauth2/start?rd=$escaped_request_uri'",
+            "forward-auth=https://$host/oauth2/auth|forward-auth-sign-in=https://$host/oauth2/start?rd=$escaped_request_uri",
+        ),
+        (
+            "auth-url: 'http://authelia.sso.svc.cluster.local/api/authz/auth-request'|auth-method: GET|\
+             auth-response-headers: 'Remote-User, Remote-Name'",
+            "forward-auth=http://sso_authelia/api/authz/auth-request|forward-auth-headers=Remote-User,Remote-Name",
+        ),
+        (
+            "enable-cors: 'true'|cors-allow-headers: X-A",
+            "cors-origins=*|cors-methods=GET,PUT,POST,DELETE,PATCH,OPTIONS|cors-headers=X-A|cors-max-age=1728000s",
+        ),
+        (
+            "enable-cors: 'true'|cors-allow-origin: 'https://*.b.test:4443, http://b.test'|cors-allow-methods: PUT|\
+             cors-allow-headers: X-A|cors-max-age: '600'",
+            "cors-origins=https://*.b.test:4443,http://b.test|cors-methods=PUT|cors-headers=X-A|cors-credentials=true",
+        ),
+        (
+            "limit-rps: '10'|limit-rpm: '100'|limit-whitelist: 10.0.0.0/8",
+            "rate-limit=10/s burst 50,100/m burst 500|rate-limit-exempt=10.0.0.0/8",
+        ),
+        ("limit-rpm: '6'|limit-burst-multiplier: '2'", "rate-limit=6/m burst 12"),
+        ("permanent-redirect: https://b.test", "redirect-url=https://b.test|redirect-status=301"),
+        ("permanent-redirect: https://b.test|permanent-redirect-code: '308'", "redirect-url=https://b.test"),
+        (
+            "temporal-redirect: 'https://b.test$request_uri'",
+            "redirect-url=https://b.test$request_uri|redirect-status=302",
+        ),
+        ("app-root: /app1", "redirect-root=/app1"),
+        (
+            "configuration-snippet: 'more_set_headers \"X-A: b; c\";'|custom-headers: more",
+            "response-headers=X-A: b; c\nX-B: c",
+        ),
+    ] {
+        let options = options.split('|').filter_map(|option| option.split_once('='));
+        let labels = options.map(|(name, value)| (format!("skep.route.{name}"), value.to_owned()));
+        let expected = route::read(&labels.chain([("skep.route".into(), "a.test".into())]).collect()).unwrap();
+        let found = routes(&Vec::from_iter(annotations.split('|')), "/", headers).unwrap();
+        assert_eq!(found[0].filters, expected[0].filters, "{annotations}");
+    }
+    assert_eq!(routes(&["app-root: /app1"], "/app1", "").unwrap()[0].filters, None, "it would redirect to itself");
 }
 
 #[test]

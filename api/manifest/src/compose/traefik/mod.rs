@@ -1,0 +1,174 @@
+//! Prints the `x-route` that says the same as a service's labels for Traefik 2 and 3. The labels themselves stay for a
+//! Traefik that the user runs.
+
+mod middlewares;
+mod rule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use skep_proto::model::{Labels, route};
+use skep_proto::text::printable;
+
+use crate::problem::Problems;
+use crate::stack::StackService;
+
+/// Routers of one service that are translated.
+const MAX_ROUTERS: usize = 20;
+
+/// The options of one router, middleware or service of Traefik. Traefik ignores the case of keys, so they are in lower
+/// case.
+type Section<'a> = BTreeMap<String, &'a str>;
+/// By name.
+type Sections<'a> = BTreeMap<String, Section<'a>>;
+
+/// One entry of `x-route`.
+#[derive(Default)]
+struct Entry {
+    options: Vec<(&'static str, Value)>,
+    /// What the router does that the entry does not.
+    lacks: BTreeSet<String>,
+    /// It only sends plain requests to HTTPS, which any route does.
+    is_upgrade: bool,
+}
+
+/// Warns about each service that has routers and no route. A router may use the middlewares of any service.
+pub fn suggest_routes(services: &[StackService], problems: &mut Problems) {
+    let middlewares = sections(services.iter().flat_map(labels), "middlewares");
+    for service in services.iter().filter(|service| !route::has_any(&service.spec.annotations.labels)) {
+        if labels(service).any(|labels| labels.get("traefik.enable").is_some_and(|flag| !is_true(flag))) {
+            continue;
+        }
+        let (routers, backends) = (sections(labels(service), "routers"), sections(labels(service), "services"));
+        let (mut entries, mut lacks) = (Vec::new(), BTreeSet::new());
+        for (at, (name, router)) in routers.iter().take(MAX_ROUTERS + 1).enumerate() {
+            match Entry::of(router, &backends, &middlewares).filter(|_| at < MAX_ROUTERS) {
+                Some(entry) if entry.is_upgrade => {}
+                Some(entry) => {
+                    entries.push(entry.to_string());
+                    lacks.extend(entry.lacks);
+                }
+                None if at < MAX_ROUTERS => drop(lacks.insert(format!("the router {name}"))),
+                None => drop(lacks.insert("further routers".into())),
+            }
+        }
+        let routes = match &entries[..] {
+            [] => continue,
+            [only] => only.clone(),
+            all => format!("[{}]", all.join(", ")),
+        };
+        let but = if lacks.is_empty() {
+            String::new()
+        } else {
+            format!(", but WITHOUT {}", Vec::from_iter(lacks).join(", "))
+        };
+        // Compose reads `$` as a variable.
+        let routes = routes.replace('$', "$$");
+        let text = format!("skep's gateway does not read Traefik's labels; this says the same{but}: x-route: {routes}");
+        if problems.spend(text.len(), service.location) {
+            problems.warn(service.location, printable(&text));
+        }
+    }
+}
+
+fn labels(service: &StackService) -> impl Iterator<Item = &Labels> {
+    service.spec.task.containers.iter().map(|container| &container.labels).chain([&service.spec.annotations.labels])
+}
+
+/// Reads `traefik.http.KIND.NAME.OPTION`.
+fn sections<'a>(all: impl Iterator<Item = &'a Labels>, kind: &str) -> Sections<'a> {
+    let (prefix, mut sections) = (format!("traefik.http.{kind}."), Sections::new());
+    for (key, value) in all.flatten().filter(|(key, _)| key.starts_with("traefik.")) {
+        if let Some((name, option)) =
+            key.to_ascii_lowercase().strip_prefix(&prefix).and_then(|rest| rest.split_once('.'))
+        {
+            sections.entry(name.to_owned()).or_default().insert(option.to_owned(), value);
+        }
+    }
+    sections
+}
+
+fn is_true(text: &str) -> bool {
+    text.eq_ignore_ascii_case("true")
+}
+
+fn list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+impl Entry {
+    /// `None` if no route matches the same requests, or it leads to Traefik itself.
+    fn of(router: &Section<'_>, backends: &Sections<'_>, middlewares: &Sections<'_>) -> Option<Self> {
+        let (rule, mut entry) = (rule::parse(router.get("rule")?)?, Self::default());
+        let one_or_all = |all: &[&str]| if let [only] = all { json!(only) } else { json!(all) };
+        entry.set("host", if rule.hosts.is_empty() { json!("*") } else { one_or_all(&rule.hosts) });
+        if !rule.paths.is_empty() {
+            entry.set("path", one_or_all(&rule.paths));
+        }
+        if rule.is_exact {
+            entry.set("exact", true);
+        }
+        let backend = match router.get("service") {
+            Some(name) => Some(backends.get(&name.to_ascii_lowercase())?),
+            None => backends.values().next().filter(|_| backends.len() == 1),
+        };
+        for (option, value) in backend.into_iter().flatten() {
+            match option.strip_prefix("loadbalancer.").unwrap_or(option) {
+                "server.port" => entry.set("port", value.parse::<u16>().ok()?),
+                "server.scheme" => entry.set("protocol", *value),
+                "passhostheader" if is_true(value) => {}
+                "sticky" | "sticky.cookie" if !is_true(value) => {}
+                sticky if sticky.starts_with("sticky") => entry.set("sticky", true),
+                other => entry.lack(format!("the load balancer's {other}")),
+            }
+        }
+        if !entry.has("port") {
+            entry.lack("the port that the image exposes, unless that is 80".into());
+        }
+        let points = Vec::from_iter(router.get("entrypoints").into_iter().flat_map(|names| list(names)));
+        for point in points.iter().filter(|point| !["web", "http", "websecure", "https"].contains(point)) {
+            entry.lack(format!("the entry point {point} (routes are on the public ports)"));
+        }
+        if let Some(options) = router.get("tls.options") {
+            entry.lack(format!("the TLS options {options}"));
+        }
+        let has_tls = router.iter().any(|(key, value)| key.starts_with("tls.") || (key == "tls" && is_true(value)));
+        if !has_tls && !points.is_empty() && points.iter().all(|point| ["web", "http"].contains(point)) {
+            entry.set("tls", "none");
+        }
+        middlewares::add(&mut entry, &rule, router.get("middlewares").unwrap_or(&""), middlewares);
+        entry.is_upgrade &= !has_tls && entry.has("tls");
+        Some(entry)
+    }
+
+    fn has(&self, option: &str) -> bool {
+        self.options.iter().any(|(known, _)| *known == option)
+    }
+
+    /// Mappings are merged. Any other option has one value, so a different second one is reported.
+    fn set(&mut self, option: &'static str, value: impl Into<Value>) {
+        match (self.options.iter_mut().find(|(known, _)| *known == option), value.into()) {
+            (Some((_, Value::Object(known))), Value::Object(more)) => known.extend(more),
+            (Some((_, known)), value) if *known == value => {}
+            (Some(_), _) => self.lack(format!("a second {option}")),
+            (None, value) => self.options.push((option, value)),
+        }
+    }
+
+    fn lack(&mut self, what: String) {
+        self.lacks.insert(what);
+    }
+}
+
+/// JSON is YAML, so the values need no other quoting.
+impl std::fmt::Display for Entry {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "{{{}}}",
+            Vec::from_iter(self.options.iter().map(|(key, value)| format!("{key}: {value}"))).join(", ")
+        )
+    }
+}
