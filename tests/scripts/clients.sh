@@ -37,6 +37,7 @@ find_clients() {
     debian_variable SSHD openssh-server usr/sbin/sshd; } || left_out 'git and OpenSSH, for followed repositories' "$by_apt"
   # Let's Encrypt's test authority, and its name server.
   { unpack "$cache/debian/pebble" pebble && export PEBBLE=$cache/debian/pebble/usr/bin; } || left_out 'Pebble, for ACME' "$by_apt"
+  debian_variable KNOTD knot usr/sbin/knotd || left_out 'Knot DNS, for wildcard certificates' "$by_apt"
   debian_program chromium usr/lib/chromium/chromium || left_out Chromium 'put chromium on the PATH'
 }
 

@@ -14,6 +14,7 @@ pub mod dashboard;
 pub mod git;
 pub mod host;
 pub mod images;
+pub mod knot;
 pub mod kubernetes;
 pub mod load;
 pub mod pebble;

@@ -24,6 +24,14 @@ impl Pebble {
     /// # Panics
     /// When it does not start.
     pub fn start(lab: &Lab, node: &str, seconds: u64) -> Option<Self> {
+        Self::start_with_name_server(lab, node, seconds, None)
+    }
+
+    /// It asks `name_server` in place of its own.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub fn start_with_name_server(lab: &Lab, node: &str, seconds: u64, name_server: Option<&str>) -> Option<Self> {
         let programs = skep_test_support::missing::optional("PEBBLE")?;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: String| std::fs::write(dir.path().join(name), text).expect("it is ours");
@@ -46,7 +54,7 @@ impl Pebble {
         let only_dns = format!("-http01= -https01= -tlsalpn01= -defaultIPv6= -defaultIPv4 {}", lab.address(node));
         let processes = [
             start("pebble-challtestsrv", &format!("-dns01 {dns} -management {names} {only_dns}")),
-            start("pebble", &format!("-config config.json -strict -dnsserver {dns}")),
+            start("pebble", &format!("-config config.json -strict -dnsserver {}", name_server.unwrap_or(&dns))),
         ];
         let this = Self { processes, dir, names };
         let root = format!("https://{management}/roots/0");

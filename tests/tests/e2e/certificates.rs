@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{TcpListener, TcpStream};
 
 use anyhow::{Context, ensure};
+use skep_tests::knot::{self, Knot};
 use skep_tests::pebble::Pebble;
 use skep_tests::{Lab, eventually};
 
@@ -78,6 +79,40 @@ fn a_certificate_is_renewed_under_load_and_a_missing_one_is_explained() {
     while serial(&lab, "w1", "shop.example.com", &pebble.root()).expect("no request fails") == first {
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_wildcard_is_proved_by_a_signed_update_of_its_zone() {
+    let lab = Lab::up(1, 0, &[]);
+    let Some(knot) = Knot::start(&lab) else { return };
+    let Some(pebble) = Pebble::start_with_name_server(&lab, "m1", 86_400, Some(&knot.address)) else { return };
+    let refusal = lab.skep("m1", "service create -d --route *.example.com skep/whoami").expect_err("DNS is not set up");
+    assert!(refusal.to_string().contains("--dns-provider"), "{refusal}");
+
+    lab.docker_with_input("m1", "secret create wrong -", "hmac-sha256:acme:YWJj").expect("it is created");
+    lab.docker_with_input("m1", "secret create right -", knot::KEY).expect("it is created");
+    let provider = format!("--dns-provider rfc2136:{} --dns-zone example.com --dns-wait 0s", knot.address);
+    lab.skep("m1", &format!("gateway update {provider} --dns-secret wrong")).expect("the settings are valid");
+    create(&lab, "shop", "--route *.example.com --route example.com");
+    eventually("the list says why there is no certificate", || {
+        let routes = lab.skep("m1", "route ls")?;
+        ensure!(routes.contains("refuses to update the zone example.com"), "{routes}");
+        Ok(())
+    });
+
+    // The zone has no address for the domain, so only DNS-01 can prove it. Both use a record of the same name.
+    lab.skep("m1", "gateway update --dns-secret right --dns-all-hosts").expect("the settings are valid");
+    served(&lab, &["m1"], "any.example.com", &pebble.root());
+    served(&lab, &["m1"], "example.com", &pebble.root());
+    assert_eq!(pebble.count("Issued certificate"), 2);
+    eventually("the records are removed", || {
+        ensure!(knot.zone().contains("SOA") && !knot.zone().contains("_acme-challenge"), "{}", knot.zone());
+        Ok(())
+    });
+    assert!(lab.docker("m1", "secret rm right").expect_err("it is in use").to_string().contains("DNS-01"));
+    lab.skep("m1", &["gateway", "update", "--dns-provider", ""]).expect("it can be turned off");
+    lab.docker("m1", "secret rm right").expect("it is no longer in use");
 }
 
 #[test]

@@ -143,3 +143,38 @@ fn chromium_loads_a_page_over_http2_and_opens_a_websocket() {
                   {onmessage: (message) => done(message.data), onerror: fail}))";
     assert_eq!(browser.evaluate(socket).expect("it connects"), "hello");
 }
+
+const GUARDED: &str = "
+services:
+  sso:
+    image: skep/whoami
+    x-route: http://sso.test
+    deploy: {placement: {constraints: [node.role==manager]}}
+  web:
+    image: skep/whoami
+    x-route:
+      host: http://web.test
+      forward-auth: http://sso:80/
+      response-headers: {X-Frame-Options: DENY, X-Robots-Tag: none}
+";
+
+#[test]
+#[ignore = "needs root"]
+fn a_site_is_closed_when_its_authentication_service_is_gone() {
+    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().expect("a temporary directory"));
+    let file = dir.path().join("shop.yml");
+    std::fs::write(&file, GUARDED).expect("the directory is ours");
+    let plan = lab.skep("m1", &format!("apply --stack shop -f {}", file.display())).expect("it is applied");
+    assert!(plan.contains("route.forward-auth: http://shop_sso:80/"), "{plan}");
+    wait_for_answers(&lab, "http://web.test/");
+    let answer = lab.curl("w1", "-i -H Remote-User:forged http://web.test/").expect("it is admitted");
+    assert!(answer.contains("x-frame-options: DENY") && !answer.contains("forged"), "{answer}");
+
+    lab.docker("m1", "service rm shop_sso").expect("it exists");
+    eventually("the site is closed, and the doctor says why", || {
+        ensure!(lab.curl("w1", "http://web.test/").is_err_and(|error| error.to_string().contains("503")));
+        let doctor = String::from_utf8(lab.skep_command("m1", "doctor").output()?.stdout)?;
+        ensure!(doctor.contains("forward-auth needs a route of the service shop_sso"), "{doctor}");
+        Ok(())
+    });
+}
