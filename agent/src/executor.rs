@@ -13,7 +13,7 @@ use skep_proto::model::service::PortConfig;
 use skep_proto::model::session::{AssignedSpec, AssignedTask};
 use skep_proto::model::status::{PodStatus, Reason};
 use skep_proto::model::transfer::TaskImage;
-use skep_proto::model::{ContainerId, HealthStatus, Labels, NodeId, TaskId};
+use skep_proto::model::{ContainerId, HealthStatus, Labels, NodeId, TaskId, TaskStatus};
 
 pub mod fake;
 pub mod files;
@@ -190,6 +190,9 @@ pub trait Executor: Send + Sync + 'static {
 
     /// Stops the containers: stop signal, grace, SIGKILL. Returns when they have ended.
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError>;
+
+    /// Keeps the cause and the last output of a task that has failed or was rejected, beyond its removal.
+    async fn record_failure(&self, _unit: &TaskUnit, _status: &TaskStatus) {}
 
     /// Releases what only a running task needs (sandbox, addresses, mounts). The ended containers and their logs stay.
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError>;

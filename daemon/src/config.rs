@@ -27,6 +27,7 @@ use super::shutdown::MAX_STOP_TIMEOUT;
 mod api;
 mod containers;
 mod daemon_json;
+mod history;
 #[cfg(test)]
 mod tests;
 
@@ -150,6 +151,12 @@ pub struct Settings {
     /// Option of the default log driver, NAME=VALUE; may be repeated
     #[arg(long, env = "SKEP_LOG_OPT")]
     log_opt: Vec<String>,
+    /// How long the logs, failures and load of tasks are kept, like 30d; 0s keeps none [default: 7d]
+    #[arg(long, env = "SKEP_KEEP_LOGS")]
+    keep_logs: Option<String>,
+    /// Limit on the compressed logs of all tasks of this node [default: 1GiB]
+    #[arg(long, env = "SKEP_KEEP_LOGS_SIZE")]
+    keep_logs_size: Option<String>,
     /// OCI runtime that containers may choose with --runtime, NAME=/PATH/OF/PROGRAM, followed by its arguments; may be
     /// repeated
     #[arg(long, env = "SKEP_ADD_RUNTIME", value_delimiter = ',')]
@@ -259,6 +266,8 @@ impl Settings {
             node_generic_resource: pick(self.node_generic_resource, below.node_generic_resource),
             log_driver: self.log_driver.or(below.log_driver),
             log_opt: pick(self.log_opt, below.log_opt),
+            keep_logs: self.keep_logs.or(below.keep_logs),
+            keep_logs_size: self.keep_logs_size.or(below.keep_logs_size),
             add_runtime: pick(self.add_runtime, below.add_runtime),
             default_runtime: self.default_runtime.or(below.default_runtime),
             shim: self.shim.or(below.shim),
@@ -317,6 +326,7 @@ pub struct Config {
     pub generic: GenericResources,
     /// Log driver of containers that ask for none; `None` for json-file without options.
     pub log_driver: Option<Driver>,
+    pub history: skep_engine::history::Limits,
     pub shim: PathBuf,
     /// `None` for the first free subnet of Docker's defaults.
     pub bridge_subnet: Option<IpNet>,
@@ -435,6 +445,7 @@ impl Config {
         let capacity = problems.parse("--capacity", settings.capacity.as_deref()).unwrap_or_default();
         let bridge_subnet = containers::bridge_subnet(&settings, &mut problems);
         let defaults = containers::read(&settings, bridge_subnet, &mut problems);
+        let history = history::read(&settings, &mut problems);
         let infra_subnet = problems.parse("--infra-subnet", settings.infra_subnet.as_deref());
         let wireguard_port = settings.wireguard_port.unwrap_or(WIREGUARD_PORT);
         if matches!(wireguard_port, 0 | 4789 | ENCRYPTED_PORT) {
@@ -504,6 +515,7 @@ impl Config {
             labels,
             generic,
             log_driver,
+            history,
             shim,
             bridge_subnet,
             defaults,

@@ -17,6 +17,7 @@ use skep_agent::session::streams::{Http, StreamService};
 use skep_containers::{EngineParts, NodeEngine, NodeFacts};
 use skep_docker as docker;
 use skep_engine::containers::{self, Containers};
+use skep_engine::history::History;
 use skep_engine::images::{Images, ImagesConfig};
 use skep_engine::log_drivers;
 use skep_engine::runtime::rootfs::OverlayApi;
@@ -76,6 +77,7 @@ impl NodeServices {
         let images = Images::open(settings, Arc::new(now)).await.context("opening the images")?;
         let volumes = Volumes::open(config.root.join("volumes"), Arc::new(now)).await.context("opening the volumes")?;
         let containers = open_containers(config).await?;
+        containers.keep_history(History::new(&config.root.join("history"), config.history));
         let netd = Arc::new(start_netd(config, program.clone()).await?);
         let network = Arc::new(ClusterNetwork::start(config, data_path, netd, program)?);
         let managers = Arc::new(Managers::default());

@@ -273,6 +273,7 @@ fn config(
         log: Some(Driver { name: "none".to_owned(), ..Driver::default() }),
         task: None,
         console_size: (0, 0),
+        origin: None,
         volume_driver: String::new(),
         posted: String::new(),
     })

@@ -15,8 +15,8 @@ use skep_backend::BoxDuplex;
 use skep_backend::build::Builder;
 use skep_backend::control::Reference;
 use skep_backend::engine::{
-    AttachStreams, Attached, Created, Distribution, Engine, EngineError, EngineInfo, ImageDocument, NewVolume,
-    TerminalSize, WaitCondition, WaitHandle,
+    AttachStreams, Attached, Created, Distribution, Engine, EngineError, EngineInfo, ImageDocument, LogBatches,
+    NewVolume, TerminalSize, WaitCondition, WaitHandle,
 };
 use skep_backend::events::EventFeed;
 use skep_backend::image_transfer::{Archive, RemoteArchive, SharedManifest};
@@ -30,6 +30,7 @@ use skep_proto::model::engine::{
     PullProgress, Volume,
 };
 use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
+use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
@@ -116,6 +117,18 @@ impl Engine for NodeEngine {
 
     async fn node_load(&self, query: LoadQuery) -> Result<LoadReport, EngineError> {
         Ok(self.runner.containers.load(&query))
+    }
+
+    async fn search_logs(&self, query: HistoryQuery) -> Result<LogBatches, EngineError> {
+        self.search_logs(query)
+    }
+
+    async fn failures(&self, query: HistoryQuery) -> Result<Failures, EngineError> {
+        self.failures(query).await
+    }
+
+    async fn load_history(&self, query: HistoryQuery) -> Result<LoadHistory, EngineError> {
+        self.load_history(query).await
     }
 
     async fn containers(&self, all: bool) -> Result<Vec<Container>, EngineError> {

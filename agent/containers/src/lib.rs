@@ -11,6 +11,7 @@ mod doctor;
 mod engine;
 mod events;
 mod files;
+mod history;
 pub mod host;
 mod image_transfer;
 mod images;

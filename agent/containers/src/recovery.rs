@@ -78,6 +78,7 @@ impl NodeEngine {
                 () = stop.cancelled() => {}
                 () = self.measure_load() => {}
                 () = self.retire_periodically() => {}
+                () = self.runner.containers.archive_logs() => {}
             }
         };
         tokio::join!(self.follow_ends(stop.clone()), self.record_events(stop.clone()), measuring);
@@ -98,6 +99,9 @@ impl NodeEngine {
         loop {
             timer.tick().await;
             self.runner.containers.measure_load().await;
+            if let Err(error) = self.runner.containers.record_load().await {
+                tracing::warn!(%error, "cannot store the load of services");
+            }
         }
     }
 

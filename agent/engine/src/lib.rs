@@ -4,6 +4,7 @@
 
 pub mod containers;
 pub mod disk;
+pub mod history;
 pub mod images;
 pub mod log_drivers;
 pub mod logs;

@@ -321,6 +321,10 @@ impl Worker {
             host_ports: self.status.host_ports.clone(),
         };
         let before = std::mem::replace(&mut self.status, status);
+        // First, because a restart repeats only a report that is not on disk.
+        if matches!(state, TaskState::Failed | TaskState::Rejected) {
+            self.deps.executor.record_failure(&self.unit, &self.status).await;
+        }
         // These states must survive a restart, so that they are on disk before the next step.
         if state == TaskState::Starting || state.is_terminal() {
             if let Err(error) = self.deps.reports.record(self.report_now()).await {

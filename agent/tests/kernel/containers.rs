@@ -110,6 +110,7 @@ fn config(words: &[&str]) -> ContainerConfig {
         log: None,
         task: None,
         console_size: (0, 0),
+        origin: None,
         volume_driver: String::new(),
         posted: String::new(),
     }

@@ -287,6 +287,10 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// Events of the cluster's objects.
     fn events(&self) -> EventFeed;
+    /// What clients have changed in the last 90 days, as far as this manager has seen it.
+    async fn changes(&self, _query: crate::events::ChangeQuery) -> std::io::Result<Vec<crate::events::Event>> {
+        Ok(Vec::new())
+    }
     /// Tasks that failed and started since this manager did.
     fn task_counters(&self) -> Arc<TaskCounters> {
         Arc::default()

@@ -19,6 +19,7 @@ use skep_proto::model::engine::{
     PullProgress, Volume,
 };
 use skep_proto::model::files::{Change, Commit, Extraction, PathStat};
+use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory, LogBatch};
 use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgress};
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
@@ -98,6 +99,21 @@ pub trait Engine: Send + Sync + 'static {
     /// What this node and its containers used in the last hour.
     async fn node_load(&self, _query: LoadQuery) -> Result<LoadReport, EngineError> {
         Err(EngineError::Unsupported("the load of a node is not measured by this engine".into()))
+    }
+
+    /// The lines of this node's present and past tasks, sorted by time. A batch comes at least every few seconds.
+    async fn search_logs(&self, _query: HistoryQuery) -> Result<LogBatches, EngineError> {
+        Err(EngineError::Unsupported("a history of logs in this engine".into()))
+    }
+
+    /// The failures of this node's present and past tasks.
+    async fn failures(&self, _query: HistoryQuery) -> Result<Failures, EngineError> {
+        Err(EngineError::Unsupported("a history of failures in this engine".into()))
+    }
+
+    /// What services used on this node in the last week.
+    async fn load_history(&self, _query: HistoryQuery) -> Result<LoadHistory, EngineError> {
+        Err(EngineError::Unsupported("a history of load in this engine".into()))
     }
 
     /// Containers, newest first; only running ones unless `all`.
@@ -344,6 +360,8 @@ pub struct Created {
     pub id: ContainerId,
     pub warnings: Vec<String>,
 }
+
+pub type LogBatches = BoxStream<'static, std::io::Result<LogBatch>>;
 
 /// What `docker info` shows of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

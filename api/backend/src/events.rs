@@ -1,8 +1,10 @@
 //! Events of the cluster's and the node's objects (Engine API, System, "Monitor events").
 //!
 //! A node records events of its own containers, images, volumes and networks, and keeps the last [`KEPT`] in memory. A
-//! manager records those of the cluster's objects, and also keeps them on disk.
+//! manager records those of the cluster's objects, and also keeps them on disk: those that clients asked for, for 90
+//! days.
 
+mod changes;
 mod file;
 mod recent;
 
@@ -10,6 +12,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use changes::ChangeFiles;
+pub use changes::{ChangeQuery, MAX_CHANGES};
 use file::EventFile;
 use futures_util::stream::{BoxStream, StreamExt};
 use recent::Recent;
@@ -103,11 +107,12 @@ pub struct EventLog {
     live: broadcast::Sender<Event>,
     /// `None` for a log in memory only.
     file: Option<Mutex<EventFile>>,
+    changes: Option<ChangeFiles>,
 }
 
 impl Default for EventLog {
     fn default() -> Self {
-        Self { past: Mutex::new(Recent::new(KEPT)), live: broadcast::channel(BEHIND).0, file: None }
+        Self { past: Mutex::new(Recent::new(KEPT)), live: broadcast::channel(BEHIND).0, file: None, changes: None }
     }
 }
 
@@ -135,10 +140,11 @@ impl EventLog {
     /// # Errors
     /// When the file cannot be read or created.
     pub fn open(path: PathBuf) -> std::io::Result<Self> {
+        let changes = Some(ChangeFiles(path.with_extension("changes")));
         let (file, events) = EventFile::open(path)?;
         let mut past = Recent::new(KEPT_ON_DISK);
         events.iter().for_each(|event| past.push(event.at, &event.to_line()));
-        Ok(Self { past: Mutex::new(past), file: Some(Mutex::new(file)), ..Self::default() })
+        Ok(Self { past: Mutex::new(past), file: Some(Mutex::new(file)), changes, ..Self::default() })
     }
 
     pub fn publish(&self, event: Event) {
@@ -152,6 +158,10 @@ impl EventLog {
             }
             // Without room on the disk, the event is in memory at least.
             let _ = file.lock().unwrap_or_else(PoisonError::into_inner).add(&line);
+        }
+        if let Some(changes) = self.changes.as_ref().filter(|_| event.is_requested) {
+            // As above.
+            let _ = changes.add(&event, &line);
         }
         past.push(event.at, &line);
         // Without subscribers `send` fails, which is fine.
@@ -171,6 +181,14 @@ impl EventLog {
             }
         };
         EventFeed { past: remembered.into_events(), live: futures_util::stream::unfold(live, next).boxed() }
+    }
+
+    /// The newest [`MAX_CHANGES`] of the selected events that clients asked for, oldest first. Blocking.
+    ///
+    /// # Errors
+    /// When their files cannot be read.
+    pub fn changes(&self, query: &ChangeQuery) -> std::io::Result<Vec<Event>> {
+        self.changes.as_ref().map_or(Ok(Vec::new()), |changes| changes.read(query))
     }
 
     fn past(&self) -> MutexGuard<'_, Recent> {
@@ -217,6 +235,24 @@ mod tests {
         let log = EventLog::open(path).unwrap();
         (3..7).for_each(|n| log.publish(event(n)));
         assert_eq!(log.feed().past.iter().map(|e| e.at.0).collect::<Vec<_>>(), (0..7).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn changes_outlast_other_events_and_expire_after_90_days() {
+        const DAY: u64 = 86_400_000;
+        let folder = tempfile::tempdir().unwrap();
+        let log = EventLog::open(folder.path().join("events")).unwrap();
+        let all = ChangeQuery { since: Timestamp(0), until: Timestamp(u64::MAX), name: String::new() };
+        let days = |query: &ChangeQuery| Vec::from_iter(log.changes(query).unwrap().iter().map(|e| e.at.0 / DAY));
+        log.publish(event(DAY));
+        (0..20_000).for_each(|n| log.publish(Event { is_requested: false, ..event(DAY + n) }));
+        log.publish(event(DAY));
+        log.publish(Event { attributes: [("name".into(), "shop_web".into())].into(), ..event(91 * DAY) });
+        assert_eq!(days(&all), [1, 91]);
+        assert_eq!(days(&ChangeQuery { name: "shop_".into(), ..all.clone() }), [91]);
+        assert_eq!(days(&ChangeQuery { until: Timestamp(DAY), ..all.clone() }), [1]);
+        log.publish(event(92 * DAY));
+        assert_eq!(days(&all), [91, 92]);
     }
 
     #[tokio::test]

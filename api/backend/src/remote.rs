@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output};
+use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
@@ -19,7 +20,7 @@ use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 
-use crate::engine::{Attached, TerminalSize};
+use crate::engine::{Attached, LogBatches, TerminalSize};
 use crate::image_transfer::{Archive, SharedManifest};
 use crate::{BoxDuplex, ControlError, EngineError, Swarm};
 
@@ -122,6 +123,15 @@ pub trait RemoteEngines: RemoteImages {
 
     /// What a node and its containers used in the last hour.
     async fn node_load(&self, node: NodeId, query: &LoadQuery) -> Result<LoadReport, RemoteError>;
+
+    /// As [`crate::Engine::search_logs`]. An earlier release answers [`RemoteError::NotFound`].
+    async fn search_logs(&self, node: NodeId, query: &HistoryQuery) -> Result<LogBatches, RemoteError>;
+
+    /// The failures of a node's present and past tasks.
+    async fn failures(&self, node: NodeId, query: &HistoryQuery) -> Result<Failures, RemoteError>;
+
+    /// What services used on a node in the last week.
+    async fn load_history(&self, node: NodeId, query: &HistoryQuery) -> Result<LoadHistory, RemoteError>;
 }
 
 /// Whose terminal is meant.

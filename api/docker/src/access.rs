@@ -23,11 +23,11 @@ pub use self::tokens::with_tokens;
 use crate::api_version::split_version;
 use crate::error::ApiError;
 
-/// For answers that are not JSON.
+/// For answers that are not JSON, and for the lines of logs.
 const TEXT: &str = "text";
 
 /// What a viewer may read, with the type of the answer. `*` is one part of a path.
-const READABLE: [(&str, &str); 36] = [
+const READABLE: [(&str, &str); 40] = [
     ("_ping", TEXT),
     ("version", "Version"),
     ("info", "Info"),
@@ -64,6 +64,10 @@ const READABLE: [(&str, &str); 36] = [
     ("skep/routes", "@all"),
     ("skep/follows", "@all"),
     ("skep/doctor", "@all"),
+    ("skep/logs", TEXT),
+    ("skep/failures", "@all"),
+    ("skep/load", "@all"),
+    ("skep/changes", "@all"),
 ];
 
 /// Options of ps(1) that show no environment, and have the command in the last column.

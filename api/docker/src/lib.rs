@@ -67,6 +67,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::stacks::routes())
         .merge(routes::follows::routes())
         .merge(routes::logins::routes())
+        .merge(routes::history::routes())
         .merge(routes::sent_files::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())
@@ -99,7 +100,7 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     let routes = routes.merge(routes::build::routes(None));
     let routes = routes.merge(routes::doctor::node_routes()).merge(routes::images::content::node_routes());
     let routes = routes.merge(routes::volume_copies::node_routes()).merge(routes::snapshots::node_routes());
-    let routes = routes.merge(routes::sent_files::node_routes());
+    let routes = routes.merge(routes::sent_files::node_routes()).merge(routes::history::node_routes());
     let routes = routes.with_state(local);
     api_version::layer(with_not_found(routes), version)
 }

@@ -17,13 +17,14 @@ use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use skep_backend::engine::{Attached, TerminalSize};
+use skep_backend::engine::{Attached, LogBatches, TerminalSize};
 use skep_backend::image_transfer::{Archive, SharedManifest};
 use skep_backend::remote::{EngineStreams, NodeImage, RemoteImages, Terminal};
 use skep_backend::{BoxDuplex, RemoteEngines, RemoteError};
 use skep_docker_json::stdcopy::{self, Kind};
 use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output, OutputStream};
+use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
@@ -33,7 +34,8 @@ use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 use skep_proto::percent;
-use tokio_util::io::ReaderStream;
+use tokio_util::codec::{FramedRead, LinesCodec};
+use tokio_util::io::{ReaderStream, StreamReader};
 
 use crate::log_lines;
 use crate::routes::images::content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATFORM, TAGGED_AT};
@@ -42,6 +44,8 @@ use crate::routes::images::content::{ADDRESS, INDEX, IS_LOCAL, IS_PULLING, PLATF
 const MAX_ANSWER: usize = 16 << 20;
 /// Largest manifest in bytes, as in registries.
 const MAX_MANIFEST: usize = 4 << 20;
+/// Longest batch of log lines in bytes. Escapes make it up to six times as long as its text.
+const MAX_BATCH: usize = 2 << 20;
 /// Bytes of one read from a process.
 const READ: usize = 32 << 10;
 
@@ -266,6 +270,21 @@ impl RemoteEngines for HttpEngines {
 
     async fn node_load(&self, node: NodeId, query: &LoadQuery) -> Result<LoadReport, RemoteError> {
         self.ask(node, "/skep/load/node", query, "the dashboard").await
+    }
+
+    async fn search_logs(&self, node: NodeId, query: &HistoryQuery) -> Result<LogBatches, RemoteError> {
+        let query = serde_json::to_string(query).map_err(unreadable)?;
+        let answer = chunks(self.call(node, Request::post("/skep/logs/node"), Some(query)).await?);
+        let lines = FramedRead::new(StreamReader::new(answer), LinesCodec::new_with_max_length(MAX_BATCH));
+        Ok(lines.map(|line| Ok(serde_json::from_str(&line.map_err(io::Error::other)?)?)).boxed())
+    }
+
+    async fn failures(&self, node: NodeId, query: &HistoryQuery) -> Result<Failures, RemoteError> {
+        self.ask(node, "/skep/failures/node", query, "the history of tasks").await
+    }
+
+    async fn load_history(&self, node: NodeId, query: &HistoryQuery) -> Result<LoadHistory, RemoteError> {
+        self.ask(node, "/skep/load/history/node", query, "the history of tasks").await
     }
 }
 

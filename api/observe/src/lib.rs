@@ -3,6 +3,7 @@
 //! [`overview`] joins the objects of one state, and [`findings`] lists what is wrong in it. The dashboard, [`top`],
 //! [`metrics`], [`notifications`] and [`doctor`] all read that one list, which [`observer`] makes once for all readers.
 
+pub mod changes;
 pub mod doctor;
 pub mod findings;
 pub mod history;

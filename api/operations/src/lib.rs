@@ -8,6 +8,7 @@ mod actions;
 mod container_names;
 pub mod documents;
 mod exec;
+pub mod history;
 pub mod image_pins;
 mod image_places;
 pub mod locate;

@@ -53,7 +53,7 @@ use skep_backend::control::{
     ServiceStatus, ServiceUpdate, TaskFilter, TaskView,
 };
 use skep_backend::counters::TaskCounters;
-use skep_backend::events::{EventFeed, EventLog};
+use skep_backend::events::{ChangeQuery, Event, EventFeed, EventLog};
 use skep_backend::protection::{Protect, Repositories};
 use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_backend::state::{ClusterState, Followed};
@@ -385,6 +385,11 @@ impl ControlPlane for Control {
 
     fn events(&self) -> EventFeed {
         self.parts.events.feed()
+    }
+
+    async fn changes(&self, query: ChangeQuery) -> std::io::Result<Vec<Event>> {
+        let events = Arc::clone(&self.parts.events);
+        tokio::task::spawn_blocking(move || events.changes(&query)).await?
     }
 
     fn task_counters(&self) -> Arc<TaskCounters> {

@@ -49,6 +49,9 @@ pub struct ContainerConfig {
     pub log: Option<Driver>,
     /// `None` for a plain container.
     pub task: Option<TaskOwner>,
+    /// What the node's history says of a task's container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<super::history::Origin>>,
     /// Rows and columns of the terminal at each start; zeros for none.
     #[serde(default)]
     pub console_size: (u16, u16),

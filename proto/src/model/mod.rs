@@ -20,6 +20,7 @@ pub mod finding;
 pub mod follow;
 pub mod gateway;
 pub mod health;
+pub mod history;
 pub mod host_options;
 pub mod id;
 pub mod image_transfer;

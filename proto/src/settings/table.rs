@@ -179,6 +179,8 @@ table! {
         "With `started`, the service's name leads to tasks that are not healthy yet, while there is no other";
     REBALANCE_LABEL = "skep.rebalance", [Service], Choice(&["auto", "once"]), "", Stack,
         "Moves running tasks so that they are spread over the nodes";
+    KEEP_LOGS_LABEL = "skep.keep-logs", [Service], seconds(0, 365 * DAY), "", Stack,
+        "How long nodes keep the logs and failures of its tasks, if not as `--keep-logs` says; `0s` keeps none";
     VOLUME_POLICY_LABEL = "skep.volume-policy", [Service], Choice(&POLICIES), "follow", Stack,
         "What a task does when the node with its volume cannot take it; `move` is the first name of `empty`";
     VOLUME_WRITERS_LABEL = "skep.volume-writers", [Service], Choice(&[ONE, MANY]), "one", Stack,

@@ -10,6 +10,7 @@ mod seeds;
 mod settings;
 mod status;
 
+use skep_engine::history::fuzz as log_archive;
 use skep_kubernetes::fuzz as kubernetes;
 use skep_manager::raft::log::fuzz as raft_log;
 
@@ -44,6 +45,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "settings", check: settings::check, seeds: settings::seeds },
     Target { name: "dns", check: skep_network::dns::exercise_message, seeds: seeds::dns },
     Target { name: "wireguard", check: |input| _ = skep_wireguard::exercise_message(input), seeds: seeds::wireguard },
+    Target { name: "log-archive", check: log_archive::check, seeds: log_archive::seeds },
     Target { name: "raft-log", check: raft_log::check, seeds: raft_log::seeds },
 ];
 

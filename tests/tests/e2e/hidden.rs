@@ -147,7 +147,7 @@ fn docker_answers(lab: &Lab, socket: &Path) -> Vec<(String, String)> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let all = "info version swarm swarm/unlockkey metrics plugins system/df v1.44/system/df system/df?verbose=1 skep/top \
         skep/doctor skep/tokens skep/webhooks skep/volumes skep/stacks/shop/revisions skep/stacks/shop/progress \
-        skep/stacks/shop/export volumes volumes/share";
+        skep/stacks/shop/export skep/logs skep/failures skep/load skep/changes volumes volumes/share";
     let mut paths: Vec<String> = all.split_whitespace().map(str::to_owned).collect();
     paths.extend(["", "v1.44/"].map(|version| format!("{version}events?since=1&until={now}")));
     let container = "/json /top /top?ps_args=aux /top?ps_args=axeww /logs?stdout=1&details=1 /changes";

@@ -41,6 +41,7 @@ mod follow;
 mod full_disk;
 mod health;
 mod hidden;
+mod history;
 mod image_tools;
 mod images;
 mod ingress;

@@ -163,6 +163,7 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
         let said = skep(&ci, &words).to_lowercase();
         assert!(said.contains("not found") || said.contains("no such"), "{words}: {said}");
     }
+    history_is_limited(|words| skep(&ci, words), |words| skep(&viewer, words));
     let metrics = ["-k", "-H", &format!("Authorization: Bearer {ci}"), "https://127.0.0.1:7443/metrics"];
     assert!(!lab.curl("m1", &metrics).unwrap_or_default().contains("skep_"));
 
@@ -171,4 +172,17 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     shows(&ci, "apply -f shop.yml --stack shop", "capabilities");
     lab.skep("m1", "token rm ci").unwrap();
     shows(&ci, "service ls", "valid token");
+}
+
+/// Each argument runs a command with its token.
+fn history_is_limited(ci: impl Fn(&str) -> String, viewer: impl Fn(&str) -> String) {
+    let shows = |said: String, expected: &str| assert!(said.contains(expected), "{expected}: {said}");
+    for words in ["stack logs blog", "stack failures blog", "stack metrics blog", "changes"] {
+        shows(ci(words), "limited to stacks");
+    }
+    shows(ci("service failures blog_web"), "no such task or service");
+    shows(viewer("stack logs --grep ^one shop"), "@m1    | one\n");
+    shows(viewer("changes shop_web"), "create");
+    let own = ci("stack logs shop");
+    assert!(own.contains("| one\n") && !own.contains("@m1"), "{own}");
 }

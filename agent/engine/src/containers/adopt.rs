@@ -30,6 +30,7 @@ impl Containers {
             let paths = Paths { dir: dir.clone() };
             let is_removed = dir.file_name().is_some_and(|n| n.to_string_lossy().starts_with(TRASH));
             match Record::load(&dir) {
+                Ok(record) if is_removed => self.finish_removal(&record, paths),
                 _ if is_removed => sweep(&paths),
                 Ok(record) => {
                     let entry = Arc::new(Entry::new(record, paths));
@@ -51,6 +52,19 @@ impl Containers {
             }
         }
         Ok(())
+    }
+
+    /// The log of a task's container may have lines that the archive lacks.
+    fn finish_removal(&self, record: &Record, paths: Paths) {
+        let log = record.live_log(&paths);
+        let Some(Ok(released @ Some(_))) = log.map(|log| self.inner.removed_logs.add(log, || Ok(()))) else {
+            return sweep(&paths);
+        };
+        tokio::spawn(async move {
+            if let Err(error) = super::history::remove_files(paths, released).await {
+                tracing::warn!(%error, "removing the leftover files of a container");
+            }
+        });
     }
 
     fn index(&self, entry: &Arc<Entry>) {

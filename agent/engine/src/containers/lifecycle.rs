@@ -237,12 +237,20 @@ impl Containers {
         }
         let (cgroups, paths, name) = (self.cgroups_of(&entry), entry.paths.clone(), id.to_string());
         let trash = self.trash(&name);
-        let moved = trash.clone();
-        blocking(move || {
+        let (moved, inner) = (trash.clone(), self.inner.clone());
+        let log = inner
+            .history
+            .get()
+            .and_then(|history| entry.read(|record| record.live_log(&trash)).filter(|log| history.keeps(&log.origin)));
+        let released = blocking(move || {
             let failed = |e| ContainerError::internal("removing the container", e);
             // Repeated, because an earlier attempt may have failed.
             run::end_processes(&cgroups, &name).map_err(failed)?;
-            fs::rename(&paths.dir, &moved.dir).map_err(failed)
+            let rename = || fs::rename(&paths.dir, &moved.dir);
+            match log {
+                Some(log) => inner.removed_logs.add(log, rename).map_err(failed),
+                None => rename().map(|()| None).map_err(failed),
+            }
         })
         .await?;
         let removed = entry.clone();
@@ -250,7 +258,7 @@ impl Containers {
             // The task may have looked for the mount before or after the directory moved.
             let _ = join(files).await;
             removed.log_forwarded().await;
-            if let Err(error) = on_thread(move || run::remove_files(&trash)).await {
+            if let Err(error) = super::history::remove_files(trash, released).await {
                 tracing::warn!(
                     container.id = %id, %error, "removing a container's files; tried again at the next start"
                 );

@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use skep_proto::model::ContainerId;
+use skep_proto::model::history::Origin;
 use skep_proto::model::load::{ContainerLoad, KEPT, LoadPoint, LoadQuery, LoadReport};
 
 use super::Containers;
@@ -95,6 +96,16 @@ impl Containers {
         for (id, used) in containers {
             points.containers.entry(id).or_default().add(now, used);
         }
+    }
+
+    /// Adds the newest points of the containers of tasks to the history. Called after [`Self::measure_load`].
+    pub async fn record_load(&self) -> std::io::Result<()> {
+        let Some(history) = self.inner.history.get().cloned() else { return Ok(()) };
+        let newest = |(id, series): (&ContainerId, &Series)| Some((*id, *series.points.back()?));
+        let points: Vec<_> = self.inner.loads.points().containers.iter().filter_map(newest).collect();
+        let with_origin = |(id, point)| Some((self.entry(id).ok()?.read(|record| Origin::of(&record.config))?, point));
+        let (points, now) = (points.into_iter().filter_map(with_origin).collect(), (self.inner.config.clock)());
+        super::blocking(move || history.record_load(now, points)).await
     }
 
     /// The newest points, and those of the last hour where the query wants them.

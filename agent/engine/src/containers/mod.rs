@@ -17,6 +17,7 @@ mod files;
 mod filesystem;
 mod freeze;
 mod health;
+mod history;
 mod joined;
 mod lease;
 mod lifecycle;
@@ -274,6 +275,8 @@ struct Inner {
     watched: stats::Watched,
     loads: load::Loads,
     leases: OnceLock<Leases>,
+    history: OnceLock<Arc<crate::history::History>>,
+    removed_logs: history::RemovedLogs,
     /// The node's memory in bytes.
     memory: u64,
     /// Counts removals, for unique directory names.
@@ -307,6 +310,8 @@ impl Containers {
             watched: stats::Watched::default(),
             loads: load::Loads::default(),
             leases: OnceLock::new(),
+            history: OnceLock::new(),
+            removed_logs: history::RemovedLogs::default(),
             memory: node_memory(),
             removals: AtomicU64::default(),
             events: broadcast::channel(EVENTS).0,

@@ -274,7 +274,21 @@ pub fn remove_files(paths: &Paths) -> io::Result<()> {
     remove_all(&paths.dir)
 }
 
-fn remove_all(dir: &Path) -> io::Result<()> {
+/// Removes the folders of a container that has ended, and leaves its record and its log.
+pub fn remove_folders(paths: &Paths) -> io::Result<()> {
+    end_files(paths)?;
+    // As above.
+    let _ = quota::release(&paths.upper());
+    for entry in fs::read_dir(&paths.dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            remove_all(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+pub fn remove_all(dir: &Path) -> io::Result<()> {
     match remove_tree(dir) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),

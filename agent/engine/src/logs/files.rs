@@ -64,6 +64,11 @@ impl Files {
         Ok((Self { path, unread, partial: Vec::new(), position, at_file_start: true }, line - from.line))
     }
 
+    /// Whether the log had a file when it was opened.
+    pub fn exists(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
     /// The place after the lines that were returned so far.
     pub fn position(&self) -> Position {
         self.position

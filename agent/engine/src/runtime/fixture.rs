@@ -24,6 +24,7 @@ pub fn config() -> ContainerConfig {
         log: None,
         task: None,
         console_size: (0, 0),
+        origin: None,
         volume_driver: String::new(),
         posted: String::new(),
     }

@@ -93,6 +93,7 @@ impl Node {
             log: None,
             task: None,
             console_size: (0, 0),
+            origin: None,
             volume_driver: String::new(),
             posted: String::new(),
         }

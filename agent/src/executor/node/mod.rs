@@ -4,6 +4,7 @@
 
 mod errors;
 mod files;
+mod history;
 mod images;
 mod lifecycle;
 mod listening;
@@ -29,7 +30,7 @@ use skep_proto::model::engine::Container;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::status::Reason;
 use skep_proto::model::transfer::TaskImage;
-use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId};
+use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId, TaskStatus};
 use tokio::sync::Semaphore;
 
 use self::pod::watchers::Watchers;
@@ -277,6 +278,10 @@ impl Executor for NodeExecutor {
 
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {
         self.stop_all(unit).await
+    }
+
+    async fn record_failure(&self, unit: &TaskUnit, status: &TaskStatus) {
+        self.record_end(unit, status).await;
     }
 
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {

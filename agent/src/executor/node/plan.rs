@@ -211,6 +211,7 @@ pub fn container_config(
         attach: (false, false, false),
         log: unit.spec.task.log_driver.clone(),
         task: Some(TaskOwner { task: unit.task.id, service: unit.task.spec.service, node }),
+        origin: Some(Box::new(super::history::origin(unit, node, index))),
         console_size: (0, 0),
         volume_driver: String::new(),
         posted: String::new(),

@@ -69,15 +69,20 @@ impl NodeExecutor {
         let mut next = None;
         for index in pod::to_restart(&members, restart) {
             let id = unit.container_id(index);
+            let mut new_end = None;
             let until = {
                 let mut all = self.restart_pauses.all();
                 let pause = all.entry(id).or_default();
                 if pause.until.is_none() {
                     pause.ends = pod::ends_in_a_row(&members[index], pause.ends);
                     pause.last_end = members[index].last_run();
+                    new_end = pause.last_end;
                 }
                 *pause.until.get_or_insert_with(|| Instant::now() + pod::restart_pause(pause.ends))
             };
+            if let Some(run) = new_end {
+                self.record_restart(unit, index, run, members[index].probed.failed.clone()).await;
+            }
             if until > Instant::now() {
                 next = Some(next.map_or(until, |known: Instant| known.min(until)));
                 continue;

@@ -158,6 +158,7 @@ pub fn read(id: ContainerId, name: &str, request: json::ContainerCreate) -> Resu
         attach: (attach_stdin, attach_stdout, attach_stderr),
         log: (!driver.is_empty() || !options.is_empty()).then_some(Driver { name: driver, options }),
         task: None,
+        origin: None,
         console_size: console_size.into(),
         volume_driver,
         posted,

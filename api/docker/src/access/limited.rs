@@ -50,6 +50,8 @@ pub async fn answer(
     let mut listed = None;
     match (method.as_str(), parts.as_slice()) {
         ("GET" | "HEAD", ["_ping" | "version"]) | ("POST", ["skep", "stacks", "apply"]) => {}
+        // Their handlers select only within the limit.
+        ("GET", ["skep", "logs" | "failures" | "load"]) => {}
         (_, ["skep", "stacks", stack, _, ..]) if limit.has(stack) => {}
         (_, ["skep", "stacks", stack, _, ..]) => {
             return Err(forbidden(&format!("the stack {stack}: take {} (--stack)", limit.0.join(" or "))));

@@ -19,6 +19,7 @@ pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod follows;
 pub(crate) mod gateway;
+pub(crate) mod history;
 pub(crate) mod images;
 pub(crate) mod logins;
 pub(crate) mod logs;

@@ -26,6 +26,7 @@ mod file;
 mod file_reference;
 mod follow;
 mod gateway;
+mod history;
 mod image;
 mod inspect;
 mod kubeconfig;
@@ -76,6 +77,7 @@ pub enum Command {
     #[command(flatten)]
     ContainerVerb(container::Verb),
     Events(events::EventsCommand),
+    Changes(history::changes::ChangesFlags),
     Image(image::ImageCommand),
     #[command(flatten)]
     ImageVerb(image::Verb),
@@ -139,6 +141,7 @@ pub fn run(command: Command, connection: &Connection, commit: &str) -> anyhow::R
         Command::ImageVerb(verb) => block_on(image::run_verb(verb, &client()?))?,
         Command::Inspect(flags) => return block_on(inspect::run(flags, &client()?)),
         Command::Events(command) => block_on(events::run(command, &client()?))?,
+        Command::Changes(flags) => block_on(history::changes::run(flags, &client()?))?,
         Command::Kubeconfig(flags) => block_on(kubeconfig::run(flags, &client()?))?,
         Command::Login(flags) => block_on(registry::login(flags, &client()?))?,
         Command::Logout(flags) => registry::logout(&flags)?,

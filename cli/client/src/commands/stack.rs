@@ -17,6 +17,7 @@ use skep_stack::{CANCELLED, Request, Revision};
 use tokio::time::Instant;
 
 use super::apply::{ApplyCommand, ApplyOptions, InputFlags, cluster};
+use super::history::{Subject, failures, load, logs};
 use super::service::print_services;
 use super::{TaskFlags, filter_pairs, filters};
 use crate::client::{Client, is_not_found};
@@ -68,6 +69,21 @@ enum Action {
         /// Print only ids
         #[arg(short, long)]
         quiet: bool,
+    },
+    Logs(logs::StackLogsFlags),
+    /// List the failures of a stack's present and past tasks, with their causes and last lines
+    Failures {
+        /// The stack
+        stack: String,
+        #[command(flatten)]
+        flags: failures::FailureFlags,
+    },
+    /// Show the CPU and memory that a stack used in the last week
+    Metrics {
+        /// The stack
+        stack: String,
+        #[command(flatten)]
+        flags: load::LoadFlags,
     },
     /// Show what `skep apply` would change
     Diff(Box<super::apply::DiffFlags>),
@@ -180,6 +196,9 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Services { stack, filter, format, quiet } => {
             print_services(&services_of(client, &stack, &filter).await?, format.as_deref(), quiet)?;
         }
+        Action::Logs(flags) => logs::run(flags, client).await?,
+        Action::Failures { stack, flags } => failures::run(Subject::Stack(stack), flags, client).await?,
+        Action::Metrics { stack, flags } => load::run(Subject::Stack(stack), flags, client).await?,
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack, json).await?,

@@ -40,6 +40,7 @@ pub fn config(network: NetworkMode) -> ContainerConfig {
         log: None,
         task: None,
         console_size: (0, 0),
+        origin: None,
         volume_driver: String::new(),
         posted: String::new(),
     }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use jiff::Timestamp;
+use skep_proto::units::parse_typed_duration;
 
 use crate::client::{Client, encode, output, whole};
 
@@ -19,10 +20,10 @@ pub struct LogFlags {
     pub follow: bool,
     /// Only lines after a time, or after a relative time like 42m
     #[arg(long, default_value = "")]
-    since: String,
+    pub since: String,
     /// Number of lines from the end
     #[arg(short = 'n', long, default_value = "all")]
-    tail: String,
+    pub tail: String,
     /// Print the time of each line
     #[arg(short, long)]
     pub timestamps: bool,
@@ -67,7 +68,7 @@ pub async fn run(command: LogsCommand, client: &Client) -> anyhow::Result<()> {
 
 /// Converts a time to the form of the API, seconds since the epoch with nanoseconds. Accepts seconds, a time with or
 /// without a zone, and a duration before now (moby `api/types/time.GetTimestamp`). The default zone is the client's.
-fn api_time(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<String> {
+pub fn api_time(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<String> {
     if text.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return Ok(text.to_owned());
     }
@@ -76,11 +77,14 @@ fn api_time(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<String> {
     } else if let Ok(local) = text.parse::<jiff::civil::DateTime>() {
         local.to_zoned(jiff::tz::TimeZone::system()).with_context(|| format!("{flag} {text}"))?.timestamp()
     } else {
-        let span: jiff::SignedDuration = text.parse().with_context(|| {
-            format!("{flag} {text}: write a time like 2026-01-02T15:04:05Z, or a duration like 42m")
+        let in_days = || parse_typed_duration(text)?.try_into().ok();
+        let span: jiff::SignedDuration = text.parse().ok().or_else(in_days).with_context(|| {
+            format!("{flag} {text}: write a time like 2026-01-02T15:04:05Z, or a duration like 42m or 3d")
         })?;
         now.checked_sub(span).with_context(|| format!("{flag} {text} is too long ago"))?
     };
+    // The API has no times before the epoch.
+    let at = at.max(Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_nanos(1));
     Ok(format!("{}.{:09}", at.as_second(), at.subsec_nanosecond()))
 }
 
@@ -96,6 +100,7 @@ mod tests {
         assert_eq!(read("12.5").unwrap(), "12.5");
         assert_eq!(read("1m30s").unwrap(), "910.000000000");
         assert_eq!(read("1970-01-01T00:00:07.5Z").unwrap(), "7.500000000");
+        assert_eq!(api_time("--since", "2d", Timestamp::from_second(172_801).unwrap()).unwrap(), "1.000000000");
         assert!(read("yesterday").is_err());
     }
 }

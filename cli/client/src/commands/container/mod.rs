@@ -27,7 +27,7 @@ use serde_json::Value;
 use super::inspect;
 use crate::client::{Client, encode};
 
-pub use logs::LogFlags;
+pub use logs::{LogFlags, api_time};
 
 /// Run and inspect containers
 #[derive(Debug, Args)]

@@ -1,4 +1,7 @@
 //! `skep service logs`: lines of all tasks, each with the name of its task and node.
+//!
+//! It searches the nodes' history. Docker's route serves what only that has: attributes, a tail of each task, the end of
+//! one task's log, and daemons without a history.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +15,31 @@ use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::task::Task;
 use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
+use skep_proto::model::history::Origin;
+use skep_proto::text::printable;
 
 use crate::client::output::{Demultiplexer, own};
 use crate::client::{Client, encode, is_not_found, whole};
 use crate::commands::container::LogFlags;
+use crate::commands::history::logs::{NoHistory, Search, Style, print};
+use crate::commands::history::{Subject, TimeFlags};
 use crate::output::human::short_id;
 
 /// The keys in a line's details that name its origin (swarmkit).
 const ORIGIN: [&str; 3] = [SERVICE_ID_LABEL, TASK_ID_LABEL, NODE_ID_LABEL];
 
-/// Print the logs of a service or a task
+/// Print the logs of a service's present and past tasks, or of one task
 #[derive(Debug, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "Docker's flags")]
 pub struct LogsFlags {
     #[command(flatten)]
     lines: LogFlags,
+    /// Only lines before a time, or before a relative time like 42m
+    #[arg(long, default_value = "", hide_default_value = true)]
+    until: String,
+    /// Only lines that match a regular expression; (?i) before it ignores case
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true, conflicts_with = "details")]
+    grep: Option<String>,
     /// Print ids instead of names
     #[arg(long)]
     no_resolve: bool,
@@ -43,25 +56,82 @@ pub struct LogsFlags {
     service: String,
 }
 
+/// What the argument names.
+struct Target {
+    subject: Subject,
+    /// Docker's route for its log; `None` if it no longer exists.
+    path: Option<String>,
+    raw: bool,
+    /// Number of digits of the largest slot.
+    digits: usize,
+}
+
 pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
-    let id = encode(&flags.service);
+    let Target { subject, path, raw, digits } = find(&flags, client).await?;
+    let LogFlags { details, follow, ref since, ref tail, timestamps } = flags.lines;
+    let has_tail_of_each = tail != "all" && flags.grep.is_none() && flags.until.is_empty();
+    // Following it ends with its container.
+    let is_whole_task = matches!(subject, Subject::Task(_)) && flags.grep.is_none();
+    if let Some(path) = path.as_ref().filter(|_| details || has_tail_of_each || is_whole_task) {
+        return print_existing(&flags, client, path, raw, digits).await;
+    }
+    anyhow::ensure!(!details, "no such task or service: {}; --details needs one that exists", flags.service);
+    let times = TimeFlags { since: since.clone(), until: flags.until.clone() };
+    let search = Search { subject, times, grep: flags.grep.clone(), follow, tail: tail.clone() };
+    let label = |origin: &Origin| label(&flags, digits, origin);
+    let style = Style { timestamps, label: if raw { None } else { Some(&label) }, separates_streams: true };
+    match (print(client, &search, &style).await, path) {
+        (Err(error), Some(path)) if error.is::<NoHistory>() && flags.grep.is_none() => {
+            print_existing(&flags, client, &path, raw, digits).await
+        }
+        (Err(error), None) if error.is::<NoHistory>() => anyhow::bail!("no such task or service: {}", flags.service),
+        (printed, _) => printed,
+    }
+}
+
+async fn find(flags: &LogsFlags, client: &Client) -> anyhow::Result<Target> {
+    let (id, mut subject) = (encode(&flags.service), Subject::Service(flags.service.clone()));
     let (path, spec, replicas) = match client.get::<Service>(&format!("/services/{id}")).await {
         Ok(Service { spec, .. }) => {
             (format!("/services/{id}/logs"), spec.task_template, spec.mode.replicated.and_then(|mode| mode.replicas))
         }
         Err(error) if is_not_found(&error) => match client.get::<Task>(&format!("/tasks/{id}")).await {
-            Ok(task) => (format!("/tasks/{id}/logs"), task.spec, None),
-            Err(error) if is_not_found(&error) => anyhow::bail!("no such task or service: {}", flags.service),
+            Ok(task) => {
+                subject = Subject::Task(task.id);
+                (format!("/tasks/{id}/logs"), task.spec, None)
+            }
+            Err(error) if is_not_found(&error) => return Ok(Target { subject, path: None, raw: flags.raw, digits: 1 }),
             Err(error) => return Err(error),
         },
         Err(error) => return Err(error),
     };
     let raw = flags.raw || spec.container_spec.is_some_and(|container| container.tty);
-    let digits = replicas.map_or(1, |count| count.to_string().len());
+    Ok(Target { subject, path: Some(path), raw, digits: replicas.map_or(1, |count| count.to_string().len()) })
+}
+
+/// As [`Names::find`], from what the history says.
+fn label(flags: &LogsFlags, digits: usize, origin: &Origin) -> String {
+    let name = |name: &str, id: &str| if flags.no_resolve { short_id(id, flags.no_trunc) } else { name.to_owned() };
+    let slot = origin.slot.to_string();
+    let mut parts = vec![name(&origin.service, &origin.service_id), slot.clone()];
+    parts.extend((!flags.no_task_ids).then(|| short_id(&origin.task_id, flags.no_trunc)));
+    parts.extend((!origin.container.is_empty()).then(|| origin.container.clone()));
+    let padding = " ".repeat(digits.saturating_sub(slot.len()));
+    printable(&format!("{}@{}{padding}", parts.join("."), name(&origin.node, &origin.node_id))).into_owned()
+}
+
+/// The logs of the tasks that the managers still know.
+async fn print_existing(
+    flags: &LogsFlags,
+    client: &Client,
+    path: &str,
+    raw: bool,
+    digits: usize,
+) -> anyhow::Result<()> {
     // The details name the origin of a line.
-    let query = flags.lines.query("", !raw || flags.lines.details)?;
+    let query = flags.lines.query(&flags.until, !raw || flags.lines.details)?;
     let response = client.open(Method::GET, &format!("{path}?{query}"), &[], whole(Bytes::new())).await?;
-    let mut names = Names { client, flags: &flags, digits, tasks: BTreeMap::new() };
+    let mut names = Names { client, flags, digits, tasks: BTreeMap::new() };
     let mut streams = Demultiplexer::of(&response);
     let mut body = response.into_body();
     let mut sinks = own()?;

@@ -30,6 +30,7 @@ use skep_docker_json::types::service::Service;
 use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::reference::without_digest;
 
+use super::history::{Subject, failures, load};
 use super::tasks::port_text;
 use super::{TaskFlags, each, filter_pairs, filters, remove_each};
 use crate::client::{Client, parse};
@@ -111,6 +112,20 @@ enum Action {
         flags: TaskFlags,
     },
     Logs(logs::LogsFlags),
+    /// List the failures of a service's present and past tasks, with their causes and last lines
+    Failures {
+        /// The service
+        service: String,
+        #[command(flatten)]
+        flags: failures::FailureFlags,
+    },
+    /// Show the CPU and memory that a service used in the last week
+    Metrics {
+        /// The service
+        service: String,
+        #[command(flatten)]
+        flags: load::LoadFlags,
+    },
     Exec(one_off::ExecFlags),
     Run(one_off::RunFlags),
     /// Show services in full, as JSON
@@ -169,6 +184,8 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<Exi
         }
         Action::Inspect { format, pretty, services } => inspect(client, format.as_deref(), pretty, &services).await?,
         Action::Logs(flags) => logs::run(flags, client).await?,
+        Action::Failures { service, flags } => failures::run(Subject::Service(service), flags, client).await?,
+        Action::Metrics { service, flags } => load::run(Subject::Service(service), flags, client).await?,
         Action::Rm { services } => remove_each(client, "/services", &services).await?,
     }
     Ok(ExitCode::SUCCESS)

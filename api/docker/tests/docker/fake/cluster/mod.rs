@@ -306,6 +306,7 @@ impl World {
                         log: None,
                         task: Some(TaskOwner { task: id, service: service.id, node }),
                         console_size: (0, 0),
+                        origin: None,
                         volume_driver: String::new(),
                         posted: String::new(),
                     };

@@ -1,0 +1,124 @@
+//! What services used on this node: a line for each step, in a file for each day since the Unix epoch.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+
+use serde::{Deserialize, Serialize};
+use skep_proto::model::Timestamp;
+use skep_proto::model::history::{HistoryQuery, LOAD_STEP_SECONDS, LoadHistory, MAX_LOAD_POINTS, Origin, StepLoad};
+use skep_proto::model::load::LoadPoint;
+
+use super::{History, json_lines, lock, number_of, paths_in};
+
+const DAY: u64 = 86_400;
+const SECOND: u64 = 1_000_000_000;
+
+/// The sums of the current step.
+#[derive(Default)]
+pub struct Step {
+    /// Its beginning, in seconds.
+    at: u64,
+    samples: u64,
+    /// By the node's id, stack and service.
+    sums: BTreeMap<(String, String, String), StepLoad>,
+}
+
+/// One step.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Stored {
+    at: u64,
+    #[serde(rename = "NodeID")]
+    node_id: String,
+    /// Stack, name, and the fields of [`StepLoad`].
+    services: Vec<(String, String, u64, u64, u64)>,
+}
+
+impl Step {
+    fn stored(&self) -> Vec<Stored> {
+        let mut nodes = BTreeMap::<&String, Vec<_>>::new();
+        for ((node, stack, service), sum) in &self.sums {
+            let StepLoad { cpu, memory, peak_memory } = sum.mean(self.samples);
+            nodes.entry(node).or_default().push((stack.clone(), service.clone(), cpu, memory, peak_memory));
+        }
+        nodes.into_iter().map(|(node, services)| Stored { at: self.at, node_id: node.clone(), services }).collect()
+    }
+}
+
+impl History {
+    /// Adds one measurement of all running containers of tasks. The first one of a step writes the step before it.
+    pub fn record_load(&self, now: Timestamp, points: Vec<(Origin, LoadPoint)>) -> io::Result<()> {
+        if self.limits.keep.is_zero() {
+            return Ok(());
+        }
+        let (at, mut step) = (step_of(now.0 / 1000, LOAD_STEP_SECONDS), lock(&self.step));
+        let ended = if step.at == at {
+            Vec::new()
+        } else {
+            std::mem::replace(&mut *step, Step { at, ..Step::default() }).stored()
+        };
+        step.samples += 1;
+        for (origin, point) in points {
+            let load = StepLoad { cpu: point.cpu.into(), memory: point.memory, peak_memory: point.memory };
+            step.sums.entry((origin.node_id, origin.stack, origin.service)).or_default().add(load);
+        }
+        let path = |stored: &Stored| self.root.join(format!("load/{}.jsonl", stored.at / DAY));
+        ended.iter().try_for_each(|stored| json_lines::append(&path(stored), stored).map(drop))
+    }
+
+    /// # Errors
+    /// [`io::ErrorKind::InvalidInput`] if the answer would have too many points.
+    pub fn load(&self, query: &HistoryQuery, now: Timestamp) -> io::Result<LoadHistory> {
+        let length = query.step_seconds.max(LOAD_STEP_SECONDS);
+        let since = step_of(query.since.unwrap_or_default() / SECOND, LOAD_STEP_SECONDS);
+        let until = step_of((query.until.unwrap_or(u64::MAX) / SECOND).min(now.0 / 1000), LOAD_STEP_SECONDS);
+        // The current step may be stored while the files are read, and must count once.
+        let (mut history, mut points, mut taken) = (LoadHistory::default(), 0, None);
+        let mut take = |stored: Stored| {
+            if stored.node_id != query.node_id || !(since..=until).contains(&stored.at) || points > MAX_LOAD_POINTS {
+                return;
+            }
+            if taken.replace(stored.at) == Some(stored.at) {
+                return;
+            }
+            for (stack, service, cpu, memory, peak_memory) in stored.services {
+                if query.selects_service(&stack, &service) {
+                    let sum = history.services.entry(service).or_default().entry(step_of(stored.at, length));
+                    sum.or_insert_with(|| {
+                        points += 1;
+                        StepLoad::default()
+                    })
+                    .add(StepLoad { cpu, memory, peak_memory });
+                }
+            }
+        };
+        let current = lock(&self.step).stored();
+        for path in paths_in(&self.root.join("load"))? {
+            if number_of(&path).is_some_and(|day| (since / DAY..=until / DAY).contains(&day)) {
+                json_lines::read(&path, &mut take)?;
+            }
+        }
+        current.into_iter().for_each(&mut take);
+        if points > MAX_LOAD_POINTS {
+            let text = format!("the answer has more than {MAX_LOAD_POINTS} points: choose a longer step or less time");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
+        // The same divisor on all nodes, so that their parts can be added when a task has moved.
+        let end = until + LOAD_STEP_SECONDS;
+        for (at, load) in history.services.values_mut().flatten() {
+            *load = load.mean((at.saturating_add(length).min(end) - since.max(*at)) / LOAD_STEP_SECONDS);
+        }
+        Ok(history)
+    }
+
+    pub(super) fn expire_load(&self, now: Timestamp) -> io::Result<()> {
+        let oldest = (now.0 / 1000).saturating_sub(self.limits.keep.as_secs()) / DAY;
+        let paths = paths_in(&self.root.join("load"))?.into_iter();
+        paths.filter(|path| number_of(path).is_some_and(|day| day < oldest)).try_for_each(fs::remove_file)
+    }
+}
+
+fn step_of(seconds: u64, length: u64) -> u64 {
+    seconds - seconds % length
+}

@@ -1,0 +1,70 @@
+//! Who changed what, as `GET /skep/changes` answers it. Pure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use skep_backend::events::{Event, MAX_CHANGES};
+use skep_proto::model::Timestamp;
+use skep_proto::reference::without_digest;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Changes {
+    /// Oldest first.
+    pub changes: Vec<Change>,
+    /// The answer is full, so older changes may be left out.
+    pub is_cut: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Change {
+    /// Milliseconds since the Unix epoch.
+    pub at: Timestamp,
+    /// Empty if the cluster made the change, as the autoscaler does.
+    pub author: String,
+    /// `create`, `update` or `remove`.
+    pub action: String,
+    /// `service`, `node`, `network`, `secret` or `config`.
+    pub kind: String,
+    pub name: String,
+    /// The changed parts of a service: `environment`, `mounts`.
+    pub parts: Vec<String>,
+    /// The values before and after, of `image`, `replicas`, `availability` and `role`.
+    pub values: BTreeMap<String, (String, String)>,
+}
+
+impl Changes {
+    pub fn of(events: Vec<Event>) -> Self {
+        Self { is_cut: events.len() >= MAX_CHANGES, changes: events.into_iter().map(Change::of).collect() }
+    }
+}
+
+impl Change {
+    fn of(event: Event) -> Self {
+        let value = |key: &str| {
+            let side = |end: &str| event.attributes.get(&format!("{key}.{end}")).cloned();
+            Some((key.to_owned(), side("old").zip(side("new"))?))
+        };
+        Self {
+            values: ["image", "replicas", "availability", "role"].into_iter().filter_map(value).collect(),
+            // A node joins before it reports its name.
+            name: event.attributes.get("name").filter(|name| !name.is_empty()).unwrap_or(&event.id).clone(),
+            at: event.at,
+            author: event.author,
+            action: event.action,
+            kind: event.kind.as_str().to_owned(),
+            parts: event.changed,
+        }
+    }
+
+    /// `image web:1 → web:2, environment`.
+    pub fn details(&self) -> String {
+        let value = |(key, (old, new)): (&String, &(String, String))| match (without_digest(old), without_digest(new)) {
+            (old, new) if old == new => format!("{key} {new} (another digest)"),
+            (old, new) => format!("{key} {old} → {new}"),
+        };
+        let parts = self.parts.iter().filter(|part| !self.values.contains_key(*part)).cloned();
+        Vec::from_iter(self.values.iter().map(value).chain(parts)).join(", ")
+    }
+}

@@ -1,0 +1,51 @@
+//! The regular expression of `--grep`.
+
+use regex::bytes::{Regex, RegexBuilder};
+
+use crate::text::printable;
+
+/// Bytes of a pattern.
+const MAX_TEXT: usize = 1024;
+/// Bytes of its compiled form.
+const MAX_COMPILED: usize = 2 << 20;
+
+/// Matches single lines, in linear time.
+#[derive(Debug, Clone)]
+pub struct Pattern {
+    regex: Regex,
+    /// It may refer to the ends of the searched text, so it finds nothing in the middle of many lines.
+    is_anchored: bool,
+}
+
+impl Pattern {
+    /// # Errors
+    /// A text that says what is wrong.
+    pub fn new(text: &str) -> Result<Self, String> {
+        if text.len() > MAX_TEXT {
+            return Err(format!("a pattern has at most {MAX_TEXT} bytes, not {}", text.len()));
+        }
+        let built = RegexBuilder::new(text).multi_line(true).crlf(true).size_limit(MAX_COMPILED).build();
+        let regex = built.map_err(|error| {
+            // The lines before the last one repeat the pattern.
+            let error = error.to_string();
+            let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
+            let text = printable(text);
+            format!("the pattern {text} is no valid regular expression ({why}): write \\ before a literal ( [ * or +")
+        })?;
+        let turns_flags_off = |flags: &str| flags.split([':', ')']).next().is_some_and(|flags| flags.contains('-'));
+        let is_anchored = text.contains("\\A") || text.contains("\\z") || text.split("(?").skip(1).any(turns_flags_off);
+        Ok(Self { regex, is_anchored })
+    }
+
+    /// The end of the line is not part of it.
+    pub fn matches(&self, line: &[u8]) -> bool {
+        let line = line.strip_suffix(b"\n").unwrap_or(line);
+        self.regex.is_match(line.strip_suffix(b"\r").unwrap_or(line))
+    }
+
+    /// An offset in the first line of `lines` that may match; `None` if none does. One search over many lines is much
+    /// faster than one for each.
+    pub fn candidate(&self, lines: &[u8]) -> Option<usize> {
+        if self.is_anchored { Some(0) } else { self.regex.find(lines).map(|found| found.start()) }
+    }
+}
