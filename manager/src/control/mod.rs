@@ -28,6 +28,7 @@ mod refusal;
 mod routes;
 mod secrets;
 mod sent_files;
+mod service_checks;
 mod services;
 mod single_host;
 mod state;
