@@ -179,7 +179,7 @@ fn explained(error: &GitError) -> String {
             "could not read Username",
             "the server refuses the login, or has no such repository: follow with --password-stdin",
         ),
-        ("Authentication failed", "the server refuses the login: follow with --password-stdin"),
+        ("Authentication failed", "the server refuses the login: check the user and the password"),
     ];
     match causes.iter().find(|(message, _)| text.contains(message)) {
         Some((_, cause)) => (*cause).to_owned(),

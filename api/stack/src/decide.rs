@@ -83,6 +83,7 @@ pub fn decide(
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
     answer.refusals = [observe::missing(state, wanted), plan.refusals.clone(), conflicts::find(state, &plan)].concat();
+    answer.warnings = crate::pods::hidden_services(state, wanted);
     let mut changes = Vec::new();
     for step in &plan.steps {
         match target(step, request, state) {

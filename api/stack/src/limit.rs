@@ -79,6 +79,10 @@ impl StackLimit {
     /// All of it is stored as a revision, to which an admin may return.
     pub(crate) fn check_request(&self, request: &Request, state: &dyn ClusterState) -> Result<(), StackError> {
         let wanted = &request.wanted;
+        // Its prune would take the admin's Services and policies away.
+        if self.has(&wanted.name) && crate::pods::seen(state, wanted).values().any(|pods| pods.stack == wanted.name) {
+            return Err(forbidden(&format!("the stack {}, which has an admin's Kubernetes manifests", wanted.name)));
+        }
         let scope = Scope::new(&wanted.name, state);
         let check = || {
             unless(self.has(&wanted.name), || format!("the stack {}", wanted.name))?;
@@ -120,7 +124,7 @@ struct Scope<'a> {
     longer: BTreeSet<String>,
     foreign_files: BTreeSet<(FileKind, String)>,
     foreign_networks: BTreeSet<String>,
-    /// Of the routes of all other services.
+    /// Of the routes of all other services, and those that they ask for authentication.
     foreign_hosts: BTreeSet<String>,
 }
 
@@ -133,13 +137,17 @@ impl<'a> Scope<'a> {
         let all = of_services.clone().chain(of_networks.clone()).chain(files.iter().map(|file| &file.annotations));
         let foreign_files = files.iter().filter(|file| other(&file.annotations).is_some());
         let routes = of_services.filter(|of| !observe::is_of(of, stack)).flat_map(|of| route::of(&of.labels));
+        // Whoever answers for the host that a route asks decides who may enter.
+        let hosts = |route: route::Route| {
+            [route.forward_auth().and_then(|auth| auth.host(&route)).map(str::to_owned), Some(route.host)]
+        };
         Self {
             stack,
             state,
             longer: all.filter_map(other).filter(|other| other.starts_with(stack)).collect(),
             foreign_files: foreign_files.map(|file| (file.kind, file.annotations.name.clone())).collect(),
             foreign_networks: of_networks.filter(|of| other(of).is_some()).map(|of| of.name.clone()).collect(),
-            foreign_hosts: routes.map(|route| route.host).collect(),
+            foreign_hosts: routes.flat_map(hosts).flatten().collect(),
         }
     }
 

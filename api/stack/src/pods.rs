@@ -12,7 +12,7 @@ use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::kube::applied::{AppliedPods, VERSION};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
-use skep_proto::model::{ContainerSpec, Service, Timestamp};
+use skep_proto::model::{ContainerSpec, Document, Service, Timestamp};
 
 use crate::observe::is_of;
 
@@ -48,6 +48,17 @@ pub fn seen(state: &dyn ClusterState, wanted: &Wanted) -> BTreeMap<String, Appli
     let all = all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.read::<AppliedPods>().ok()?)));
     let is_wanted = |name: &String| wanted.namespaces.as_ref().is_some_and(|all| all.contains_key(name));
     all.filter(|(name, pods)| pods.stack == wanted.name || is_wanted(name)).collect()
+}
+
+/// Warnings for the Services of the files whose names kubectl has too.
+pub fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
+    let all = wanted.namespaces.iter().flatten();
+    let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));
+    let hidden = all.filter(|(namespace, name)| state.document(&Document::path("services", namespace, name)).is_some());
+    let warning = |(namespace, name)| {
+        format!("the Service {name} has no effect while kubectl has one: kubectl delete service {name} -n {namespace}")
+    };
+    hidden.map(warning).collect()
 }
 
 /// How far a namespace is from having the wanted pods.

@@ -39,7 +39,7 @@ pub const FORMAT: u8 = 1;
 /// | 12 | a node's record has its unready tasks, and whether its host answers; Raft's ticks take effect |
 /// | 13 | lineages of backups; a volume's own labels, and its last failover; documents of more than 1,000 KiB |
 /// | 14 | the life cycle of Kubernetes' objects, custom resources, records of pods, termination messages ([`skep_proto::model::kube::LIFE_CYCLE_VERSION`]) |
-/// | 15 | one kind of pod ([`skep_proto::model::kube::applied::VERSION`]); repositories, encrypted secrets and stored logins ([`skep_proto::model::follow::VERSION`]) |
+/// | 15 | one kind of pod ([`skep_proto::model::kube::applied::VERSION`]); repositories, encrypted secrets and stored logins ([`skep_proto::model::follow::VERSION`]); filters of routes ([`skep_proto::model::route::FILTERS_VERSION`]) |
 pub const CLUSTER_VERSION: u32 = 15;
 
 /// Since this version managers keep the lineage of a volume's backups, its own labels and its last failover, and nodes

@@ -214,7 +214,6 @@ impl Node {
 }
 
 #[cfg(target_os = "linux")]
-
 impl AsFd for Node {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()

@@ -1,5 +1,4 @@
 //! `skep` without the parts of a node, as it is built for macOS, and run by a user who is not root.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;

@@ -221,7 +221,7 @@ impl<'f> Fetch<'f> {
 }
 
 fn basic(login: &str) -> String {
-    format!("basic {}", BASE64_STANDARD.encode(login))
+    format!("Basic {}", BASE64_STANDARD.encode(login))
 }
 
 fn bracketed(address: std::net::IpAddr) -> String {

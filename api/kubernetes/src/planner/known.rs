@@ -38,6 +38,7 @@ impl Inputs<'_> {
             ports: self.world.published_ports(),
             has_life_cycle: self.world.has_life_cycle(),
             gateway: gateway(self.world),
+            lacks_filters: has_ingress && lacks_filters(self.world),
             names: names.collect(),
             uids: uids.collect(),
             ..ClusterContext::default()
@@ -87,4 +88,13 @@ pub fn gateway(world: &World) -> (Vec<u16>, bool) {
     let settings = world.0.cluster().and_then(|cluster| cluster.gateway.clone()).unwrap_or_default();
     let has_routes = world.0.services().iter().any(|service| route::has_any(&service.spec.annotations.labels));
     (vec![settings.http_port, settings.https_port], has_routes)
+}
+/// A worker of an earlier release that joins later runs no gateway while a route has filters, and takes none away.
+pub fn lacks_filters(world: &World) -> bool {
+    let nodes = world.0.nodes();
+    let mut earlier = nodes.iter().filter(|node| node.description.cluster_version < route::FILTERS_VERSION);
+    let has_some =
+        |service: &Service| route::of(&service.spec.annotations.labels).iter().any(route::Route::needs_filters_version);
+    earlier.clone().any(|node| node.manager.is_some())
+        || (earlier.next().is_some() && !world.0.services().iter().any(|service| has_some(service)))
 }

@@ -167,7 +167,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
     let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
     let shared = (world.records_claims(), world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
-    let routes = known::digest_of_routes(world);
+    let routes = (known::digest_of_routes(world), known::lacks_filters(world));
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
         (&networks, &classes, &shared).hash(&mut hasher);
         // A route of another namespace may have become free.

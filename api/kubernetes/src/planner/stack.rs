@@ -3,11 +3,12 @@
 use ipnet::Ipv4Net;
 use skep_backend::stacks::Step;
 use skep_manifest::kube::shared_network;
-use skep_proto::model::Document;
+use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::{ApplyRecord, ApplyStage};
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
+use skep_proto::model::{Document, Labels};
 
 use super::inputs::Inputs;
 use super::plan::{NETWORK_LABEL, Plan};
@@ -50,10 +51,13 @@ impl Plan {
     }
 }
 
-/// `docker stack rm` removes only the services. An apply creates them after it has written the document.
+/// `docker stack rm` removes services and revisions, but not the document. An apply writes it before both.
 fn is_used(world: &World, applied: &AppliedPods) -> bool {
     let is_open = |apply: &Document| apply.read().is_ok_and(|record: ApplyRecord| record.stage != ApplyStage::Ended);
+    let is_revision =
+        |labels: &Labels| labels.contains_key(REVISION_LABEL) && labels.get(STACK_LABEL) == Some(&applied.stack);
     applied.workloads.iter().any(|workload| world.0.service_named(&workload.service).is_some())
+        || world.0.configs().iter().any(|config| is_revision(&config.spec.annotations.labels))
         || world.0.documents(&Kind::Apply.path(&applied.stack, "")).iter().any(|apply| is_open(apply))
 }
 

@@ -141,6 +141,26 @@ fn values_of_secrets_are_neither_in_the_spec_nor_in_the_revision() {
 }
 
 #[test]
+fn a_policy_or_a_service_takes_effect_without_a_workload() {
+    for (position, line) in [(2, "Service web: (none)"), (3, "NetworkPolicy: (none)")] {
+        let alone = read(SHOP.split("---").nth(position).unwrap(), &StackContext::of_any_cluster(), &[]);
+        let plan = apply(&alone, Observed::default(), &[]).0.to_string();
+        assert!(plan.contains("+ create namespace demo") && plan.contains(line), "{plan}");
+    }
+}
+
+#[test]
+fn a_prune_leaves_the_workloads_of_kubectl() {
+    let stack = read(SHOP, &StackContext::of_any_cluster(), &[]);
+    let mut observed = apply(&stack, Observed::default(), &[]).1;
+    let mut other = observed.services["demo_web"].clone();
+    other.spec["Labels"][skep_proto::labels::DOCUMENT_LABEL] = json!("1");
+    observed.services.insert("demo_other".into(), other);
+    let plan = plan(&Wanted::from(&stack), &observed, How { force: false, prune: Prune::Labelled });
+    assert_eq!(plan.to_string(), "stack demo: no changes\n");
+}
+
+#[test]
 fn the_plan_shows_services_and_policies_and_no_value_of_a_variable() {
     let cluster = StackContext::of_any_cluster();
     let (first, observed) = apply(&read(SHOP, &cluster, &[]), Observed::default(), &[]);

@@ -64,7 +64,7 @@ pub fn with_workloads(
         .enumerate()
         .filter(|(index, service)| !selected.contains(index) && service.external_name.is_empty())
     {
-        let text = format!("the Service {} selects no pod in the files: its name will not resolve", service.meta.name);
+        let text = format!("the Service {} selects no workload of the files", service.meta.name);
         problems.warn_missing(service.meta.location, text);
     }
     let Build { networks, uses, mut parts, pods, routes, .. } = build;

@@ -45,6 +45,8 @@ pub struct ClusterContext {
     pub routes: Vec<(String, String)>,
     /// Whether all managers have cluster version 14.
     pub has_life_cycle: bool,
+    /// A node has a release without the [filters](skep_proto::model::route::filters) of routes.
+    pub lacks_filters: bool,
 }
 
 /// What a manager tells `skep apply` before it reads manifests.

@@ -71,6 +71,13 @@ pub fn applied(
         applied.workloads.push(pods);
     }
     all.retain(|name, _| needed.contains(name));
+    // Policies and Services may be for pods of kubectl, or of later files.
+    let has_workload = |written: &String| objects.workloads.iter().any(|workload| workload.meta.namespace == *written);
+    let of_services = objects.services.iter().map(|own| &own.meta.namespace).filter(|written| !has_workload(written));
+    for written in objects.policies.iter().map(|(written, _)| written).chain(of_services) {
+        let new = || AppliedPods { stack: stack.to_owned(), ..AppliedPods::default() };
+        all.entry(objects.namespace_of(stack, written)).or_insert_with(new);
+    }
     for own in &objects.services {
         let needs_address = own.service_type != ServiceType::Headless && own.external_name.is_empty();
         let selects = |workload: &&Workload| {

@@ -216,7 +216,10 @@ impl Objects {
     /// The name in the cluster of a namespace. Those of the files belong to the stack, so that two stacks of the same
     /// files stay apart: its own is named like it, and others begin with its name.
     pub fn namespace_of(&self, stack: &str, written: &str) -> String {
-        if self.known.is_api || !self.workloads.iter().any(|workload| workload.meta.namespace == written) {
+        let of_workloads = self.workloads.iter().map(|workload| &workload.meta.namespace);
+        let of_services = self.services.iter().map(|service| &service.meta.namespace);
+        let mut of_files = of_workloads.chain(of_services).chain(self.policies.iter().map(|(namespace, _)| namespace));
+        if self.known.is_api || !of_files.any(|own| own == written) {
             written.to_owned()
         } else if written == meta::DEFAULT || written == stack {
             dns_label(stack)

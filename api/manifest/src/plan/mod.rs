@@ -374,6 +374,9 @@ impl Plan {
         };
         let (mut left, mut steps) = (Vec::new(), Vec::new());
         for (name, seen) in observed.services.iter().filter(|(name, _)| !wanted.services.contains_key(*name)) {
+            if of_kubectl(name, &seen.spec).is_some() {
+                continue;
+            }
             if wanted.directives.inactive.contains(name) {
                 self.notes.push(format!("service {name} has no active profile, and stays as it is"));
                 continue;
@@ -392,7 +395,11 @@ impl Plan {
         }
         self.notes.extend(describe::left_alone(&left));
         let stays = |name: &String| left.contains(&name.as_str()) || wanted.directives.inactive.contains(name);
-        let stay = observed.services.iter().filter(|(name, _)| stays(name)).map(|(_, seen)| &seen.spec);
+        let stay = observed
+            .services
+            .iter()
+            .filter(|(name, seen)| stays(name) || of_kubectl(name, &seen.spec).is_some())
+            .map(|(_, seen)| &seen.spec);
         let used: BTreeSet<&str> = stay
             .flat_map(|spec| spec["TaskTemplate"]["Networks"].as_array().into_iter().flatten())
             .filter_map(|network| network["Target"].as_str())

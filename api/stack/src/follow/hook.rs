@@ -8,7 +8,8 @@ use skep_proto::model::follow::Follow;
 /// GitHub sends no larger request.
 pub const MAX_BYTES: usize = 25 << 20;
 /// Hexadecimal HMAC-SHA-256 of the body: GitHub; Bitbucket; Gitea, Forgejo and Gogs.
-const SIGNATURES: [&str; 4] = ["x-hub-signature-256", "x-hub-signature", "x-gitea-signature", "x-gogs-signature"];
+const SIGNATURES: [&str; 5] =
+    ["x-hub-signature-256", "x-hub-signature", "x-gitea-signature", "x-forgejo-signature", "x-gogs-signature"];
 /// GitLab sends the secret itself.
 const TOKEN: &str = "x-gitlab-token";
 

@@ -102,7 +102,7 @@ pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
             (Err(AgeError::NotRecipient), meant, FileKind::Secret) => match (&key, meant) {
                 (Some(Err(unreadable)), _) => unreadable.to_string(),
                 (_, Some(other)) if other != *stack => format!("it is for the stack {other}"),
-                (_, Some(_)) => "it is for another cluster".to_owned(),
+                (_, Some(_)) => "it is for another cluster, or its header is damaged".to_owned(),
                 (_, None) => {
                     let name = &file.key;
                     opened

@@ -47,6 +47,9 @@ pub struct ApiError {
 pub fn is_not_found(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ApiError>().is_some_and(|e| e.status == StatusCode::NOT_FOUND)
 }
+pub fn is_forbidden(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ApiError>().is_some_and(|e| e.status == StatusCode::FORBIDDEN)
+}
 
 #[derive(Debug, Clone)]
 pub struct Client {

@@ -215,10 +215,10 @@ fn describe(one: &Following) -> String {
         ("Rights", Some(if one.is_admin { "an admin's" } else { "limited to the stack" }.to_owned())),
         ("Deploy key", one.deploy_key.clone()),
         ("Server keys", (!one.known_hosts.is_empty()).then(|| one.known_hosts.clone())),
-        ("Commit", one.last.as_ref().map(commit)),
+        (if one.is_pending { "Before" } else { "Commit" }, one.last.as_ref().map(commit)),
         ("Status", Some(status(one).to_owned())),
         ("Unreachable", one.unreachable.clone()),
-        ("Failure", one.last.as_ref().and_then(|last| last.failure.clone())),
+        ("Failure", one.last.as_ref().filter(|_| !one.is_pending).and_then(|last| last.failure.clone())),
     ];
     let line = |(name, value): (&str, Option<String>)| {
         Some(format!("{:<13}{}\n", format!("{name}:"), value?.trim_end().replace('\n', &format!("\n{:13}", ""))))

@@ -47,7 +47,10 @@ impl FromStr for Ports {
 }
 
 pub async fn run(flags: ForwardFlags, client: &Client) -> anyhow::Result<()> {
-    flags.task.container(client, &flags.service).await?;
+    let container = flags.task.container(client, &flags.service).await?;
+    // Nothing listens on port 0, so this only asks for the permission.
+    let asked = client.hijack(&format!("/containers/{container}/dial?port=0"), Bytes::new()).await;
+    asked.err().filter(crate::client::is_forbidden).map_or(Ok(()), Err)?;
     let mut listeners = Vec::new();
     for Ports { local, remote } in &flags.ports {
         let listener = TcpListener::bind((flags.address, *local)).await;

@@ -4,6 +4,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use proptest::prelude::*;
+use skep_proto::digest::Digest;
 use tar::{Builder, EntryType, Header};
 
 use super::*;

@@ -56,7 +56,11 @@ impl Sources<'_> {
                 continue;
             };
             for (key, bytes) in self.values(pod, from, value)? {
-                let text = std::str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
+                let text = std::str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0')); // `envFrom` leaves out the `binaryData` of a ConfigMap.
+                if text.is_none() && value.is_empty() && !from.is_secret {
+                    continue;
+                }
+
                 let invalid = || ExecutorError::permanent(format!("the key {key} of {} is not text", from.describe()));
                 let name = if value.is_empty() { format!("{name}{key}") } else { name.clone() };
                 if is_variable(&name) && spend(bytes.len()) {

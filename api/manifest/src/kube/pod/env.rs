@@ -158,7 +158,7 @@ pub fn missing(kind: FileKind, name: &str, context: &Context<'_>) -> String {
     let word = if kind == FileKind::Secret { "Secret" } else { "ConfigMap" };
     format!(
         "there is no {word} {name:?} in the namespace {}: apply it before this or together with it",
-        context.owner.namespace
+        context.namespace()
     )
 }
 

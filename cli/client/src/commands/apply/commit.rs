@@ -43,6 +43,9 @@ pub async fn apply_commit(flags: CommitFlags, client: &Client) -> anyhow::Result
     let Err(failure) = super::build_and_apply(&command, client, (stack, source.clone()), before).await else {
         return Ok(());
     };
+    if crate::client::is_forbidden(&failure) {
+        bail!("{}\na repository has the rights of such a token, unless it is followed with --admin", chain(&failure));
+    }
     let revisions = cluster::revisions(client, &name).await?;
     let has_changed =
         |last: &Revision| (last.failed && last.source == source) || (last.is_partly_replaced && !was_partly_replaced);
