@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use skep_backend::EngineError;
+use skep_backend::layers::Layers;
 use skep_proto::model::storage::{StorageReport, StoredImage, StoredVolume};
+use skep_proto::reference::without_digest;
 
 use super::{NodeEngine, errors};
 
@@ -29,11 +31,12 @@ impl NodeEngine {
         }
         let images = skep_backend::Engine::images(self).await?.into_iter().map(|image| StoredImage {
             name: image.tags.first().cloned().unwrap_or_default(),
+            repository: image.digests.first().map(|digest| without_digest(digest).to_owned()).unwrap_or_default(),
             size: image.size,
             containers: containers.iter().filter(|container| container.image_id == image.id).count() as u64,
             id: image.id,
         });
-        let images = images.collect();
+        let (images, layers_size) = (images.collect(), Some(Layers::read(self).await?.total()));
         let volumes = skep_backend::Engine::volumes(self).await?;
         let deadline = tokio::time::Instant::now() + COUNTING;
         let counted = volumes.into_iter().map(|volume| {
@@ -46,6 +49,6 @@ impl NodeEngine {
         });
         let volumes = futures_util::stream::iter(counted).buffered(PARALLEL).collect().await;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Ok(StorageReport { total: bytes(disk.f_blocks), free: bytes(disk.f_bavail), images, volumes })
+        Ok(StorageReport { total: bytes(disk.f_blocks), free: bytes(disk.f_bavail), images, layers_size, volumes })
     }
 }

@@ -12,6 +12,7 @@ pub mod engine;
 pub mod events;
 pub mod gateway;
 pub mod image_transfer;
+pub mod layers;
 pub mod limits;
 pub mod protection;
 pub mod remote;

@@ -8,6 +8,7 @@ mod live;
 mod login;
 mod logs;
 mod page;
+mod stack;
 pub mod storage;
 pub mod terminal;
 
@@ -35,6 +36,8 @@ pub(crate) fn pages() -> Router<App> {
         .route("/terminal/{container}/in", post(terminal::send))
         .route("/session.js", get(assets::session))
         .route("/term.js", get(assets::terminal))
+        .route("/stacks/{name}", get(stack::show))
+        .route("/stacks/{name}/rollback/{number}", get(stack::rollback).post(stack::rollback))
         .route("/storage", get(storage::show))
         .route("/doctor", get(page::doctor))
         .route("/metrics", get(api::metrics_of_app))

@@ -86,6 +86,7 @@ if (document.body.dataset.revision) {
 
 // --- Times, filters, commands ----------------------------------------------------------------------------------------
 
+const CLOCK = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short', hour: '2-digit', minute: '2-digit', second: '2-digit' })
 function ages() {
   const now = Date.now() - skew
   for (const time of all('time')) {
@@ -93,7 +94,8 @@ function ages() {
     const units = /** @type {[number, string][]} */ ([[86400, 'd'], [3600, 'h'], [60, 'min'], [1, 's']])
     const [unit, word] = units.find(([size]) => seconds >= size) ?? [1, 's']
     const long = `${Math.floor(seconds / unit)} ${word}`, lasts = time.closest('.lasts')
-    const text = lasts ? `for ${long}` : seconds < 2 ? 'now' : `${long} ago`
+    const age = lasts ? `for ${long}` : seconds < 2 ? 'now' : `${long} ago`
+    const text = time.closest('.clock') ? CLOCK.format(then).replace(',', '') : age
     if (time.textContent !== text) time.textContent = text
     time.title = new Date(then).toLocaleString()
   }
@@ -183,6 +185,9 @@ document.addEventListener('keydown', event => {
 })
 
 // --- Logs ------------------------------------------------------------------------------------------------------------
+
+for (const past of all('.log.past')) past.scrollTop = past.scrollHeight
+addEventListener('hashchange', () => one('details:target')?.setAttribute('open', ''))
 
 const logs = one('[data-logs]')
 if (logs) {

@@ -31,8 +31,15 @@ function withProof(url) {
       location.assign(withProof(link.href))
     }
   })
-  addEventListener('submit', ({ target: form }) => {
+    addEventListener('submit', event => {
+    const form = event.target
+    if (!(form instanceof HTMLFormElement)) return
     // A field may have the name `action`, which hides the property.
-    if (form instanceof HTMLFormElement) form.setAttribute('action', withProof(form.getAttribute('action') ?? ''))
+    const action = new URL(form.getAttribute('action') ?? '', location.href)
+    if (form.getAttribute('method') === 'post') return form.setAttribute('action', withProof(action.href))
+    // The browser would replace the query, and the proof with it.
+    event.preventDefault()
+    for (const [name, value] of new FormData(form)) action.searchParams.set(name, String(value))
+    location.assign(withProof(action.href))
   })
 }

@@ -2,6 +2,7 @@
 //! `skep top`, the metrics and webhooks have the same findings.
 
 mod backups;
+mod deletions;
 mod dependencies;
 mod documents;
 mod failure;
@@ -49,6 +50,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(routes::find(overview, &found));
     found.extend(gateway::find(overview));
     found.extend(documents::find(overview));
+    found.extend(deletions::find(overview));
     found.extend(repositories::find(overview));
     found.extend(settings::find(overview));
     found.extend(split::find(overview));
@@ -64,6 +66,15 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
 
 pub fn is_about_volume(finding: &Finding) -> bool {
     finding.subject == Subject::Cluster && finding.topic.starts_with(VOLUME_TOPIC)
+}
+
+pub fn is_about_repository(finding: &Finding, stack: &str) -> bool {
+    repositories::topics(stack).contains(&finding.topic)
+}
+
+/// The volume that a finding calls split.
+pub fn split_volume(finding: &Finding) -> Option<&str> {
+    finding.topic.strip_prefix(VOLUME_TOPIC)?.strip_suffix(":split")
 }
 
 fn volume_topic(record: &ClusterVolume, what: &str) -> String {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skep_proto::model::finding::Subject;
 use skep_proto::model::{TaskState, Timestamp};
-use skep_proto::reference::without_digest;
+use skep_proto::reference::{with_short_digest, without_digest};
 
 use crate::findings::end_of;
 use crate::overview::{Condition, Overview};
@@ -71,7 +71,10 @@ fn of_event(overview: &Overview, event: &Event) -> Option<Entry> {
         let (old, new) = (value("old"), value("new"));
         (old != new).then(|| (old.unwrap_or("none").to_owned(), new.unwrap_or("none").to_owned()))
     };
-    let difference = |(old, new): (String, String)| format!("{} → {}", without_digest(&old), without_digest(&new));
+    let difference = |(old, new): (String, String)| {
+        let shown = if without_digest(&old) == without_digest(&new) { with_short_digest } else { without_digest };
+        format!("{} → {}", shown(&old), shown(&new))
+    };
     let (subject, noun) = match event.kind {
         EventKind::Service => (Subject::Service(name.clone()), String::new()),
         EventKind::Node => (Subject::Node(name.clone()), String::new()),

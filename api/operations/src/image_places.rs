@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn an_image_is_listed_once_with_its_nodes() {
-        let image = |id: &str, name: &str| StoredImage { id: id.into(), name: name.into(), size: 1, containers: 0 };
+        let image =
+            |id: &str, name: &str| StoredImage { id: id.into(), name: name.into(), size: 1, ..StoredImage::default() };
         let report = |images| Ok(StorageReport { images, ..StorageReport::default() });
         let joined = join(vec![
             ("b".into(), report(vec![image("1", "web:1"), image("2", "")])),

@@ -10,6 +10,8 @@ pub struct StorageReport {
     /// Bytes that are free there.
     pub free: u64,
     pub images: Vec<StoredImage>,
+    /// Bytes of all images, with each layer once; `None` from an earlier release.
+    pub layers_size: Option<u64>,
     pub volumes: Vec<StoredVolume>,
 }
 
@@ -20,6 +22,8 @@ pub struct StoredImage {
     pub id: String,
     /// `name:tag`; empty for an image without a name.
     pub name: String,
+    /// The name that it was pulled or built under, without a tag; empty if it has no digest.
+    pub repository: String,
     /// Bytes of its unpacked layers, some of which other images may share.
     pub size: u64,
     /// Containers that use it.

@@ -52,6 +52,11 @@ pub fn without_digest(text: &str) -> &str {
     text.split('@').next().unwrap_or_default()
 }
 
+/// Cuts the digest to twelve digits, which tell two builds of one name apart.
+pub fn with_short_digest(text: &str) -> &str {
+    text.find("@sha256:").and_then(|at| text.get(..at + "@sha256:".len() + 12)).unwrap_or(text)
+}
+
 /// Adds `:latest` to a reference that has neither tag nor digest.
 pub fn with_default_tag(text: &str) -> String {
     match Parts::of(text) {

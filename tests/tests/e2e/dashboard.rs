@@ -49,6 +49,7 @@ fn the_dashboard_shows_the_cluster_and_changes_it() {
     browsers_with_the_clusters_root_accept_the_certificate(&lab);
     a_read_only_socket_serves_stock_clients(&read_only);
     a_webhook_is_tested_when_it_is_added(&lab);
+    a_stack_shows_its_past_and_is_rolled_back(&lab, &browser);
     a_browser_runs_the_scripts(&lab);
 }
 
@@ -156,6 +157,39 @@ fn every_page_is_served(lab: &Lab, browser: &Visitor) {
     assert!(refused.contains("other files cannot be read here"), "{refused}");
 }
 
+fn a_stack_shows_its_past_and_is_rolled_back(lab: &Lab, browser: &Visitor) {
+    images::load_busybox(lab);
+    let file = lab.root("m1").join("blog.yaml");
+    for script in ["echo first release; sleep 600", "echo second release; exit 3"] {
+        let service = format!("{{image: 'busybox:test', stop_signal: KILL, command: [sh, -c, '{script}']}}");
+        std::fs::write(&file, format!("services: {{web: {service}}}")).unwrap();
+        let applied = lab.skep("m1", &format!("apply --stack blog -f {}", file.display()));
+        assert_eq!(applied.is_ok(), script.contains("sleep"), "{applied:?}");
+    }
+    eventually("the page has both releases, the failure and the lines", || {
+        let page = browser.page("/stacks/blog")?;
+        for text in ["Release 2 by root", "exit 3</ins>", "web.1: ", ">first release<", ">second release<"] {
+            ensure!(page.contains(text), "{text}: {page}");
+        }
+        Ok(())
+    });
+    let found = browser.page("/stacks/blog?hours=1&q=FIRST").unwrap();
+    assert!(found.contains(">first release<") && !found.contains(">second release<"), "{found}");
+    assert!(browser.get("/stacks/none").unwrap().0.starts_with("HTTP/1.0 404"));
+
+    std::fs::write(&file, "services: {web: {image: skep/whoami}}").unwrap();
+    lab.skep("m1", &format!("apply --stack blog -f {}", file.display())).unwrap();
+    let plan = browser.page("/stacks/blog/rollback/1").unwrap();
+    let seen = plan.split("name=\"seen\" value=\"").nth(1).unwrap().split('"').next().unwrap();
+    let own = format!("Origin: http://127.0.0.1:{}\r\n", browser.port);
+    let (_, other) = browser.send("POST /stacks/blog/rollback/1", &own, "seen=another").unwrap();
+    assert!(other.contains("Nothing was changed"), "{other}");
+    let (head, _) = browser.send("POST /stacks/blog/rollback/1", &own, &format!("seen={seen}")).unwrap();
+    assert!(head.starts_with("HTTP/1.0 303"), "{head}");
+    assert!(browser.page("/stacks/blog").unwrap().contains("Release 4 by alice"));
+    assert!(lab.docker("m1", "service ls --filter name=blog_web").unwrap().contains("busybox:test"));
+}
+
 fn a_viewer_reads_and_changes_nothing(lab: &Lab, browser: &Visitor) {
     let token = lab.skep("m1", "token create grafana").unwrap();
     let header = format!("Authorization: Bearer {}\r\n", token.trim());
@@ -163,6 +197,7 @@ fn a_viewer_reads_and_changes_nothing(lab: &Lab, browser: &Visitor) {
     assert!(head.starts_with("HTTP/1.0 200") && page.contains("PASSWORD") && !page.contains("secret1"), "{head}");
     let (head, _) = browser.send("POST /do", &header, "do=scale&service=web&replicas=0").unwrap();
     assert!(head.starts_with("HTTP/1.0 403"), "{head}");
+    assert!(browser.send("GET /stacks/shop/rollback/1", &header, "").unwrap().0.starts_with("HTTP/1.0 403"));
     let (_, metrics) = browser.send("GET /metrics", &header, "").unwrap();
     assert!(metrics.contains("skep_service_running_tasks{service=\"web\",stack=\"\"} 2"), "{metrics}");
     assert!(metrics.contains("skep_service_task_failures_total{service=\"mailer\"}"), "{metrics}");
@@ -273,7 +308,8 @@ fn a_browser_runs_the_scripts(lab: &Lab) {
     let proof = chromium.evaluate("localStorage.getItem('proof')").unwrap();
     let url = |path: &str| format!("{base}{path}?_={}", proof.as_str().unwrap());
     chromium.resize(390, 844).unwrap();
-    for path in ["/", "/services", "/services/web", "/nodes", "/networks", "/storage", "/events", "/routes", "/apply"] {
+    let pages = ["/", "/services", "/nodes", "/networks", "/storage", "/events", "/routes", "/apply"];
+    for path in pages.into_iter().chain(["/services/web", "/stacks/blog", "/stacks/blog/rollback/3"]) {
         chromium.open(&url(path)).unwrap();
         let too_wide = chromium.evaluate("document.documentElement.scrollWidth - innerWidth").unwrap();
         assert!(too_wide.as_i64().unwrap() <= 0, "{path} is {too_wide} px wider than a phone");

@@ -53,7 +53,7 @@ pub async fn run(
 }
 
 /// The text for the user.
-struct Refused(String);
+pub struct Refused(pub String);
 
 impl From<StackError> for Refused {
     fn from(error: StackError) -> Self {
@@ -92,30 +92,43 @@ async fn apply(backend: Backend, text: String, name: String, seen: Option<String
         return Err(Refused(stack.locate(&builds)));
     }
     let request = Request { how: How { force: false, prune: Prune::Owned }, ..request };
+    let outcome = apply_if_seen(&stacks, request, &file, seen).await?;
+    let outcome = outcome.map_err(|refusals| Refused(stack.locate(&refusals)))?;
+    Ok(Outcome { warnings: [stack.warnings, outcome.warnings].concat(), ..outcome })
+}
+
+/// Returns the plan of a request, and applies it only if it is the one that was `seen` for the same `input`.
+pub async fn apply_if_seen(
+    stacks: &Stacks,
+    request: Request,
+    input: &str,
+    seen: Option<String>,
+) -> Result<Result<Outcome, Vec<Refusal>>, Refused> {
+    let stack = request.wanted.name.clone();
     let mut answer = stacks.apply(Request { dry_run: true, ..request.clone() }).await?;
-    let shown = fingerprint(&[&file, &answer.text]);
+    let shown = fingerprint(&[input, &answer.text]);
     if seen.as_ref() == Some(&shown) {
         answer = stacks.apply(request).await?;
     }
     if !answer.refusals.is_empty() {
-        return Err(Refused(stack.locate(&answer.refusals)));
+        return Ok(Err(answer.refusals));
     }
     let progress = match answer.accepted.as_ref().and_then(|accepted| accepted.apply) {
-        Some(number) => stacks.progress(&stack.name, Some(number), WAIT).await?,
+        Some(number) => stacks.progress(&stack, Some(number), WAIT).await?,
         None => None,
     };
     if let Some(failed) = progress.as_ref().filter(|progress| !progress.failures.is_empty()) {
         return Err(Refused(failed.failures.join("\n")));
     }
-    Ok(Outcome {
+    Ok(Ok(Outcome {
         has_changes: !answer.plan.changes.is_empty(),
         is_done: answer.accepted.is_some(),
         pending: progress.filter(|progress| !progress.has_ended).map_or(0, |progress| progress.pending),
-        warnings: [stack.warnings, answer.warnings].concat(),
+        warnings: answer.warnings,
         plan: answer.text,
         is_other: seen.is_some_and(|seen| seen != shown),
         fingerprint: shown,
-    })
+    }))
 }
 
 fn fingerprint(texts: &[&str]) -> String {

@@ -65,7 +65,7 @@ pub fn page(applied: &Applied) -> Markup {
 }
 
 /// A line for each object, with its changed fields below it.
-fn plan(output: &str) -> Markup {
+pub fn plan(output: &str) -> Markup {
     let look = |line: &str| match line.chars().next() {
         Some('+') => "create",
         Some('~') => "change",

@@ -101,6 +101,17 @@ pub fn when(at: Timestamp) -> Markup {
     html! { @if at.0 > 0 { time datetime=(time) { (time.get(11..19).unwrap_or_default()) " UTC" } } }
 }
 
+/// A time as the date and clock of the reader.
+pub fn clock(at: Timestamp) -> Markup {
+    html! { span.clock { (when(at)) } }
+}
+
+pub fn stack_link(stack: &str) -> Markup {
+    // A label may have any text, and a space is a plus only in a query.
+    let name = String::from_iter(url::form_urlencoded::byte_serialize(stack.as_bytes())).replace('+', "%20");
+    html! { a href={ "/stacks/" (name) } { (stack) } }
+}
+
 /// How long something has been so.
 pub fn lasts(at: Timestamp) -> Markup {
     html! { span.lasts { (when(at)) } }

@@ -11,9 +11,9 @@ use skep_proto::model::finding::Subject;
 use skep_proto::model::role::Role;
 use skep_proto::model::{ContainerSpec, ServiceSpec};
 use skep_proto::quantity::{bytes, count, cpus};
-use skep_proto::reference::without_digest;
+use skep_proto::reference::{with_short_digest, without_digest};
 
-use super::{Context, action, amounts, when};
+use super::{Context, action, amounts, stack_link, when};
 use crate::live::piece;
 
 /// Shown in place of a value that may be a secret.
@@ -92,10 +92,7 @@ fn mount(mount: &Mount) -> String {
 type Difference = (String, Option<String>, Option<String>);
 
 /// The fields in which two specs differ, as `skep apply` shows them. Only admins see more of them than the read-only socket.
-fn differences(cx: &Context<'_>, before: &ServiceSpec, now: &ServiceSpec) -> Vec<Difference> {
-    let json =
-        |spec: &ServiceSpec| serde_json::to_value(skep_docker_json::spec::service::show(spec)).unwrap_or_default();
-    let (before, now) = (json(before), json(now));
+pub fn differences(cx: &Context<'_>, before: Value, now: Value) -> Vec<Difference> {
     let fields = plan::diff(&plan::canonical(&before), &plan::canonical(&now));
     let seen = |spec| plan::canonical(&if cx.may(Role::Admin) { spec } else { visible::show("ServiceSpec", spec) });
     let (before, now) = (seen(before), seen(now));
@@ -110,6 +107,18 @@ fn differences(cx: &Context<'_>, before: &ServiceSpec, now: &ServiceSpec) -> Vec
     fields.iter().map(shown).collect()
 }
 
+pub fn difference_table(differences: &[Difference]) -> Markup {
+    html! {
+        table.diff { @for (name, old, new) in differences { tr {
+            th { (name) }
+            td {
+                @if let Some(old) = old { del { (old) } }
+                @if let Some(new) = new { ins { (new) } }
+            }
+        } } }
+    }
+}
+
 /// Docker's API has durations in nanoseconds, CPUs in billionths, memory in bytes and commands as lists.
 fn readable(path: &[String], value: &Value) -> String {
     let number = value.as_u64().filter(|number| *number > 0);
@@ -122,6 +131,7 @@ fn readable(path: &[String], value: &Value) -> String {
                 format!("{} ms", n / 1_000_000)
             }
         }
+        ("Image", ..) => with_short_digest(value.as_str().unwrap_or_default()).to_owned(),
         ("MemoryBytes", Some(n), _) => bytes(n),
         ("NanoCPUs", Some(n), _) => format!("{} CPUs", cpus(i64::try_from(n).unwrap_or(i64::MAX))),
         (_, _, Some(words)) => words.join(" "),
@@ -150,26 +160,22 @@ pub fn last_change(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
             },
         );
     };
-    let differences = differences(cx, &previous.spec, &found.spec);
+    let json =
+        |spec: &ServiceSpec| serde_json::to_value(skep_docker_json::spec::service::show(spec)).unwrap_or_default();
+    let differences = differences(cx, json(&previous.spec), json(&found.spec));
     piece(
         "changes",
         &html! {
-            section #changes {
-                h2 { "Last change" }
-                p { (author(cx, service)) @if let Some(update) = found.update_status.as_ref().filter(|u| !u.message.is_empty()) { ": " (update.message) } }
-                @if differences.is_empty() { p.quiet { "The configuration is as it was before." } }
-                @else {
-                    table.diff { @for (name, old, new) in &differences { tr {
-                        th { (name) }
-                        td {
-                            @if let Some(old) = old { del { (old) } }
-                            @if let Some(new) = new { ins { (new) } }
+                    section #changes {
+                        h2 { "Last change" }
+                        p { (author(cx, service)) @if let Some(update) = found.update_status.as_ref().filter(|u| !u.message.is_empty()) { ": " (update.message) } }
+                        @if differences.is_empty() { p.quiet { "The configuration is as it was before." } }
+                        @else {
+                                                (difference_table(&differences))
+        (action(cx, Role::Operator, "Roll back", &Action::Rollback { service: service.name().to_owned() }, &html! {}))
                         }
-                    } } }
-                    (action(cx, Role::Operator, "Roll back", &Action::Rollback { service: service.name().to_owned() }, &html! {}))
-                }
-                @if !service.stack().is_empty() { p.quiet { "Earlier versions of the stack: " code { "skep stack history " (service.stack()) } } }
-            }
-        },
+                        @if !service.stack().is_empty() { p.quiet { "Earlier releases are on the page of the stack " (stack_link(service.stack())) "." } }
+                    }
+                },
     )
 }

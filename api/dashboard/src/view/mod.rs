@@ -11,6 +11,7 @@ pub mod overview;
 pub mod routes;
 pub mod service;
 pub mod services;
+pub mod stack;
 pub mod storage;
 pub mod terminal;
 #[cfg(test)]

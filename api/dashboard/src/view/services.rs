@@ -6,7 +6,7 @@ use skep_proto::model::ServiceMode;
 use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::quantity::{count, number};
 
-use super::{Context, class, command, hexagons, when};
+use super::{Context, class, command, hexagons, stack_link, when};
 use crate::live::piece;
 
 /// Services of one page. Of more, those that need attention come first.
@@ -50,7 +50,7 @@ fn of_stack(overview: &Overview, services: &[&ServiceOverview]) -> Markup {
         &html! {
             tbody #(id) {
                 tr.stack { th colspan="5" scope="rowgroup" {
-                    @if stack.is_empty() { "Without a stack" } @else { (stack) }
+                    @if stack.is_empty() { "Without a stack" } @else { (stack_link(stack)) }
                     small { (count(services.len(), "service")) }
                 } }
                 @for service in services { (row(overview, service)) }

@@ -2,15 +2,20 @@
 
 use std::sync::Arc;
 
+use skep_manifest::plan::Wanted;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::observer::Loads;
 use skep_observe::overview::testing::{Observed, World};
-use skep_proto::model::TaskState;
 use skep_proto::model::backup::BackupStatus;
+use skep_proto::model::finding::Finding;
 use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
+use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, LoadSeries, Origin};
 use skep_proto::model::standby::StandbyStatus;
-use skep_proto::model::storage::{StorageReport, StoredVolume};
+use skep_proto::model::status::Reason;
+use skep_proto::model::storage::{StorageReport, StoredImage, StoredVolume};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
+use skep_proto::model::{TaskState, Timestamp};
+use skep_stack::Revision;
 
 use super::*;
 use crate::live::without_marks;
@@ -40,6 +45,36 @@ fn snapshot() -> Snapshot {
     Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads: Arc::new(Loads::default()), routes }
 }
 
+/// Two releases, of which the second crashes three times.
+fn past(snapshot: &Snapshot) -> stack::Past {
+    let at = Timestamp(snapshot.made_at.0 - 1000);
+    let revision = |number: u64| {
+        let container = serde_json::json!({"Image": format!("{BOLD}{number}"), "Env": [format!("KEY=secret{number}")]});
+        let spec = serde_json::json!({"Name": "web", "TaskTemplate": {"ContainerSpec": container}});
+        let wanted = Wanted { services: [("web".to_owned(), spec)].into(), ..Wanted::default() };
+        Revision { number, author: Some(BOLD.into()), source: BOLD.into(), wanted, ..Revision::default() }
+    };
+    let origin = Origin { service: "web".into(), slot: 1, node: BOLD.into(), ..Origin::default() };
+    let failure = Failure {
+        origin: origin.clone(),
+        at,
+        reason: Reason::other(BOLD),
+        exit_code: Some(3),
+        is_restart: false,
+        lines: vec![BOLD.into()],
+        repeats: 0,
+    };
+    let line = Line::new(at.0 * 1_000_000, true, format!("\x1b[31mred\x1b[0m {BOLD}\n").as_bytes());
+    stack::Past {
+        stack: BOLD.into(),
+        window: stack::Window::new(stack::Choice { q: BOLD.into(), ..Default::default() }, at, snapshot.made_at),
+        revisions: Ok(vec![revision(1), revision(2)]),
+        failures: Ok(Failures { failures: vec![failure; 3], ..Failures::default() }),
+        load: Ok(LoadHistory { services: [(BOLD.to_owned(), LoadSeries::new())].into(), missing: Vec::new() }),
+        logs: Ok(stack::Logs { lines: vec![(origin, line)], missing: Vec::new() }),
+    }
+}
+
 /// All pages of a snapshot as somebody with this role sees them.
 fn pages(snapshot: &Snapshot, role: Role) -> Vec<String> {
     let loads = ContainerLoads::new();
@@ -54,6 +89,7 @@ fn pages(snapshot: &Snapshot, role: Role) -> Vec<String> {
         routes::page(&cx),
         events::page(&cx, BOLD),
         terminal::page(&cx, &snapshot.overview.tasks[0], BOLD),
+        stack::page(&cx, &past(snapshot)),
     ];
     mains.iter().map(|main| without_marks(&shell(&cx, BOLD, true, main).0)).collect()
 }
@@ -88,7 +124,7 @@ fn volumes_come_first_and_those_with_problems_before_larger_ones() {
         recovery_error: BOLD.into(),
         ..VolumeCopy::default()
     };
-    let page = storage::page(&reports, &[big, away]).0;
+    let page = storage::page(&reports, &[big, away], &[]).0;
     assert_eq!((page.matches("&lt;b&gt;bold").count(), page.contains("<b>")), (7, false), "{page}");
     let order = [">Volumes<", ">unavailable<", ">big<", ">1 GiB<", ">w2, 12 s behind<", ">Disks<", ">Images<"];
     assert!(order.map(|text| page.find(text).expect(text)).is_sorted(), "{page}");
@@ -137,5 +173,31 @@ fn pages_of_a_thousand_nodes_stay_small() {
     for page in pages(&large, Role::Admin) {
         let title = page.find("<h1>").map_or("", |at| &page[at..at + 40]);
         assert!(page.len() < 200_000, "{title} has {} bytes", page.len());
+    }
+}
+
+#[test]
+fn a_stack_shows_what_each_release_changed_and_a_crash_loop_once() {
+    let snapshot = snapshot();
+    let [operator, admin] = [Role::Operator, Role::Admin].map(|role| pages(&snapshot, role).pop().unwrap());
+    for text in ["secret1</del>", "secret2</ins>", "/rollback/1", "2 more like it", ">red &lt;b"] {
+        assert!(admin.contains(text), "{text}: {admin}");
+    }
+    assert!(!admin.contains("/rollback/2"), "it is current: {admin}");
+    assert!(operator.contains("KEY") && !operator.contains("secret") && !operator.contains("/rollback/"), "{operator}");
+}
+
+#[test]
+fn storage_names_images_counts_layers_once_and_flags_a_split_volume() {
+    let image =
+        |id: &str| StoredImage { id: id.into(), repository: "shop-web".into(), size: 1 << 30, ..Default::default() };
+    let containers = ["a", "b"].map(|id| format!("shop_web.1.{}", id.repeat(25))).into();
+    let volumes = vec![StoredVolume { name: "media".into(), driver: "local".into(), size: None, containers }];
+    let images = vec![image("a"), image("b")];
+    let report = StorageReport { images, layers_size: Some(1 << 30), volumes, ..StorageReport::default() };
+    let split = Finding { topic: "volume-media:split".into(), ..Finding::default() };
+    let page = storage::page(&vec![("m1".into(), Ok(report))], &[], &[split]).0;
+    for text in ["Images use 1 GiB", "<code>shop-web</code>", "<small>shop_web.1</small>", "split: "] {
+        assert!(page.contains(text), "{text}: {page}");
     }
 }

@@ -1,11 +1,13 @@
 //! The volumes of all nodes: where they are, and how they are protected.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
+use skep_observe::findings::split_volume;
 use skep_observe::volumes::{activity, progress, standbys};
 use skep_proto::model::backup::BackupStatus;
+use skep_proto::model::finding::Finding;
 use skep_proto::model::storage::StoredVolume;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::quantity::{bytes, count};
@@ -20,7 +22,8 @@ struct Row<'a> {
     stored: Option<&'a StoredVolume>,
 }
 
-pub fn section(reports: &Reports, copies: &[VolumeCopy]) -> Markup {
+pub fn section(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> Markup {
+    let split: BTreeSet<&str> = findings.iter().filter_map(split_volume).collect();
     let mut rows: BTreeMap<(&str, &str), Row<'_>> = BTreeMap::new();
     for copy in copies {
         rows.entry((&copy.name, &copy.node)).or_default().copy.get_or_insert(copy);
@@ -31,9 +34,10 @@ pub fn section(reports: &Reports, copies: &[VolumeCopy]) -> Markup {
         }
     }
     let mut rows = Vec::from_iter(rows);
-    rows.sort_by_cached_key(|(_, row)| {
+    rows.sort_by_cached_key(|((name, _), row)| {
         let is_recorded = row.copy.is_some_and(|copy| !matches!(copy.state, CopyState::Local | CopyState::Outdated));
-        Reverse((row.copy.is_some_and(has_problem), is_recorded, row.stored.and_then(|volume| volume.size)))
+        let has_problem = split.contains(name) || row.copy.is_some_and(has_problem);
+        Reverse((has_problem, is_recorded, row.stored.and_then(|volume| volume.size)))
     });
     html! {
         section #volumes {
@@ -41,7 +45,7 @@ pub fn section(reports: &Reports, copies: &[VolumeCopy]) -> Markup {
             @if rows.is_empty() { p.quiet { "No volumes." } }
             @else { div.wide { table.list {
                 thead { tr { @for name in ["Volume", "Node", "Size", "State", "Standby", "Last backup"] { th { (name) } } } }
-                tbody { @for ((name, node), row) in rows.iter().take(ROWS) { (one(name, node, row)) } }
+                tbody { @for ((name, node), row) in rows.iter().take(ROWS) { (one(name, node, row, split.contains(name))) } }
             } } }
             @if rows.len() > ROWS { p.quiet { (count(rows.len() - ROWS, "smaller volume")) " not shown." } }
         }
@@ -64,9 +68,9 @@ fn has_failed(copy: &VolumeCopy) -> bool {
     copy.moving.is_none() && copy.recovery.is_none() && !(copy.move_error.is_empty() && copy.recovery_error.is_empty())
 }
 
-fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>) -> Markup {
+fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) -> Markup {
     let containers = stored.iter().flat_map(|volume| &volume.containers).map(|name| short(name));
-    let mut users = Vec::from_iter(containers.take(5));
+    let mut users = Vec::from_iter(BTreeSet::from_iter(containers).into_iter().take(5));
     if users.is_empty() {
         users.extend(copy.iter().flat_map(|copy| &copy.services).map(String::as_str).take(5));
     }
@@ -76,6 +80,7 @@ fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>) -> Markup {
             th scope="row" {
                 code { (name.get(..12).filter(|_| skep_operations::volumes::is_anonymous(name)).unwrap_or(name)) }
                 small { @if users.is_empty() { "unused" } @else { (users.join(", ")) } }
+                @if is_split { small.error { "split: its services use different copies" } }
                 @if let Some(volume) = stored.filter(|volume| volume.driver != "local") { small { (volume.driver) } }
             }
             td { (node) }

@@ -3,12 +3,12 @@
 use axum::extract::State;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use skep_backend::layers::Layers;
 use skep_docker_json::spec::container_view;
 use skep_docker_json::types::system as json;
 use skep_docker_json::types::volume::UsageData;
 
 use super::container_list::size_of;
-use super::images::layers::Layers;
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Query};
 use crate::state::App;
@@ -90,7 +90,7 @@ async fn measure(
     images.retain(|_| is_wanted("image"));
     volumes.retain(|_| is_wanted("volume"));
     let now = (app.local.clock)();
-    let layers = if is_wanted("image") { Layers::read(engine).await? } else { Layers::default() };
+    let layers = if is_wanted("image") { Layers::read(&**engine).await? } else { Layers::default() };
     let mut shown_images = Vec::with_capacity(images.len());
     for image in &images {
         let mut shown = super::images::summary(image, ApiVersion(1, 43));

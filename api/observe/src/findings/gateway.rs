@@ -52,7 +52,7 @@ fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
                 let describe = format!("kubectl describe ingress -n {} {}", quote(namespace), quote(name));
                 (Subject::Cluster, Advice::command("Add what it lacks, or delete the Ingress", describe))
             }
-            None => (Subject::Service(status.service.clone()), Advice::text("Correct the Secret with its users")),
+            None => (Subject::Service(status.service.clone()), Advice::text("Add or correct what the route lacks")),
         };
         Some(Finding {
             outcome: Outcome::Failed,
@@ -134,9 +134,11 @@ fn certificates(overview: &Overview) -> Vec<Finding> {
                 topic: format!("certificate-{host}"),
                 problem: format!("{problem}: {}", failure.explain(host)),
                 advice: vec![
-                    Advice::text(
-                        "Point the name at the nodes, and open port 80 or 443 to them; skep tries again by itself",
-                    ),
+                    Advice::text(if route.needs_dns() {
+                        "Check the settings for DNS-01 in `skep gateway inspect`; skep tries again by itself"
+                    } else {
+                        "Point the name at the nodes, and open port 80 or 443 to them; skep tries again by itself"
+                    }),
                     Advice::command("Try again now", format!("skep route retry {}", quote(host))),
                     Advice::command("See the state of all certificates", "skep route ls"),
                 ],

@@ -15,12 +15,18 @@ pub fn stored(state: &dyn ClusterState) -> Vec<(String, Timestamp, Follow)> {
     all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.meta.updated_at, one.read().ok()?))).collect()
 }
 
+/// Of a repository that cannot be read, and of a commit that failed.
+pub fn topics(stack: &str) -> [String; 2] {
+    [format!("repository-{stack}"), format!("commit-{stack}")]
+}
+
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let mut found = Vec::new();
     for (stack, changed_at, follow) in &overview.follows {
+        let [unreachable, commit] = topics(stack);
         found.extend(follow.unreachable.iter().map(|why| Finding {
             outcome: Outcome::Warning,
-            topic: format!("repository-{stack}"),
+            topic: unreachable.clone(),
             problem: format!("The stack {stack} gets no commits: {} cannot be read", follow.source.url),
             cause: format!("{}. The leader keeps trying.", why.trim_end_matches('.')),
             advice: vec![Advice::command("Show its key and its state", format!("skep stack following {stack}"))],
@@ -30,9 +36,12 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         let failed = follow.last.iter().filter_map(|last| Some((last, last.failure.as_ref()?)));
         found.extend(failed.map(|(last, failure)| Finding {
             outcome: Outcome::Failed,
-            topic: format!("commit-{stack}"),
+            topic: commit.clone(),
             problem: format!("Commit {} of the stack {stack} was not deployed", last.commit.short_id()),
-            cause: "It is not tried again.".to_owned(),
+            cause: format!(
+                "{}. It is not tried again.",
+                failure.lines().next().unwrap_or_default().trim_end_matches(['.', ':'])
+            ),
             output: failure.lines().map(str::to_owned).collect(),
             advice: vec![Advice::text(
                 "Push a commit that mends it, or run `skep stack follow` again to repeat this one",

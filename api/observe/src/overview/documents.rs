@@ -1,18 +1,28 @@
-//! Which stored documents cannot be read.
+//! Which stored documents cannot be read, and which objects wait for a finalizer.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use serde::Deserialize;
 use skep_backend::state::ClusterState;
 use skep_proto::model::document::Cause;
-use skep_proto::model::{Document, DocumentId};
+use skep_proto::model::{Document, DocumentId, Timestamp};
 
 #[derive(Debug, Clone, Default)]
 pub struct DocumentChecks {
     /// By path.
     pub unreadable: Vec<(Arc<Document>, Cause)>,
+    pub terminating: Vec<(Arc<Document>, Arc<Deletion>)>,
     /// The others, with their versions. Helm's releases alone can be many megabytes.
-    readable: HashSet<(DocumentId, u64)>,
+    readable: HashMap<(DocumentId, u64), Option<Arc<Deletion>>>,
+}
+
+/// A deletion that has begun.
+#[derive(Debug)]
+pub struct Deletion {
+    pub since: Timestamp,
+    /// Those of controllers. Kubernetes' own only wait for other objects.
+    pub finalizers: Vec<String>,
 }
 
 impl DocumentChecks {
@@ -20,12 +30,36 @@ impl DocumentChecks {
         let mut checks = Self::default();
         for document in state.documents("") {
             let key = (document.id, document.meta.version.0);
-            let is_known = earlier.is_some_and(|earlier| earlier.readable.contains(&key));
-            match if is_known { Ok(()) } else { document.check() } {
-                Ok(()) => _ = checks.readable.insert(key),
+            let known = earlier.and_then(|earlier| earlier.readable.get(&key)).cloned();
+            match known.map_or_else(|| document.check().map(|()| Deletion::of(&document).map(Arc::new)), Ok) {
+                Ok(deletion) => {
+                    checks.terminating.extend(deletion.clone().map(|deletion| (document, deletion)));
+                    checks.readable.insert(key, deletion);
+                }
                 Err(error) => checks.unreadable.push((document, error.cause)),
             }
         }
         checks
+    }
+}
+
+impl Deletion {
+    fn of(document: &Document) -> Option<Self> {
+        const BUILT_IN: [&str; 3] = ["foregroundDeletion", "orphan", "customresourcecleanup.apiextensions.k8s.io"];
+        #[derive(Deserialize)]
+        struct Object {
+            metadata: Metadata,
+        }
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Metadata {
+            deletion_timestamp: String,
+            finalizers: Vec<String>,
+        }
+        let Metadata { deletion_timestamp, mut finalizers } =
+            serde_json::from_slice::<Object>(&document.content.0).ok()?.metadata;
+        finalizers.retain(|name| !BUILT_IN.contains(&name.as_str()));
+        let since = u64::try_from(deletion_timestamp.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok()?;
+        (!finalizers.is_empty()).then_some(Self { since: Timestamp(since), finalizers })
     }
 }

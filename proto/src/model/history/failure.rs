@@ -49,6 +49,13 @@ impl Failure {
         (service_id, *version, container, self.exit_code, self.reason.is_out_of_memory())
     }
 
+    pub fn cause(&self) -> String {
+        match self.exit_code {
+            Some(code) if self.reason.is_out_of_memory() => format!("out of memory (exit code {code})"),
+            _ => self.reason.to_string(),
+        }
+    }
+
     /// Whether both describe the same end, which a daemon reports again if it was killed in between.
     pub fn is_same(&self, other: &Self) -> bool {
         self.origin == other.origin && self.is_restart == other.is_restart && (!self.is_restart || self.at == other.at)

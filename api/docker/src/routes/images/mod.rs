@@ -1,7 +1,6 @@
 //! `/images` and `/distribution` (Engine API, Image, Distribution). `one.rs` has the routes of one image.
 
 pub(crate) mod content;
-pub(crate) mod layers;
 mod one;
 pub(crate) mod places;
 pub(crate) mod transfer;
@@ -17,6 +16,7 @@ use futures_util::stream::StreamExt;
 use http::HeaderMap;
 use serde::Deserialize;
 use skep_backend::EngineError;
+use skep_backend::layers::Layers;
 use skep_docker_json::spec::container_spec::show_healthcheck;
 use skep_docker_json::spec::history;
 use skep_docker_json::spec::service::protocol_word;
@@ -30,7 +30,6 @@ use skep_proto::model::engine::{Image, ImageConfig, PullProgress};
 use skep_proto::reference::Parts;
 use skep_proto::reference::{familiar, is_builtin, with_default_tag};
 
-use self::layers::Layers;
 use self::transfer::{body_stream, parse_platform, registry_caller};
 use crate::api_version::page_not_found;
 use crate::error::ApiError;
@@ -83,7 +82,7 @@ async fn list(
     // A malformed pattern matches nothing.
     let patterns: Vec<_> = filters.get("reference").iter().map(|pattern| Glob::new(pattern)).collect();
     let is_wanted = |name: &String| patterns.iter().flatten().any(|pattern| matches_reference(pattern, name));
-    let layers = if query.shared_size.0 { Some(Layers::read(app.engine()).await?) } else { None };
+    let layers = if query.shared_size.0 { Some(Layers::read(&**app.engine()).await?) } else { None };
     let mut images = app.engine().images().await?;
     images.sort_by_cached_key(|image| std::cmp::Reverse(created_nanos(image)));
     let matching = images.iter().filter(|image| {
@@ -349,7 +348,7 @@ async fn prune(
     let prune_filter = filters.prune_filter((app.local.clock)())?;
     let dangling_only = filters.flag("dangling")?.unwrap_or(true);
     let containers = app.engine().containers(true).await?;
-    let (before, mut deleted) = (Layers::read(app.engine()).await?, Vec::new());
+    let (before, mut deleted) = (Layers::read(&**app.engine()).await?, Vec::new());
     // Listed first: an image that arrives after the managers were asked may be needed.
     let (images, needed) = (app.engine().images().await?, app.engine().needed_images().await);
     for image in images.into_iter().filter(|image| !needed.contains(&image.id)) {
@@ -383,7 +382,7 @@ async fn prune(
     }
     Ok(axum::Json(json::ImagesPruned {
         images_deleted: (!deleted.is_empty()).then_some(deleted),
-        space_reclaimed: before.freed(&Layers::read(app.engine()).await?),
+        space_reclaimed: before.freed(&Layers::read(&**app.engine()).await?),
     }))
 }
 

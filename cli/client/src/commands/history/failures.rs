@@ -69,11 +69,7 @@ fn first_and_last(mut failures: Vec<Failure>) -> Vec<Failure> {
 }
 
 fn show(failure: &Failure, is_terminal: bool) -> String {
-    let Failure { origin, at, reason, exit_code, is_restart, lines, repeats } = failure;
-    let cause = match exit_code {
-        Some(code) if reason.is_out_of_memory() => format!("out of memory (exit code {code})"),
-        _ => reason.to_string(),
-    };
+    let (Failure { origin, at, is_restart, lines, repeats, .. }, cause) = (failure, failure.cause());
     let mut text = format!("{} {}: {}\n", local_time(at.0), label(origin), printable(&cause));
     let mut facts = vec![format!("image {}", printable(without_digest(&origin.image)))];
     facts.push(format!("version {}", origin.version));

@@ -1,18 +1,21 @@
 //! Which layers images share. Each layer is stored once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use skep_backend::{Engine, EngineError};
 use skep_proto::model::engine::Image;
+
+use crate::{Engine, EngineError};
 
 /// Size in bytes and number of images of each layer, by diffID.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Layers(BTreeMap<String, (u64, usize)>);
+pub struct Layers(BTreeMap<String, (u64, usize)>);
 
 impl Layers {
     /// The layers of all images of a node.
-    pub(crate) async fn read(engine: &Arc<dyn Engine>) -> Result<Self, EngineError> {
+    ///
+    /// # Errors
+    /// Those of [`Engine::images`].
+    pub async fn read(engine: &dyn Engine) -> Result<Self, EngineError> {
         let mut layers = Self::default();
         for image in engine.images().await? {
             // An image that was removed in the meantime has none.
@@ -30,19 +33,19 @@ impl Layers {
     }
 
     /// Bytes on disk.
-    pub(crate) fn total(&self) -> u64 {
+    pub fn total(&self) -> u64 {
         self.0.values().map(|(size, _)| size).sum()
     }
 
     /// Bytes of an image that other images have, too.
-    pub(crate) fn shared_size(&self, image: &Image) -> i64 {
+    pub fn shared_size(&self, image: &Image) -> i64 {
         let layers = image.layers.iter().filter_map(|layer| self.0.get(layer));
         let shared: u64 = layers.filter(|(_, images)| *images > 1).map(|(size, _)| size).sum();
         i64::try_from(shared).unwrap_or(i64::MAX)
     }
 
     /// Bytes of the layers that are not in `after`.
-    pub(crate) fn freed(&self, after: &Self) -> u64 {
+    pub fn freed(&self, after: &Self) -> u64 {
         self.0.iter().filter(|(layer, _)| !after.0.contains_key(*layer)).map(|(_, (size, _))| size).sum()
     }
 }

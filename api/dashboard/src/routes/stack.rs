@@ -1,0 +1,129 @@
+//! `/stacks/NAME`: asks the nodes for a stack's past. `/stacks/NAME/rollback/N`: the plan of a rollback, then its changes.
+
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Bytes;
+use axum::extract::{Path, Query, State};
+use axum::response::{IntoResponse, Redirect, Response};
+use futures_util::StreamExt;
+use http::{HeaderMap, Method, StatusCode};
+use skep_manifest::plan::{How, Prune};
+use skep_operations::Backend;
+use skep_proto::model::history::HistoryQuery;
+use skep_proto::model::role::Role;
+use skep_stack::{Request, StackError, Stacks, is_stack_name};
+
+use super::apply::{Refused, apply_if_seen};
+use super::page::respond_once;
+use super::{failed, html};
+use crate::App;
+use crate::session::Session;
+use crate::view::apply::Outcome;
+use crate::view::stack::{self, Choice, Logs, Past, Window};
+use crate::view::{self, Context, messages};
+
+/// For the leader to confirm the state.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub async fn show(
+    State(app): State<App>,
+    Extension(session): Extension<Session>,
+    Path(name): Path<String>,
+    Query(choice): Query<Choice>,
+    headers: HeaderMap,
+) -> Response {
+    let Some(_permit) = app.shared.streams.begin(&session.name) else {
+        return (StatusCode::TOO_MANY_REQUESTS, "too many open pages").into_response();
+    };
+    let snapshot = match app.observer.page_snapshot().await {
+        Ok(snapshot) => snapshot,
+        Err(error) => return failed(&error),
+    };
+    let backend = app.observer.backend();
+    let services = snapshot.overview.services.iter().filter(|service| service.stack() == name);
+    let created = services.map(|service| service.service.meta.created_at).min();
+    let past = gather(backend, name, Window::new(choice, created.unwrap_or_default(), (backend.clock)())).await;
+    // A stack that was removed still has its past.
+    let is_known = created.is_some()
+        || snapshot.overview.follows.iter().any(|(stack, ..)| *stack == past.stack)
+        || past.window.choice.hours.is_some()
+        || !past.logs.as_ref().is_ok_and(|logs| logs.lines.is_empty());
+    if !is_known {
+        let text = format!("There is no stack {}.", past.stack);
+        return html(StatusCode::NOT_FOUND, &messages::error("Not found", &text)).into_response();
+    }
+    let loads = view::ContainerLoads::new();
+    let cx = Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &loads };
+    respond_once(&headers, &view::shell(&cx, &past.stack, false, &stack::page(&cx, &past)))
+}
+
+async fn gather(backend: &Backend, stack: String, window: Window) -> Past {
+    let all = window.query(&stack, window.until);
+    let stepped = HistoryQuery { step_seconds: window.step_seconds(), ..all.clone() };
+    let revisions =
+        tokio::time::timeout(LEADER_TIMEOUT, async { Stacks::new(backend.clone())?.revisions(&stack).await });
+    let (revisions, failures, load, logs) =
+        tokio::join!(revisions, backend.failures(&all), backend.load_history(&stepped), logs(backend, &stack, &window));
+    Past {
+        revisions: revisions.map_or(Err("The cluster has no leader.".into()), |all| all.map_err(|e| e.to_string())),
+        failures: failures.map_err(|error| error.to_string()),
+        load: load.map_err(|error| error.to_string()),
+        logs,
+        stack,
+        window,
+    }
+}
+
+async fn logs(backend: &Backend, stack: &str, window: &Window) -> Result<Logs, String> {
+    let grep = window.pattern();
+    let query = HistoryQuery { grep, tail: Some(stack::LINES), ..window.query(stack, window.logs_end()) };
+    let (mut batches, mut logs) = (backend.search_logs(query).map_err(|error| error.to_string())?, Logs::default());
+    while let Some(batch) = batches.next().await {
+        let lines = batch.lines.into_iter().filter_map(|line| Some((batch.origins.get(line.origin)?.clone(), line)));
+        logs.lines.extend(lines);
+        logs.missing.extend(batch.missing);
+    }
+    Ok(logs)
+}
+
+/// A `POST` has the field `seen`, as for `/apply`. It needs an admin: a rollback may remove services, and its plan has
+/// the values of variables.
+pub async fn rollback(
+    State(app): State<App>,
+    Extension(session): Extension<Session>,
+    Path((name, number)): Path<(String, u64)>,
+    (method, headers): (Method, HeaderMap),
+    body: Bytes,
+) -> Response {
+    if session.role < Role::Admin {
+        let text = "Rolling a stack back needs the role admin.";
+        return html(StatusCode::FORBIDDEN, &messages::error("Not allowed", text)).into_response();
+    }
+    let mut fields = url::form_urlencoded::parse(&body).filter(|_| method == Method::POST);
+    let seen = fields.find(|(key, _)| key == "seen").map(|(_, seen)| seen.into_owned());
+    let backend = app.observer.backend().by(&session.name);
+    let outcome = roll_back(backend, &name, number, seen).await.map_err(|error| error.0);
+    if outcome.as_ref().is_ok_and(|outcome| outcome.is_done) && is_stack_name(&name) {
+        return Redirect::to(&format!("/stacks/{name}")).into_response();
+    }
+    let snapshot = match app.observer.page_snapshot().await {
+        Ok(snapshot) => snapshot,
+        Err(error) => return failed(&error),
+    };
+    let loads = view::ContainerLoads::new();
+    let cx = Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &loads };
+    respond_once(&headers, &view::shell(&cx, "Roll back", false, &stack::releases::rollback(&name, number, &outcome)))
+}
+
+async fn roll_back(backend: Backend, stack: &str, number: u64, seen: Option<String>) -> Result<Outcome, Refused> {
+    let stacks = Stacks::new(backend)?;
+    let revisions = stacks.revisions(stack).await?;
+    let Some((found, last)) = revisions.iter().find(|one| one.number == number).zip(revisions.last()) else {
+        return Err(StackError::NotFound(format!("the stack {stack} has no release {number}")).into());
+    };
+    let request = Request { how: How { force: false, prune: Prune::Owned }, ..Request::of_rollback(found, last) };
+    apply_if_seen(&stacks, request, &number.to_string(), seen).await?.map_err(|refusals| {
+        Refused(Vec::from_iter(refusals.iter().map(|one| format!("{}: {}", one.about, one.message))).join("\n"))
+    })
+}

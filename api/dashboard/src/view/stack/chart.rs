@@ -1,0 +1,131 @@
+//! Releases, failures, CPU and memory on one time axis. A click on a graph shows the logs that lead up to that time.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use skep_proto::model::Timestamp;
+use skep_proto::model::history::{LoadSeries, StepLoad};
+use skep_proto::quantity::{bytes, count};
+
+use super::{Past, Window, releases, short};
+use crate::view::clock;
+
+/// Services with a line of their own: those that used the most memory.
+const LINES: usize = 6;
+/// Parts of a graph that are links.
+const COLUMNS: u64 = 50;
+
+pub fn section(past: &Past) -> Markup {
+    let window = &past.window;
+    let all = past.load.as_ref().map(|load| Vec::from_iter(&load.services)).unwrap_or_default();
+    let mut services = all.clone();
+    services.sort_by_cached_key(|(_, series)| Reverse(series.values().map(|load| load.memory).max()));
+    services.truncate(LINES);
+    services.sort_by_key(|(name, _)| *name);
+    html! {
+        section #timeline aria-label="Timeline" {
+            div.lane { span { "Releases" } (release_marks(past)) }
+            div.lane { span { "Failures" } (failure_marks(past)) }
+            (graph(window, "CPU", &services, |load| load.cpu, |most| format!("{} %", most.div_ceil(10).max(1))))
+            (graph(window, "Memory", &services, |load| load.memory, bytes))
+            div.lane { span {} div.axis { @for place in [0, 500, 1000] { (clock(Timestamp(window.time(place)))) } } }
+            div.lane { span {} p.key {
+                @for (index, (name, _)) in services.iter().enumerate() { span.{ "s" (index) } { (short(&past.stack, name)) } " " }
+                @if all.len() > LINES { span.quiet { "and " (count(all.len() - LINES, "smaller service")) } }
+                @if let Err(error) = &past.load { span.error { (error) } }
+                @else if all.is_empty() { span.quiet { "No measurements in this time. Nodes store one every five minutes." } }
+            } }
+        }
+    }
+}
+
+fn percent(place: u64) -> String {
+    format!("{}.{}%", place / 10, place % 10)
+}
+
+fn release_marks(past: &Past) -> Markup {
+    let timed = past.revisions.iter().flatten().map(|revision| (revision, releases::time(revision).0));
+    html! {
+        svg.marks { @for (revision, at) in timed.filter(|(_, at)| past.window.contains(*at)) {
+            a href={ "#release-" (revision.number) } {
+                title { (releases::title(revision)) }
+                circle.bad[revision.failed] cx=(percent(past.window.place(at))) cy="12" r="9" {}
+                text x=(percent(past.window.place(at))) y="16" { (revision.number) }
+            }
+        } }
+    }
+}
+
+fn failure_marks(past: &Past) -> Markup {
+    // The number and the last time of those that would cover each other.
+    let mut places: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
+    for failure in past.failures.iter().flat_map(|found| &found.failures) {
+        let (number, last) = places.entry(past.window.place(failure.at.0) / 5 * 5).or_default();
+        (*number, *last) = (number.saturating_add(failure.repeats).saturating_add(1), failure.at.0);
+    }
+    html! {
+        svg.marks { @for (place, (number, last)) in places {
+            a href=(past.window.link_to_logs(last)) {
+                title { (number) @if number == 1 { " failure" } @else { " failures" } }
+                line.bad x1=(percent(place)) x2=(percent(place)) y1="4" y2="20" {}
+            }
+        } }
+    }
+}
+
+fn graph(
+    window: &Window,
+    name: &str,
+    services: &[(&String, &LoadSeries)],
+    value: fn(&StepLoad) -> u64,
+    unit: fn(u64) -> String,
+) -> Markup {
+    let most = services.iter().flat_map(|(_, series)| series.values()).map(value).max();
+    html! {
+        div.lane {
+            span { (name) @if let Some(most) = most { small { "up to " (unit(most)) } } }
+            svg.lines viewBox="0 0 1000 100" preserveAspectRatio="none" role="img" aria-label=(name) {
+                @for (index, (_, series)) in services.iter().enumerate() {
+                    path.{ "s" (index) } d=(path(window, series, |load| height(value(load), most.unwrap_or(0)))) {}
+                }
+                @if window.choice.at.is_some() { @let x = window.place(window.logs_end()); line x1=(x) x2=(x) y1="0" y2="100" {} }
+                @for column in 0..COLUMNS {
+                    @let (x, width) = (column * 1000 / COLUMNS, 1000 / COLUMNS);
+                    a href=(window.link_to_logs(window.time(x + width))) tabindex="-1" { rect x=(x) width=(width) height="100" {} }
+                }
+            }
+        }
+    }
+}
+
+/// From the top, with a margin for the width of the line.
+fn height(value: u64, most: u64) -> u128 {
+    98 - u128::from(value) * 94 / u128::from(most.max(1))
+}
+
+/// A level stroke for each step. It has a gap where no task ran.
+fn path(window: &Window, series: &LoadSeries, y: impl Fn(&StepLoad) -> u128) -> String {
+    let (step, mut reached) = (window.step_seconds(), None);
+    let place = |seconds: u64| window.place(seconds.saturating_mul(1000));
+    let stroke = |(start, load): (&u64, &StepLoad)| {
+        let end = start.saturating_add(step);
+        let begin = if reached.replace(end) == Some(*start) { "V".to_owned() } else { format!("M{} ", place(*start)) };
+        format!("{begin}{}H{}", y(load), place(end))
+    };
+    series.iter().map(stroke).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::stack::Choice;
+
+    #[test]
+    fn a_line_has_a_gap_where_no_task_ran() {
+        let window = Window::new(Choice { hours: Some(1), ..Choice::default() }, Timestamp(0), Timestamp(3_600_000));
+        let load = |cpu| StepLoad { cpu, ..StepLoad::default() };
+        let series = LoadSeries::from([(0, load(0)), (300, load(10)), (1800, load(5))]);
+        assert_eq!(path(&window, &series, |load| height(load.cpu, 10)), "M0 98H83V4H166M500 51H583");
+    }
+}

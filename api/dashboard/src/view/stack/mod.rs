@@ -1,0 +1,187 @@
+//! One stack over time: releases, failures, load and logs.
+
+mod chart;
+pub mod releases;
+mod window;
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use skep_proto::command_line::quote;
+use skep_proto::model::Timestamp;
+use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, MissingNode, Origin};
+use skep_proto::quantity::count;
+use skep_stack::Revision;
+
+use super::services::counts;
+use super::{Context, class, clock, command, overview, when};
+pub use window::{Choice, Window};
+
+/// Lines of the logs on one page.
+pub const LINES: usize = 200;
+/// Crash loops and single failures on one page.
+const FAILURES: usize = 50;
+/// Characters of a line; more is cut.
+const LINE: usize = 2000;
+
+/// What managers and nodes have kept of a stack. A part that cannot be had is the text of its error.
+pub struct Past {
+    pub stack: String,
+    pub window: Window,
+    pub revisions: Result<Vec<Revision>, String>,
+    pub failures: Result<Failures, String>,
+    pub load: Result<LoadHistory, String>,
+    pub logs: Result<Logs, String>,
+}
+
+#[derive(Default)]
+pub struct Logs {
+    /// Oldest first.
+    pub lines: Vec<(Origin, Line)>,
+    pub missing: Vec<MissingNode>,
+}
+
+pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
+    let window = &past.window;
+    let services = Vec::from_iter(cx.overview().services.iter().filter(|service| service.stack() == past.stack));
+    let is_own = |finding: &&Finding| match &finding.subject {
+        Subject::Service(name) => services.iter().any(|service| service.name() == name),
+        _ => skep_observe::findings::is_about_repository(finding, &past.stack),
+    };
+    let follow = cx.overview().follows.iter().find(|(stack, ..)| *stack == past.stack);
+    html! {
+        div #state {
+            h1 { span.quiet { "Stack " } (past.stack) }
+            p.links {
+                @if services.is_empty() { "It has no services." }
+                @for service in &services {
+                    span { i.cell.(class(service.condition)) {} " " a href={ "/services/" (service.name()) } { (service.short_name()) } " " (counts(service)) }
+                }
+            }
+            @if let Some((.., follow)) = follow { p { "It follows " code { (follow.source.url) } "." } }
+            @for one in cx.snapshot.findings.iter().filter(is_own) { (overview::finding(cx, one, false)) }
+        }
+        nav.inner aria-label="Time" {
+            a href=(window.link_to_earlier()) { "← Earlier" }
+            @for (hours, name) in window::LENGTHS {
+                a href=(window.link_to_length(hours)) aria-current=[(hours == window.hours).then_some("true")] { (name) }
+            }
+            @if let Some(later) = window.link_to_later() { a href=(later) { "Later →" } }
+        }
+        (missing(past))
+        (chart::section(past))
+        (releases::section(cx, past))
+        (failures(past))
+        (logs(past))
+    }
+}
+
+/// A service's name in its stack.
+fn short<'a>(stack: &str, service: &'a str) -> &'a str {
+    service.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(service)
+}
+
+fn task_name(stack: &str, origin: &Origin) -> String {
+    let service = short(stack, &origin.service);
+    if origin.slot == 0 { service.to_owned() } else { format!("{service}.{}", origin.slot) }
+}
+
+fn missing(past: &Past) -> Markup {
+    let of_failures = past.failures.iter().flat_map(|found| &found.missing);
+    let all = of_failures.chain(past.load.iter().flat_map(|found| &found.missing));
+    let all = all.chain(past.logs.iter().flat_map(|found| &found.missing));
+    let nodes = BTreeMap::from_iter(all.map(|node| (&node.node, &node.detail)));
+    html! {
+        @for (node, detail) in nodes.iter().take(5) { p.error { "The part of node " (node) " is missing: " (detail) } }
+        @if nodes.len() > 5 { p.error { "So are those of " (count(nodes.len() - 5, "more node")) "." } }
+    }
+}
+
+fn failures(past: &Past) -> Markup {
+    // The first failure of each crash loop, the time of its last one, and how many followed.
+    let mut kinds = BTreeMap::<_, (&Failure, Timestamp, u64)>::new();
+    for failure in past.failures.iter().flat_map(|found| &found.failures) {
+        let more = |(_, last, more): &mut (_, Timestamp, u64)| {
+            (*last, *more) = (failure.at, more.saturating_add(failure.repeats).saturating_add(1));
+        };
+        kinds.entry(failure.kind()).and_modify(more).or_insert((failure, failure.at, failure.repeats));
+    }
+    let mut kinds = Vec::from_iter(kinds.into_values());
+    kinds.sort_by_key(|(_, last, _)| std::cmp::Reverse(*last));
+    html! {
+        section #failures {
+            h2 { "Failures" }
+            @if let Err(error) = &past.failures { p.error { (error) } } @else if kinds.is_empty() { p.quiet { "None in this time." } }
+            @for (index, (first, last, more)) in kinds.iter().take(FAILURES).enumerate() {
+                details.release open[index == 0] {
+                    summary {
+                        i.cell.bad {} " " b { (task_name(&past.stack, &first.origin)) ": " (first.cause()) } " " (when(first.at))
+                        small { "on " (first.origin.node) @if *more > 0 { " · " (more) " more like it, the last " (when(*last)) } }
+                    }
+                    @if !first.lines.is_empty() { pre { @for line in &first.lines { (plain(line)) "\n" } } }
+                    p.links { a href=(past.window.link_to_logs(first.at.0)) { "Logs before it" } }
+                }
+            }
+            @if kinds.len() > FAILURES { (command(&format!("skep stack failures {}", quote(&past.stack)))) }
+        }
+    }
+}
+
+/// The last lines before the chosen time, with the releases and failures among them.
+fn logs(past: &Past) -> Markup {
+    let (window, lines) = (&past.window, past.logs.as_ref().map_or(&[][..], |logs| &logs.lines));
+    let first = lines.first().filter(|_| lines.len() >= LINES).map(|(_, line)| line.at / 1_000_000);
+    let is_shown = |at: u64| (first.unwrap_or(window.since)..=window.logs_end()).contains(&at);
+    let mut rows = Vec::from_iter(lines.iter().map(|(origin, line)| {
+        let task = task_name(&past.stack, origin);
+        let text =
+            html! { b title={ "on " (origin.node) } { (task) } span.bad[line.is_stderr] { (plain(&line.text)) } };
+        (line.at / 1_000_000, text)
+    }));
+    let released = past.revisions.iter().flatten().map(|one| (releases::time(one).0, releases::title(one)));
+    let failed = past.failures.iter().flat_map(|found| found.failures.iter().rev());
+    let failed =
+        failed.map(|one| (one.at.0, format!("{} failed: {}", task_name(&past.stack, &one.origin), one.cause())));
+    let events = released.chain(failed).filter(|(at, _)| is_shown(*at)).take(LINES);
+    rows.extend(events.map(|(at, text)| (at, html! { mark { (text) } })));
+    rows.sort_by_key(|(at, _)| *at);
+    html! {
+        section #logs {
+            form.head action={ "/stacks/" (past.stack) "#logs" } {
+                h2 { "Logs until " (clock(Timestamp(window.logs_end()))) }
+                @for (name, value) in [("hours", window.choice.hours), ("until", window.choice.until), ("at", window.choice.at)] {
+                    @if let Some(value) = value { input type="hidden" name=(name) value=(value); }
+                }
+                input type="search" name="q" value=(window.choice.q) maxlength="200" placeholder="Text to find in this time" aria-label="Search the logs";
+            }
+            @if let Err(error) = &past.logs { p.error { (error) } }
+            div.log.past tabindex="0" role="log" aria-label="Logs" {
+                @if let Some(first) = first { p { a href=(window.link_to_logs(first)) { "Earlier lines" } } }
+                @for (at, text) in rows { p { (clock(Timestamp(at))) (text) } }
+            }
+            @if lines.is_empty() && !window.choice.q.is_empty() { p.quiet { "No line in this time has that text." } }
+            (command(&logs_command(past)))
+        }
+    }
+}
+
+fn logs_command(Past { stack, window, .. }: &Past) -> String {
+    let time = |at: u64| jiff::Timestamp::from_millisecond(i64::try_from(at).unwrap_or(0)).unwrap_or_default();
+    let grep = window.pattern().map(|pattern| format!(" --grep {}", quote(&pattern))).unwrap_or_default();
+    let (since, until) = (time(window.since), time(window.logs_end()));
+    format!("skep stack logs {} --since {since:.0} --until {until}{grep}", quote(stack))
+}
+
+/// A line without its colours and its end.
+fn plain(line: &str) -> String {
+    let mut parts = line.trim_end_matches(['\r', '\n']).split("\x1b[");
+    let first = parts.next().unwrap_or_default();
+    let texts = parts.map(|part| part.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, text)| text));
+    std::iter::once(first)
+        .chain(texts)
+        .flat_map(str::chars)
+        .filter(|c| !c.is_control() || *c == '\t')
+        .take(LINE)
+        .collect()
+}
