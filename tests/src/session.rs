@@ -19,7 +19,7 @@ use crate::{Lab, Programs, docker_program, eventually, host};
 const MANAGER_ADDRESS: &str = "192.0.2.11";
 const DEFAULT_ROOT: &str = "/var/lib/skep";
 /// Words of commands that only read. These are repeated until the cluster has settled, as a reader would do.
-const READS: [&str; 5] = ["ls", "ps", "info", "doctor", "curl"];
+const READS: [&str; 6] = ["ls", "ps", "info", "doctor", "failures", "curl"];
 
 /// A fenced block of a page.
 pub struct Block<'a> {

@@ -9,6 +9,9 @@ mod completion;
 pub mod help;
 #[cfg(node)]
 mod node;
+#[cfg(test)]
+#[cfg(node)]
+mod reference;
 
 /// A parsed command line.
 #[derive(Debug)]
@@ -72,7 +75,8 @@ impl Invocation {
     }
 }
 
-#[cfg(all(test, node))]
+#[cfg(test)]
+#[cfg(node)]
 mod tests {
     use super::*;
 

@@ -29,6 +29,26 @@ fn readme() {
 
 #[test]
 #[ignore = "needs root"]
+fn tutorial() {
+    let (mut lab, mut reader) = (Lab::up(3, 0, &["--no-cluster"]), Reader::new(&[]));
+    let page = include_str!("../../../docs/tutorial.md");
+    reader.follow(&mut lab, &blocks(page, "## Form a cluster"));
+    // In place of a registry, a bucket, and public DNS and roots.
+    Archive::of(&["adminer:latest", "postgres:16"]).expect("the stand-ins are unpacked").load(&lab);
+    let (Some(pebble), Some(server)) = (Pebble::start(&lab, "m2", 86_400), Server::start(&lab)) else { return };
+    let curl = format!("$ curl --cacert {} --connect-to ::{}:", pebble.root().display(), lab.address("m2"));
+    let page = page.replace("$ curl", &curl).replace("https://s3.example.com", &server.endpoint);
+    let page = page.replace("s3-keys", &server.keys_file().to_string_lossy());
+    for heading in ["## Deploy an application", "## Survive a bad release", "## Back up", "## Lose a server"] {
+        reader.follow(&mut lab, &blocks(&page, heading));
+    }
+    lab.detect_failures();
+    lab.lab(&["power-off", "m3"]).expect("the server dies");
+    reader.follow(&mut lab, &blocks(&page, "## Recover"));
+}
+
+#[test]
+#[ignore = "needs root"]
 fn install() {
     follow(&mut Lab::up(1, 1, &["--no-cluster"]), include_str!("../../../docs/install.md"), "# Install");
 }

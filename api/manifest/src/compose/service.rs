@@ -31,6 +31,8 @@ mod mounts;
 mod network_mode;
 mod ports;
 mod pre_deploy;
+#[cfg(test)]
+mod reference;
 mod routes;
 mod schedule;
 mod security;
