@@ -176,8 +176,8 @@ find_backup_peers() {
 # what only tests/scripts/stacks uses.
 # shellcheck disable=SC2120
 find_stand_ins() {
-  local packages=(tar libc-bin busybox-static redis-server redis-tools nginx mariadb-server-core mariadb-client-core php-cli php-mysql adminer wordpress)
-  [ "${1:-}" != all ] || packages+=(php-pgsql postgresql prometheus prometheus-node-exporter rabbitmq-server)
+  local packages=(tar libc-bin busybox-static redis-server redis-tools nginx mariadb-server-core mariadb-client-core postgresql php-cli php-mysql adminer wordpress)
+  [ "${1:-}" != all ] || packages+=(php-pgsql prometheus prometheus-node-exporter rabbitmq-server)
   export SKEP_STAND_INS=$cache/debian/stand-ins
   unpack_beyond "$SKEP_STAND_INS" /dev/null "${packages[@]}" || fail "the tests need these packages, which cannot be downloaded: ${packages[*]}"
 }

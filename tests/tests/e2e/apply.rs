@@ -184,7 +184,8 @@ fn files_of_one_stack_leave_each_other_alone(project: &Project<'_>) {
     assert!(said.contains("~ change service parts_api"), "{said}");
     let names = project.lab.docker("m1", "service ls --format {{.Name}}").unwrap();
     assert!(names.contains("parts_api") && names.contains("parts_web"), "{names}");
-    assert!(project.spec("parts_api")["Spec"].to_string().contains("K=sesame"));
+    let spec = project.spec("parts_api")["Spec"].to_string();
+    assert!(spec.contains(r#""SecretName":"parts_key.word""#) && !spec.contains("sesame"), "{spec}");
     project.skep(&["stack", "rm", "parts"]).unwrap();
 }
 

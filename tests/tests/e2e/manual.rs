@@ -35,6 +35,8 @@ fn tutorial() {
     reader.follow(&mut lab, &blocks(page, "## Form a cluster"));
     // In place of a registry, a bucket, and public DNS and roots.
     Archive::of(&["adminer:latest", "postgres:16"]).expect("the stand-ins are unpacked").load(&lab);
+    let rule = format!("insert rule inet offline out ip daddr {} accept", lab.address("m2"));
+    lab.lab(&["exec", "m1", "--", "nft", &rule]).expect("the reader reaches port 443 of a node");
     let (Some(pebble), Some(server)) = (Pebble::start(&lab, "m2", 86_400), Server::start(&lab)) else { return };
     let curl = format!("$ curl --cacert {} --connect-to ::{}:", pebble.root().display(), lab.address("m2"));
     let page = page.replace("$ curl", &curl).replace("https://s3.example.com", &server.endpoint);
