@@ -142,11 +142,15 @@ impl MachineDisk {
     }
 
     pub fn image(&self) -> io::Result<Image> {
-        let mut image = Image::new();
-        for folder in fs::read_dir(&self.root)? {
-            for file in fs::read_dir(folder?.path())? {
-                let path = file?.path();
-                image.insert(path.iter().skip(1).collect(), fs::read(path)?);
+        let (mut image, mut folders) = (Image::new(), vec![self.root.clone()]);
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(folder)? {
+                let path = entry?.path();
+                if path.is_dir() {
+                    folders.push(path);
+                } else {
+                    image.insert(path.iter().skip(1).collect(), fs::read(path)?);
+                }
             }
         }
         Ok(image)
