@@ -108,6 +108,7 @@ fn commits_are_deployed_by_ssh_also_when_the_leader_dies_and_a_rollback_holds() 
     let nodes = lab.docker("m1", &["node", "ls", "--format", "{{.ManagerStatus}} {{.Hostname}}"]).unwrap();
     let leader = field(&nodes, "Leader");
     let other = if leader == "m1" { "m2" } else { "m1" };
+    lab.detect_failures();
     shop.write(&[("version", "two ")]);
     let second = git.commit("Second", &["--amend"]).unwrap();
     assert_eq!(shop.hook(other, secret), "202");
@@ -121,7 +122,6 @@ fn commits_are_deployed_by_ssh_also_when_the_leader_dies_and_a_rollback_holds() 
     lab.lab(&["start", leader]).unwrap();
     // It may be the only node with the first image.
     crate::earlier_release::wait_until_whole(lab, other);
-
 
     lab.skep(other, "stack rollback shop 1").unwrap();
     assert_eq!(shop.hook(other, secret), "202");
