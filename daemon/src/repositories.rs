@@ -162,7 +162,7 @@ fn access(follow: &Follow, folder: &Path) -> io::Result<GitAccess> {
     })
 }
 
-/// git has only its messages to tell causes apart.
+/// git has no error codes, so causes are matched by message.
 fn explained(error: &GitError) -> String {
     let text = error.to_string();
     let causes = [

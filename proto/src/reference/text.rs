@@ -52,7 +52,7 @@ pub fn without_digest(text: &str) -> &str {
     text.split('@').next().unwrap_or_default()
 }
 
-/// Cuts the digest to twelve digits, which tell two builds of one name apart.
+/// Cuts the digest to twelve digits, enough to distinguish two builds of one name.
 pub fn with_short_digest(text: &str) -> &str {
     text.find("@sha256:").and_then(|at| text.get(..at + "@sha256:".len() + 12)).unwrap_or(text)
 }

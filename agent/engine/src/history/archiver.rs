@@ -85,7 +85,7 @@ impl Archiver {
     }
 
     fn archive(&mut self, log: &LiveLog, now: Timestamp, shortage: &dyn Fn() -> u64) -> io::Result<Pace> {
-        // Before the lines are read, so that the next round notices what is written meanwhile.
+        // Before the lines are read, so that the next round notices concurrent writes.
         let current = log.path.metadata().ok().map(|file| (file.ino(), file.len()));
         let is_due = is_due(log, self.drained.get(&log.container).copied(), current);
         if !is_due || !self.history.keeps(&log.origin) || shortage() > 0 {

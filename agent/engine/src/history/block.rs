@@ -118,7 +118,7 @@ impl Header {
 }
 
 impl Decoder {
-    /// Fills only the text of [`Self::lines`]. Most blocks of a search need no more.
+    /// Fills only the text of [`Self::lines`]. That is enough for most blocks of a search.
     pub fn read_text(&mut self, header: &Header, block: &[u8]) -> io::Result<()> {
         self.lines.entries.clear();
         if !header.is_intact(block) {

@@ -49,7 +49,7 @@ pub struct ClusterContext {
     pub lacks_filters: bool,
 }
 
-/// What a manager tells `skep apply` before it reads manifests.
+/// What `skep apply` fetches from a manager before it reads manifests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackContext {

@@ -81,7 +81,7 @@ fn as_they_arrive(feeds: Vec<Feed>, later: BoxStream<'static, Batches>) -> Batch
 }
 
 impl Feed {
-    /// Waits for past lines. Returns what is reported as missing meanwhile.
+    /// Waits for past lines. Returns the reports of missing parts.
     async fn fill(&mut self) -> Vec<MissingNode> {
         let mut missing = Vec::new();
         while self.lines.is_empty() && !self.is_caught_up {

@@ -188,7 +188,7 @@ pub(super) async fn check(
     Follow { served: follow.requests, unreachable, ..follow }
 }
 
-/// Adds the result of a look to what clients have written meanwhile.
+/// Merges the result of a look with concurrent changes by clients.
 pub(super) fn merged(now: Follow, looked: &Follow) -> Follow {
     if now.source != looked.source {
         return now;

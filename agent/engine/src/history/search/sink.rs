@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use skep_proto::model::history::{Line, LogBatch, MissingNode, Origin};
 use tokio::sync::mpsc;
 
-/// The longest time without a batch, so that a manager can tell a long search from a silent node.
+/// The longest time without a batch, so that a long search is not mistaken for a silent node.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Each method fails once the client has left.
