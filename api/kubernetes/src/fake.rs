@@ -215,6 +215,21 @@ impl Fake {
         }
     }
 
+    /// Adds the task that is to replace the one in a slot, as an update does while that still runs.
+    pub fn prepare(&mut self, name: &str, slot: u32) {
+        let (service, meta) = (Arc::clone(&self.services[name]), self.meta());
+        let present = self.tasks.values().find(|task| (task.service, task.slot) == (Some(service.id), slot));
+        let next = Task {
+            id: TaskId(u128::from(self.index) << 100),
+            meta,
+            spec_version: service.spec_version,
+            desired: TaskState::Ready,
+            status: TaskStatus::new(TaskState::Preparing, meta.created_at),
+            ..present.expect("the slot has a task").clone()
+        };
+        self.tasks.insert(next.id, next);
+    }
+
     /// Replaces the tasks of a service by new running ones.
     pub fn start(&mut self, name: &str) {
         let service = Arc::clone(&self.services[name]);

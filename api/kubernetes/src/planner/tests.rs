@@ -149,6 +149,26 @@ fn a_restarted_pod_keeps_its_name_and_says_how_its_containers_ended() {
     assert!(fake.world().pod("shop", &name).is_some(), "{name} is found");
 }
 
+/// `kubectl rollout status` ends when as many pods are updated and ready as there are replicas.
+#[test]
+fn a_member_whose_replacement_is_prepared_is_one_pod_that_is_not_ready() {
+    let (mut fake, mut set) = (Fake::default(), workload("StatefulSet", "store"));
+    fake.put(set.clone());
+    fake.settle();
+    let name = fake.world().0.services()[0].spec.annotations.name.clone();
+    fake.start(&name);
+    set["spec"]["template"]["spec"]["containers"][0]["image"] = "x:2".into();
+    fake.put(set);
+    fake.settle();
+    let counts = |fake: &Fake| {
+        let set = fake.world().workload(crate::kinds::known("StatefulSet"), "shop", "store").unwrap();
+        ["replicas", "updatedReplicas", "readyReplicas"].map(|field| set["status"][field].as_u64().unwrap())
+    };
+    assert_eq!(counts(&fake), [1, 0, 1]);
+    fake.prepare(&name, 1);
+    assert_eq!(counts(&fake), [1, 1, 0]);
+}
+
 #[test]
 fn objects_may_come_in_any_order() {
     let mut fake = Fake::default();

@@ -1,5 +1,7 @@
 //! The status of a workload, counted from the tasks of its service.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::service::UpdateState;
@@ -59,6 +61,19 @@ impl Counts {
         };
         counts
     }
+}
+
+/// The tasks that are the pods of a StatefulSet. An update prepares the next task of a slot while the present one
+/// runs, and the pod of that name is the newer one.
+pub fn members(tasks: &[Task]) -> Vec<Task> {
+    let mut newest: BTreeMap<_, &Task> = BTreeMap::new();
+    for task in tasks.iter().filter(|task| task.desired < TaskState::Shutdown && !task.status.state.is_terminal()) {
+        let known = newest.entry(task.slot).or_insert(task);
+        if task.meta.created_at > known.meta.created_at {
+            *known = task;
+        }
+    }
+    newest.into_values().cloned().collect()
 }
 
 /// `status` of a workload, with the fields of apps/v1 and batch/v1.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use skep_proto::labels::{SCHEDULE_LABEL, SUSPENDED_LABEL};
-use skep_proto::model::{ContainerSpec, Document, Service, ServiceMode, TaskState};
+use skep_proto::model::{ContainerSpec, Document, Service, ServiceMode, Task, TaskState};
 
 use super::image::is_pinned_from;
 use super::meta::{self, time, uid};
@@ -94,7 +94,7 @@ impl World {
             show_changes(&mut object, &service);
         }
         let tasks = self.0.tasks_of(service.id);
-        let mut counts = Counts::of(&service, &tasks, service.iteration());
+        let mut counts = count(kind.kind, &service, &tasks);
         if kind.kind == "DaemonSet" && tasks.is_empty() {
             // Before its tasks exist it would count as ready.
             counts.desired = self.0.nodes_for(&service);
@@ -119,7 +119,7 @@ impl World {
     fn of_docker(&self, service: &Service, origin: &Origin) -> Value {
         let annotations = &service.spec.annotations;
         let tasks = self.0.tasks_of(service.id);
-        let counts = Counts::of(service, &tasks, service.iteration());
+        let counts = count(origin.kind, service, &tasks);
         let versions = tasks.iter().map(|task| task.meta.version.0).chain([service.meta.version.0]);
         let template = template::of_task(&origin.name, &annotations.name, &service.spec.task);
         let labels = json!({SERVICE_LABEL: template["metadata"]["labels"][SERVICE_LABEL]});
@@ -155,6 +155,13 @@ impl World {
             },
             "spec": spec, "status": status,
         })
+    }
+}
+
+fn count(kind: &str, service: &Service, tasks: &[Task]) -> Counts {
+    match kind {
+        "StatefulSet" => Counts::of(service, &status::members(tasks), service.iteration()),
+        _ => Counts::of(service, tasks, service.iteration()),
     }
 }
 
