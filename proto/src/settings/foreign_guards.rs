@@ -1,6 +1,8 @@
 //! Labels and annotations by which other proxies keep clients out. skep reads none of them, so a route beside them would
 //! be open.
 
+use std::collections::HashSet;
+
 use crate::model::Labels;
 
 /// Parts of the domains of ingress controllers' annotations.
@@ -44,11 +46,20 @@ pub(super) fn labels(all: &Labels) -> impl Iterator<Item = &str> {
         let is_defined = all.range(prefix.clone()..).next().is_some_and(|(key, _)| key.starts_with(&prefix));
         !is_defined && !name.is_empty() && (has_any(name, &GUARDS) || !has_any(name, &HARMLESS))
     };
+    // As on Authelia itself, whose labels define the middleware for other services.
+    let has_router = all.keys().any(|key| key.starts_with("traefik.http.routers."));
+    let lists =
+        all.iter().filter(|(key, _)| key.starts_with("traefik.") && key.to_ascii_lowercase().ends_with(".middlewares"));
+    let references =
+        lists.flat_map(|(_, list)| list.split(',')).filter_map(|reference| reference.trim().split('@').next());
+    let used: HashSet<String> = references.map(str::to_ascii_lowercase).collect();
+    let is_for_others = move |name: &str| has_router && !used.contains(&name.to_ascii_lowercase());
     let is_guard = move |key: &str, value: &str| match key.split('.').collect::<Vec<_>>()[..] {
         ["traefik", "http", "middlewares", _, "chain", ..] | ["traefik", "http", "routers", _, "middlewares"] => {
             value.split(',').any(may_guard)
         }
-        ["traefik", "http", "middlewares", _, kind, ..] | ["traefik", "frontend", kind, ..] => has_any(kind, &GUARDS),
+        ["traefik", "http", "middlewares", name, kind, ..] => has_any(kind, &GUARDS) && !is_for_others(name),
+        ["traefik", "frontend", kind, ..] => has_any(kind, &GUARDS),
         [proxy, ref directives @ ..] if proxy == "caddy" || proxy.starts_with("caddy_") => {
             directives.iter().any(|directive| has_any(directive, &GUARDS) && !directive.starts_with('@'))
         }
@@ -91,6 +102,7 @@ mod tests {
         }
         for open in [
             "traefik.enable=true traefik.http.routers.auth.rule=x",
+            "traefik.http.middlewares.a.forwardAuth.address=x traefik.http.routers.auth.rule=x",
             "traefik.http.middlewares.auth.compress=true traefik.http.routers.r.middlewares=auth",
             "traefik.http.routers.r.middlewares=redirect-to-https@file",
             "caddy=auth.example.com caddy.reverse_proxy=x",

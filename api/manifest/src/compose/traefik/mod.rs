@@ -17,6 +17,8 @@ use crate::stack::StackService;
 
 /// Routers of one service that are translated.
 const MAX_ROUTERS: usize = 20;
+/// In seconds.
+const YEAR: u64 = 365 * 24 * 3600;
 
 /// The options of one router, middleware or service of Traefik. Traefik ignores the case of keys, so they are in lower
 /// case.
@@ -66,7 +68,9 @@ pub fn suggest_routes(services: &[StackService], problems: &mut Problems) {
         };
         // Compose reads `$` as a variable.
         let routes = routes.replace('$', "$$");
-        let text = format!("skep's gateway does not read Traefik's labels; this says the same{but}: x-route: {routes}");
+        let text = format!(
+            "skep's gateway does not read Traefik's labels; replace them by this, which says the same{but}: x-route: {routes}"
+        );
         if problems.spend(text.len(), service.location) {
             problems.warn(service.location, printable(&text));
         }
@@ -125,7 +129,7 @@ impl Entry {
             }
         }
         if !entry.has("port") {
-            entry.lack("the port that the image exposes, unless that is 80".into());
+            entry.lack("the port (add `port`, unless it is 80)".into());
         }
         let points = Vec::from_iter(router.get("entrypoints").into_iter().flat_map(|names| list(names)));
         for point in points.iter().filter(|point| !["web", "http", "websecure", "https"].contains(point)) {
@@ -139,8 +143,21 @@ impl Entry {
             entry.set("tls", "none");
         }
         middlewares::add(&mut entry, &rule, router.get("middlewares").unwrap_or(&""), middlewares);
+        entry.drop_ineffective_hsts();
         entry.is_upgrade &= !has_tls && entry.has("tls");
         Some(entry)
+    }
+
+    /// Traefik takes flags that browsers ignore, and a route refuses them.
+    fn drop_ineffective_hsts(&mut self) {
+        let time = self.options.iter().find(|(option, _)| *option == "hsts").and_then(|(_, time)| time.as_str());
+        let seconds: u64 = time.and_then(|time| time.strip_suffix('s')?.parse().ok()).unwrap_or_default();
+        if seconds == 0 {
+            self.options.retain(|(option, _)| !option.starts_with("hsts"));
+        } else if self.has("hsts-preload") && (seconds < YEAR || !self.has("hsts-subdomains")) {
+            self.options.retain(|(option, _)| *option != "hsts-preload");
+            self.lack("stsPreload, which has no effect without subdomains and a year".into());
+        }
     }
 
     fn has(&self, option: &str) -> bool {

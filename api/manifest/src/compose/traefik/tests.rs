@@ -75,3 +75,19 @@ fn what_a_route_cannot_say_is_named_and_no_password_is_shown() {
         assert!(hint.contains(part) && !hint.contains("hash"), "{part}: {hint}");
     }
 }
+
+#[test]
+fn flags_of_hsts_that_browsers_ignore_are_left_out() {
+    let route = |options: &str| {
+        let options = options.split(' ').map(|option| format!("\nmiddlewares.safe.headers.{option}"));
+        let router = "routers.web.rule=Host(`a.example.com`)\nrouters.web.middlewares=safe";
+        routes_of(&hint(&format!("{router}{}", String::from_iter(options))))
+    };
+    let written = |options: &str| routes_of(&format!("x-route: {{host: a.example.com, {options}}}"));
+    assert_eq!(route("stsSeconds=31536000 stsPreload=true"), written("hsts: 1y"));
+    assert_eq!(route("stsPreload=true stsIncludeSubdomains=true"), written(""));
+    assert_eq!(
+        route("stsSeconds=31536000 stsPreload=true stsIncludeSubdomains=true"),
+        written("hsts: 1y, hsts-subdomains: true, hsts-preload: true")
+    );
+}
