@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
+use skep_io::task::erase;
 use skep_proto::model::Clock;
 use skep_proto::model::session::ManagerPeer;
 use skep_proto::model::{NodeDescription, NodeId};
@@ -69,7 +70,7 @@ impl Agent {
         cancel: CancellationToken,
     ) -> Self {
         let AgentDeps { executor, network, transport, streams, description, clock, rng, files, instance } = deps;
-        let writer = tokio::spawn(writer.run());
+        let writer = skep_io::task::spawn(writer.run());
         let reports = Arc::new(Reports::new(state.clone(), loaded.statuses.values().cloned()));
         let desired = Arc::new(Desired::new(AssignmentSet::from(&loaded), state, Arc::clone(&reports), files));
 
@@ -97,10 +98,10 @@ impl Agent {
         let session = Session::new(session_deps, loaded.managers, seeds, rng);
 
         let mut parts = JoinSet::new();
-        parts.spawn(tasks.run(cancel.clone()));
-        parts.spawn(network::run(network, Arc::clone(&desired), cancel.clone()));
-        parts.spawn(collect::run(executor, Arc::clone(&desired), cancel.clone()));
-        parts.spawn(session.run(cancel.clone()));
+        parts.spawn(erase(tasks.run(cancel.clone())));
+        parts.spawn(erase(network::run(network, Arc::clone(&desired), cancel.clone())));
+        parts.spawn(erase(collect::run(executor, Arc::clone(&desired), cancel.clone())));
+        parts.spawn(erase(session.run(cancel.clone())));
         Self { status: status_receiver, desired, leaving, cancel, parts, writer }
     }
 
@@ -113,7 +114,7 @@ impl Agent {
     ) {
         self.desired.applied_to_gateway(0, Vec::new());
         let keeper = crate::gateway::Keeper { gateway, executor, desired: Arc::clone(&self.desired), describe };
-        self.parts.spawn(keeper.run(self.cancel.clone()));
+        self.parts.spawn(erase(keeper.run(self.cancel.clone())));
     }
 
     /// The session with the managers.

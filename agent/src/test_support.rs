@@ -30,7 +30,7 @@ pub fn database() -> Arc<Database> {
 /// A local state in memory that is written at once.
 pub fn scratch_state() -> LocalState {
     let (state, _, writer) = state::with_database(database(), "memory", Workers::INLINE).unwrap();
-    tokio::spawn(writer.run());
+    skep_io::task::spawn(writer.run());
     state
 }
 

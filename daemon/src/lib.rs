@@ -29,6 +29,7 @@ use std::time::Duration;
 use anyhow::Context;
 use config::{Config, Flags};
 use node::NodeServices;
+use skep_io::task::{boxed, erase};
 
 use rustix::fs::FlockOperation;
 use skep_backend::Swarm;
@@ -91,6 +92,7 @@ pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
     if remove { runtime.block_on(remove::run(config)) } else { runtime.block_on(serve(config, commit)) }
 }
 
+#[boxed(?Send)]
 async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let _lock = lock(&config)?;
     let early = api::Early::open(&config.api).await?;
@@ -121,49 +123,49 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let router = api::timed(router, backend.requests.clone());
     let stop = CancellationToken::new();
     let mut servers = JoinSet::new();
-    servers.spawn(serve_kubernetes(&config, commit, backend, (swarm.clone(), services.clone()), stop.clone()));
+    servers.spawn(erase(serve_kubernetes(&config, commit, backend, (swarm.clone(), services.clone()), stop.clone())));
     let engine = (services.engine.clone(), stop.clone());
-    servers.spawn(async move {
+    servers.spawn(erase(async move {
         engine.0.run(engine.1).await;
         Ok(())
-    });
+    }));
     let network = (services.network.clone(), stop.clone());
-    servers.spawn(async move {
+    servers.spawn(erase(async move {
         network.0.layer().watch(network.1).await;
         Ok(())
-    });
+    }));
     let trim_stop = stop.clone();
-    servers.spawn(async move {
+    servers.spawn(erase(async move {
         memory::trim(trim_stop).await;
         Ok(())
-    });
+    }));
     let notify_stop = stop.clone();
-    servers.spawn(async move {
+    servers.spawn(erase(async move {
         notify::run(notifying, notify_stop).await;
         Ok(())
-    });
+    }));
     let repositories =
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
     let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
-    servers.spawn(async move {
+    servers.spawn(erase(async move {
         following.await;
         Ok(())
-    });
+    }));
     let addresses = (swarm.clone(), stop.clone());
-    servers.spawn(async move {
+    servers.spawn(erase(async move {
         addresses.0.keep_resuming(addresses.1.clone()).await;
         addresses.0.watch_addresses(addresses.1).await;
         Ok(())
-    });
+    }));
     if let Some(listener) = api::open_dashboard(&config.api, of_tokens.swarm.clone()).await? {
         let router = docker::with_tokens(router.clone(), of_tokens, dashboard.tls_router());
-        servers.spawn(docker::serve(listener, router, stop.clone(), SHUTDOWN_GRACE));
+        servers.spawn(erase(docker::serve(listener, router, stop.clone(), SHUTDOWN_GRACE)));
     }
     for listener in api::open_read_only(&config.api).await? {
-        servers.spawn(docker::serve(listener, docker::read_only(router.clone()), stop.clone(), SHUTDOWN_GRACE));
+        servers.spawn(erase(docker::serve(listener, docker::read_only(router.clone()), stop.clone(), SHUTDOWN_GRACE)));
     }
     for listener in early.complete(&config.api).await?.into_iter().chain([for_tasks]) {
-        servers.spawn(docker::serve(listener, router.clone(), stop.clone(), SHUTDOWN_GRACE));
+        servers.spawn(erase(docker::serve(listener, router.clone(), stop.clone(), SHUTDOWN_GRACE)));
     }
     tracing::info!(node.name = %config.node_name, version = env!("CARGO_PKG_VERSION"), commit, "the daemon is ready");
     systemd::notify_ready();

@@ -21,6 +21,6 @@ pub fn configure() {
 pub async fn trim(stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         // Blocking: after a burst, the call holds the allocator's locks for some milliseconds.
-        let _ = tokio::task::spawn_blocking(super::sys::trim).await;
+        let _ = skep_io::task::spawn_blocking(super::sys::trim).await;
     }
 }

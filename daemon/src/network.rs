@@ -95,7 +95,7 @@ impl ClusterNetwork {
     /// interfaces, so callers poll them. Returns `data_path` alone when the kernel cannot be asked.
     pub async fn announced(&self, data_path: IpAddr) -> Vec<IpAddr> {
         let layer = self.layer.clone();
-        let announced = tokio::task::spawn_blocking(move || layer.announced()).await;
+        let announced = skep_io::task::spawn_blocking(move || layer.announced()).await;
         match announced {
             Ok(Ok(addresses)) if !addresses.is_empty() => addresses,
             Ok(Err(error)) => {

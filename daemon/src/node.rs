@@ -24,6 +24,7 @@ use skep_engine::runtime::rootfs::OverlayApi;
 use skep_engine::runtime::{apparmor, detached_cgroup};
 use skep_engine::volumes::{ANONYMOUS, Volumes};
 pub use skep_identity::clock::now;
+use skep_io::task::boxed;
 use skep_manager::store::CLUSTER_VERSION;
 use skep_network::netd;
 use skep_proto::labels::IPV6_LABEL;
@@ -67,6 +68,7 @@ impl NodeServices {
     ///
     /// # Errors
     /// When a part cannot be opened.
+    #[boxed]
     pub async fn start(config: &Config, data_path: IpAddr) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("finding the path of skep")?;
         let mut settings = ImagesConfig::new(config.root.clone());

@@ -55,7 +55,7 @@ impl Repositories {
 
     async fn apply(&self, stack: &str, follow: &Follow, commit: &Commit, root: &Path) -> io::Result<Option<String>> {
         let tree = root.to_owned();
-        tokio::task::spawn_blocking(move || make_readable(&tree)).await??;
+        skep_io::task::spawn_blocking(move || make_readable(&tree)).await??;
         // The path of a socket has at most 107 bytes.
         let directory = fs::File::open(root)?;
         let socket = format!("/proc/self/fd/{}/{SOCKET}", std::os::fd::AsRawFd::as_raw_fd(&directory));
@@ -64,7 +64,7 @@ impl Repositories {
         let api = skep_docker::for_repository(self.api.clone(), self.backend.clone(), stack, follow.source.is_admin);
         let stop = CancellationToken::new();
         let _stopping = stop.clone().drop_guard();
-        tokio::spawn(skep_docker::serve(listener, api, stop, Duration::ZERO));
+        skep_io::task::spawn(skep_docker::serve(listener, api, stop, Duration::ZERO));
 
         let mut command = Command::new("/proc/self/exe");
         command.arg0("skep").arg("apply-commit").arg("--root").arg(root).arg(format!("--stack={stack}"));
@@ -131,7 +131,7 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
         // What stays is removed at the next start.
-        tokio::task::spawn_blocking(move || fs::remove_dir_all(path));
+        skep_io::task::spawn_blocking(move || fs::remove_dir_all(path));
     }
 }
 

@@ -74,7 +74,7 @@ impl StateRepository {
 
     async fn run(&self, job: Job) -> anyhow::Result<Outcome> {
         let repository = self.0.clone();
-        Ok(tokio::task::spawn_blocking(move || skep_backup::run(&repository, &job, &Progress::default())).await??)
+        Ok(skep_io::task::spawn_blocking(move || skep_backup::run(&repository, &job, &Progress::default())).await??)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skep_backend::authority::Authority;
+use skep_io::task::erase;
 use skep_io::thread::Workers;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -58,26 +59,26 @@ impl Leader {
     fn start(&self, parts: &mut JoinSet<()>, stop: &CancellationToken) {
         self.run_planner(parts, orchestrator::Orchestrator::default(), stop);
         self.run_planner(parts, crate::cron::Schedules, stop);
-        self.run_planner(parts, allocator::Allocator, stop);
+        self.run_planner(parts, allocator::Allocator::default(), stop);
         self.run_planner(parts, scheduler::Scheduler::default(), stop);
         self.run_planner(parts, crate::volumes::Recorder, stop);
         self.run_planner(parts, crate::volumes::moves::Moves::default(), stop);
         self.grants.begin_term();
         self.run_planner(parts, Protector::new(Arc::clone(&self.grants)), stop);
-        parts.spawn(Arc::clone(&self.control).run_state_backups(stop.clone()));
+        parts.spawn(erase(Arc::clone(&self.control).run_state_backups(stop.clone())));
         self.run_planner(parts, Autoscaler::new(self.dispatcher.reports()), stop);
-        parts.spawn(reconcile::drive(
+        parts.spawn(erase(reconcile::drive(
             self.certificates(),
             Arc::clone(&self.store),
             Arc::clone(&self.clock),
             stop.clone(),
-        ));
+        )));
         self.run_planner(parts, reaper::Reaper::default(), stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
         let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));
-        parts.spawn(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone()));
+        parts.spawn(erase(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone())));
         let (store, proposer) = (Arc::clone(&self.store), Arc::clone(&self.proposer));
-        parts.spawn(membership::role::run(store, self.raft.clone(), proposer, stop.clone()));
+        parts.spawn(erase(membership::role::run(store, self.raft.clone(), proposer, stop.clone())));
     }
 
     fn certificates(&self) -> Certificates {
@@ -97,6 +98,6 @@ impl Leader {
 
     fn run_planner<P: Planner>(&self, parts: &mut JoinSet<()>, planner: P, stop: &CancellationToken) {
         let (store, proposer, clock) = (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clock));
-        parts.spawn(reconcile::run(planner, store, proposer, clock, stop.clone()));
+        parts.spawn(erase(reconcile::run(planner, store, proposer, clock, stop.clone())));
     }
 }

@@ -17,6 +17,7 @@ use skep_backend::events::EventLog;
 use skep_backend::protection::Repositories;
 use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_identity::Connector;
+use skep_io::task::erase;
 use skep_io::thread::Workers;
 use skep_proto::model::Clock;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
@@ -208,7 +209,7 @@ impl Manager {
         let mut parts = JoinSet::new();
 
         let (leadership_tx, leadership) = watch::channel(Leadership::Following { leader: None });
-        parts.spawn(dispatcher::leadership::follow(raft.tenure(), raft.leader(), leadership_tx, stop.clone()));
+        parts.spawn(erase(dispatcher::leadership::follow(raft.tenure(), raft.leader(), leadership_tx, stop.clone())));
         let cluster_store = Arc::new(StoreAdapter::new(Arc::clone(&store), Arc::clone(&proposer)));
         let others = Arc::new(Links::new(connector.clone(), ways.tunnel));
         let dispatcher =
@@ -239,7 +240,7 @@ impl Manager {
             events,
             workers,
         }));
-        parts.spawn(control.record_events(stop.clone()));
+        parts.spawn(erase(control.record_events(stop.clone())));
         let services = Services::default()
             .with(CaService::new(authority, live.clone()).into_server())
             .with(SessionService(Arc::clone(&dispatcher)).into_server())
@@ -253,10 +254,10 @@ impl Manager {
             .with(MembershipService::server(Arc::clone(&membership)));
         let roles = Arc::new(StoreRoles { store: Arc::clone(&store), leader: raft.leader() });
         let server = Server::new(services, live.clone(), roles);
-        parts.spawn(server.run(ways.inlet.listen(listener), stop.clone()));
-        parts.spawn(refuse_removed(Arc::clone(&store), live.revoked().clone(), stop.clone()));
-        parts.spawn(lock.run(Arc::clone(&store), raft.clone(), stop.clone()));
-        parts.spawn(apply_raft_settings(Arc::clone(&store), raft.clone(), stop.clone()));
+        parts.spawn(erase(server.run(ways.inlet.listen(listener), stop.clone())));
+        parts.spawn(erase(refuse_removed(Arc::clone(&store), live.revoked().clone(), stop.clone())));
+        parts.spawn(erase(lock.run(Arc::clone(&store), raft.clone(), stop.clone())));
+        parts.spawn(erase(apply_raft_settings(Arc::clone(&store), raft.clone(), stop.clone())));
         let leader = crate::leader::Leader {
             store: Arc::clone(&store),
             raft: raft.clone(),
@@ -269,9 +270,9 @@ impl Manager {
             dispatcher: Arc::clone(&dispatcher),
             authority: acme,
         };
-        parts.spawn(leader.run(stop.clone()));
+        parts.spawn(erase(leader.run(stop.clone())));
         let dispatching = (Arc::clone(&dispatcher), stop.clone());
-        parts.spawn(async move { dispatching.0.run(dispatching.1).await });
+        parts.spawn(erase(async move { dispatching.0.run(dispatching.1).await }));
 
         let (node, parts, runtime) = (config.node, Mutex::new(parts), Mutex::new(runtime));
         let manager = Self { store, raft, control, membership, node, seal, stop, parts, runtime };

@@ -105,7 +105,7 @@ impl StepContainer {
         self.is_removed = true;
         let (builder, id) = (self.builder.clone(), self.id);
         // Fails when the daemon ends, and the next one removes it.
-        let _ = tokio::spawn(async move { remove(&builder, id).await }).await;
+        let _ = skep_io::task::spawn(async move { remove(&builder, id).await }).await;
     }
 }
 
@@ -159,7 +159,8 @@ impl NodeBuilder {
         let failed = |error: EngineError| errors::engine(&error);
         // In a task of its own that has the guard: a container that appears after the build was cancelled is removed, too.
         let creating = runner.clone();
-        let created = tokio::spawn(async move { creating.create(config, &image).await.map(|_| container) }).await;
+        let created =
+            skep_io::task::spawn(async move { creating.create(config, &image).await.map(|_| container) }).await;
         let created = created.map_err(|_| BuildError::new(BuildErrorKind::Internal, "the daemon is stopping"))?;
         let container = created.map_err(|error| failed(error.into()))?;
         let wanted = StreamSelection { stdin: false, stdout: true, stderr: true };

@@ -50,7 +50,7 @@ impl NodeEngine {
         T: Send + 'static,
         F: Future<Output = Result<T, EngineError>> + Send + 'static,
     {
-        match tokio::spawn(work(self.clone())).await {
+        match skep_io::task::spawn(work(self.clone())).await {
             Ok(result) => {
                 self.events_recorded().await;
                 result

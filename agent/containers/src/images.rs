@@ -66,7 +66,7 @@ impl NodeEngine {
         }
         ids.iter().for_each(|id| self.publish_image("delete", &id.to_string()));
         let builds = self.inner.builds.clone();
-        tokio::task::spawn_blocking(move || builds.forget_layers(&layers))
+        skep_io::task::spawn_blocking(move || builds.forget_layers(&layers))
             .await
             .unwrap_or_else(|e| Err(std::io::Error::other(e)))
             .map_err(|e| errors::internal("pruning the build cache", e))?;

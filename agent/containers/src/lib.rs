@@ -125,12 +125,12 @@ impl NodeEngine {
     pub async fn open(parts: EngineParts) -> Result<Self, EngineError> {
         let EngineParts { runner, cluster, peers, facts, clock } = parts;
         let (path, now) = (facts.root.join("network/local.json"), clock());
-        let networks = tokio::task::spawn_blocking(move || Networks::open(path, now))
+        let networks = skep_io::task::spawn_blocking(move || Networks::open(path, now))
             .await
             .unwrap_or_else(|e| Err(std::io::Error::other(e)))
             .map_err(|e| errors::internal("reading the record of networks", e))?;
         let (root, images, at) = (facts.root.join("build"), runner.images.clone(), clock.clone());
-        let builds = tokio::task::spawn_blocking(move || Builds::open(root, images, at))
+        let builds = skep_io::task::spawn_blocking(move || Builds::open(root, images, at))
             .await
             .unwrap_or_else(|e| Err(std::io::Error::other(e)))
             .map_err(|e| errors::internal("opening the build cache", e))?;

@@ -6,6 +6,7 @@ use skep_backend::engine::{Created, EngineError, WaitCondition, WaitHandle};
 use skep_engine::containers::{self as engine, ContainerError};
 use skep_engine::images::PullPolicy;
 use skep_engine::runtime::apparmor;
+use skep_io::task::boxed;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{Container, ContainerConfig, ContainerStatus, NetworkMode};
 
@@ -97,6 +98,7 @@ impl NodeEngine {
         }
     }
 
+    #[boxed]
     pub(super) async fn start(&self, id: ContainerId) -> Result<bool, EngineError> {
         let started = self.connect_and_start(id).await;
         match started {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use skep_backend::EngineError;
 use skep_engine::containers::EventKind;
+use skep_io::task::boxed;
 use skep_proto::chain;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::NetworkMode;
@@ -163,6 +164,7 @@ impl NodeEngine {
     /// Releases what a container that has ended, or no longer exists, does not need: sandbox, mounts, attachments,
     /// image and anonymous volumes. Does nothing for a running one and for those of tasks. Looks at the state of the
     /// container, so that it can be repeated.
+    #[boxed]
     pub(super) async fn release_unused(&self, id: ContainerId) {
         let owner = Owner::Container(id);
         {

@@ -17,7 +17,7 @@ impl NodeEngine {
     pub(super) async fn snapshots(&self, call: SnapshotCall) -> Result<Vec<Snapshot>, EngineError> {
         let cancel = Cancel::default();
         let (runner, progress) = (self.runner.clone(), Arc::clone(&cancel.0));
-        let work = tokio::task::spawn_blocking(move || match call {
+        let work = skep_io::task::spawn_blocking(move || match call {
             SnapshotCall::Create { volumes, name, capture } => create(&runner, volumes, &name, capture, &progress),
             SnapshotCall::List => Ok(runner.volumes.snapshots()?),
             SnapshotCall::Remove { volume, name } => Ok(vec![runner.volumes.remove_snapshot(&volume, &name)?]),

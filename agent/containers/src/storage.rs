@@ -19,7 +19,7 @@ const PARALLEL: usize = 2;
 impl NodeEngine {
     pub(super) async fn storage(&self) -> Result<StorageReport, EngineError> {
         let root = self.inner.facts.root.clone();
-        let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&root)).await;
+        let disk = skep_io::task::spawn_blocking(move || rustix::fs::statvfs(&root)).await;
         let disk = disk.map_err(|error| errors::internal("the daemon stops", error))?;
         let disk = disk.map_err(|error| errors::internal("reading the size of the disk", error))?;
         let containers = self.runner.containers.list(true);

@@ -31,7 +31,7 @@ impl NodeEngine {
         };
         let volumes = volumes.into_iter().filter_map(volume).collect();
         let paths = move || paths.into_iter().filter_map(|path| find(&path).map(|found| (path, found))).collect();
-        let paths = tokio::task::spawn_blocking(paths).await;
+        let paths = skep_io::task::spawn_blocking(paths).await;
         Ok(Survey { paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?, volumes })
     }
 }

@@ -2,6 +2,7 @@
 
 use skep_engine::containers::{ImageRef as RuntimeImage, NewContainer};
 use skep_engine::images::ImageRef;
+use skep_io::task::boxed;
 use skep_proto::model::engine::ContainerConfig;
 
 use super::mounts::{anonymous, inherited, remove_anonymous, resolve, volume_names};
@@ -13,6 +14,7 @@ impl Runner {
     ///
     /// # Errors
     /// [`RunError`]. Volumes that were made for this container alone are removed again.
+    #[boxed]
     pub async fn create(&self, mut config: ContainerConfig, image: &ImageRef) -> Result<Vec<String>, RunError> {
         config.spec.check_etc_texts(&config.isolation.domainname).map_err(RunError::Invalid)?;
         let asked = config.isolation.host_cgroups;

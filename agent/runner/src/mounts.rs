@@ -192,7 +192,7 @@ async fn grant_write(root: &Path, everybody: bool, group: Option<u32>) -> Result
         std::fs::set_permissions(&root, std::fs::Permissions::from_mode(mode))
     };
     let changed: std::io::Result<()> =
-        tokio::task::spawn_blocking(change).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+        skep_io::task::spawn_blocking(change).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
     changed.map_err(|error| format!("giving the volume to the task's processes: {error}"))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_engine::containers::ContainerError;
 use skep_engine::images::Images;
+use skep_io::task::boxed;
 use skep_proto::chain;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::Container;
@@ -77,6 +78,7 @@ impl Runner {
         self.containers.with_volume(name).iter().map(|container| container.config.id.to_string()).collect()
     }
 
+    #[boxed]
     async fn unmount_unused(&self, volumes: BTreeSet<&str>) {
         for name in volumes {
             // Not while a container that uses it is being started.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use skep_engine::containers::{ContainerError, ContainerFile, EtcContents, StartOptions};
+use skep_io::task::boxed;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::Container;
 
@@ -59,7 +60,7 @@ impl Runner {
         let linked_env = linked.iter().flat_map(|linked| linked.variables(&container.config.name)).collect();
         let with = StartOptions { network: connection.mode(), etc: Some(etc), files, again, ipc_of, linked_env };
         let containers = self.containers.clone();
-        let started = tokio::spawn(async move {
+        let started = skep_io::task::spawn(async move {
             let started = containers.start(id, with).await;
             drop((guard, volumes));
             started
@@ -101,6 +102,7 @@ impl Runner {
     }
 
     /// Stops a container: stop signal, grace, SIGKILL. A start in progress ends first. `Ok(false)`: it did not run.
+    #[boxed]
     pub async fn stop(
         &self,
         id: ContainerId,

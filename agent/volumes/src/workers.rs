@@ -46,7 +46,7 @@ impl<K: Ord> Workers<K> {
     /// Starts those that do not run yet.
     pub fn start(&mut self, wanted: BTreeMap<K, BoxFuture<'static, ()>>) {
         for (key, work) in wanted {
-            self.0.entry(key).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(work)));
+            self.0.entry(key).or_insert_with(|| AbortOnDropHandle::new(skep_io::task::spawn(work)));
         }
     }
 }

@@ -106,7 +106,7 @@ impl Builds {
         build.ended.cancel();
         build.progress.end();
         let builds = self.clone();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             tokio::time::sleep(MEMORY).await;
             builds.running().remove(&id);
         });
@@ -117,7 +117,7 @@ impl Builds {
         let name: String = rand::rng().sample_iter(Alphanumeric).take(25).map(char::from).collect();
         self.results().insert(name.clone(), built);
         let (builds, expired) = (self.clone(), name.clone());
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             tokio::time::sleep(RESULT_MEMORY).await;
             builds.results().remove(&expired);
         });

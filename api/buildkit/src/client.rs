@@ -53,7 +53,7 @@ impl BuildClient for Client {
         let (mut reader, mut writer) = tokio::io::split(theirs);
         let (sender, chunks) = mpsc::channel(4);
         // The client answers the call with its first bytes, which follow the first bytes of the step.
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             let mut buffer = vec![0; AGENT_BUFFER];
             while let Ok(read @ 1..) = reader.read(&mut buffer).await {
                 if sender.send(Chunk { data: buffer[..read].to_vec().into() }).await.is_err() {
@@ -64,7 +64,7 @@ impl BuildClient for Client {
         let mut request = Request::new(ReceiverStream::new(chunks));
         let id = id.parse().map_err(|_| error::internal("the id of an SSH agent fits no header"))?;
         request.metadata_mut().insert("buildkit.ssh.id", id);
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             let Ok(answer) = session.ssh().forward_agent(request).await else { return };
             let mut answer = answer.into_inner();
             while let Some(Ok(chunk)) = answer.next().await {

@@ -34,7 +34,7 @@ pub async fn write_image(face: &Face, session: &str, store: &str, archive: Archi
     let session = face.sessions.get(session).await?;
     let archive = SyncIoBridge::new(StreamReader::new(archive));
     let (blobs, mut queued) = mpsc::channel::<Blob>(1);
-    let reading = tokio::task::spawn_blocking(move || read_image(archive, &blobs));
+    let reading = skep_io::task::spawn_blocking(move || read_image(archive, &blobs));
     while let Some(blob) = queued.recv().await {
         let request = in_store(ReceiverStream::new(blob), store)?;
         let written = async {

@@ -106,7 +106,7 @@ impl Control for Service {
         let (ours, theirs) = tokio::io::duplex(64 << 10);
         let (mut reader, mut writer) = tokio::io::split(theirs);
         let mut chunks = request.into_inner();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             while let Some(Ok(chunk)) = chunks.next().await {
                 if writer.write_all(&chunk.data).await.is_err() {
                     return;
@@ -116,7 +116,7 @@ impl Control for Service {
             let _ = writer.shutdown().await;
         });
         let (sender, answers) = mpsc::channel(16);
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             let mut buffer = vec![0; READ_SIZE];
             while let Ok(read @ 1..) = reader.read(&mut buffer).await {
                 if sender.send(Ok(Chunk { data: buffer[..read].to_vec().into() })).await.is_err() {
@@ -125,7 +125,7 @@ impl Control for Service {
             }
         });
         let face = self.0.clone();
-        tokio::spawn(async move { face.sessions.serve(offer, TokioIo::new(ours)).await });
+        skep_io::task::spawn(async move { face.sessions.serve(offer, TokioIo::new(ours)).await });
         Ok(Response::new(ReceiverStream::new(answers).boxed()))
     }
 

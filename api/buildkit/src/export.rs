@@ -10,6 +10,7 @@ use futures_util::StreamExt;
 use skep_backend::build::{
     BuildClient, BuildError, BuildErrorKind, BuildEvent, Built, Progress as Part, Step, StepId, Warning,
 };
+use skep_io::task::boxed;
 use skep_proto::model::Timestamp;
 use skep_proto::model::image_transfer::{ImageFormat, PushProgress, PushTarget};
 use skep_proto::reference::split_registry;
@@ -85,6 +86,7 @@ impl Export<'_> {
         result
     }
 
+    #[boxed]
     async fn output(&self, output: &Output) -> Result<Answer, BuildError> {
         let (builder, first) = (&self.face.builder, &self.built[0]);
         match output {

@@ -58,13 +58,13 @@ pub async fn directory(face: &Face, session: &str, exporter: usize, built: &Buil
     let session = face.sessions.get(session).await?;
     let files = StreamReader::new(face.builder.read_files(built).await?);
     let files = SyncIoBridge::new(files);
-    let spooled = tokio::task::spawn_blocking(move || Spool::read(files)).await;
+    let spooled = skep_io::task::spawn_blocking(move || Spool::read(files)).await;
     let spool = spooled.map_err(io::Error::other).flatten().map_err(|error| failed(&error))?;
     let spool = Arc::new(spool);
     let (packets, queued) = mpsc::channel(QUEUE);
     let (list, listed) = (spool.clone(), packets.clone());
     // The client answers the call with its first packet, which follows the first one of the list.
-    tokio::spawn(async move {
+    skep_io::task::spawn(async move {
         let entries = list.entries.iter().map(|(stat, _)| Packet { stat: Some(stat.clone()), ..Packet::default() });
         for packet in entries.chain([Packet::default()]) {
             if listed.send(packet).await.is_err() {
@@ -82,7 +82,7 @@ pub async fn directory(face: &Face, session: &str, exporter: usize, built: &Buil
         match answer.r#type() {
             Type::Req => {
                 let spool = spool.clone();
-                let sent = tokio::task::spawn_blocking(move || spool.send(answer.id, &sender)).await;
+                let sent = skep_io::task::spawn_blocking(move || spool.send(answer.id, &sender)).await;
                 sent.map_err(io::Error::other).flatten().map_err(|error| failed(&error))?;
             }
             Type::Fin => {

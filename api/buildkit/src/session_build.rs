@@ -98,7 +98,7 @@ impl Drop for SessionBuild {
     fn drop(&mut self) {
         self.face.builds.end(self.session.clone());
         let (face, session) = (self.face.clone(), std::mem::take(&mut self.session));
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             if let Ok(open) = face.sessions.get(&session).await {
                 open.close();
             }

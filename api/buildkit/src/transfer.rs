@@ -91,7 +91,7 @@ async fn request<S: Sink>(
     let answer = session.file_sync().diff_copy(request).await.map_err(|status| error::of_client(&status))?;
     let mut packets = answer.into_inner();
     let (queue, queued) = mpsc::channel(QUEUE);
-    let writer = tokio::task::spawn_blocking(move || Transfer::new(sink, answers).run(queued));
+    let writer = skep_io::task::spawn_blocking(move || Transfer::new(sink, answers).run(queued));
     let mut failure = None;
     while let Some(packet) = packets.next().await {
         match packet {

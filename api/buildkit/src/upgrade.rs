@@ -64,7 +64,7 @@ where
         return (StatusCode::BAD_REQUEST, "this path is for build clients, which upgrade to h2c").into_response();
     }
     let upgraded = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    skep_io::task::spawn(async move {
         match upgraded.await {
             Ok(connection) => serve(connection).await,
             Err(error) => tracing::debug!(%error, "a build client left before the upgrade"),

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::de::{self, DeserializeOwned, DeserializeSeed, IntoDeserializer, Visitor};
+use serde::de::{self, DeserializeOwned, DeserializeSeed, IntoDeserializer, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Map, Value};
 
@@ -106,6 +106,20 @@ impl Node {
     }
 }
 
+fn invalid_type(found: &Value, expected: &dyn de::Expected) -> Problem {
+    let found = match found {
+        Value::Null => Unexpected::Unit,
+        Value::Bool(value) => Unexpected::Bool(*value),
+        Value::Number(number) => (number.as_u64().map(Unexpected::Unsigned))
+            .or(number.as_i64().map(Unexpected::Signed))
+            .unwrap_or(Unexpected::Float(number.as_f64().unwrap_or_default())),
+        Value::String(text) => Unexpected::Str(text),
+        Value::Array(_) => Unexpected::Seq,
+        Value::Object(_) => Unexpected::Map,
+    };
+    de::Error::invalid_type(found, expected)
+}
+
 macro_rules! null_is_zero {
     ($($method:ident: $zero:expr),* $(,)?) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
@@ -134,8 +148,21 @@ impl<'de> de::Deserializer<'de> for Node {
         deserialize_u8: 0, deserialize_u16: 0, deserialize_u32: 0, deserialize_u64: 0,
         deserialize_f32: 0, deserialize_f64: 0,
         deserialize_str: "", deserialize_string: "",
-        deserialize_seq: Vec::<Value>::new(),
-        deserialize_map: Map::new(),
+    }
+
+    // Lists, maps and structs are compiled for hundreds of types, so they do not pass through `deserialize_any`.
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+        match self.or_zero(Vec::<Value>::new()).0 {
+            Value::Array(items) => visitor.visit_seq(Items(items.into_iter())),
+            other => Err(invalid_type(&other, &visitor)),
+        }
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+        match self.or_zero(Map::new()).0 {
+            Value::Object(map) => visitor.visit_map(Entries::of_map(map)),
+            other => Err(invalid_type(&other, &visitor)),
+        }
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Problem> {
@@ -158,7 +185,7 @@ impl<'de> de::Deserializer<'de> for Node {
     ) -> Result<V::Value, Problem> {
         match self.or_zero(Map::new()).0 {
             Value::Object(map) => visitor.visit_map(Entries::of_struct(name, fields, map)?),
-            other => Self(other).deserialize_any(visitor),
+            other => Err(invalid_type(&other, &visitor)),
         }
     }
 

@@ -17,7 +17,7 @@ where
     if !is_long {
         return encode();
     }
-    tokio::task::spawn_blocking(encode).await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    skep_io::task::spawn_blocking(encode).await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
 #[cfg(test)]

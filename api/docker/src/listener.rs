@@ -68,7 +68,7 @@ pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
 pub(super) async fn handshake(stream: TcpStream, settings: TlsSettings) -> io::Result<TlsStream<TcpStream>> {
     prepare(&stream)?;
     // It reads files when they have changed.
-    let config = tokio::task::spawn_blocking(move || settings()).await.map_err(io::Error::other)??;
+    let config = skep_io::task::spawn_blocking(move || settings()).await.map_err(io::Error::other)??;
     let handshake = TlsAcceptor::from(config).accept(stream);
     tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| io::ErrorKind::TimedOut)?
 }

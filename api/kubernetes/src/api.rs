@@ -7,6 +7,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use serde_json::{Value, json};
 use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
+use skep_io::task::boxed;
 use skep_operations::Backend;
 use skep_operations::access::{Credential, Token, find_token, is_token};
 use skep_proto::model::Timestamp;
@@ -140,6 +141,7 @@ impl Api {
         Ok(World(self.backend.control()?.current_state().await?))
     }
 
+    #[boxed]
     async fn answer(&self, call: &mut Call, credential: &Credential) -> Result<Response<Body>, Refusal> {
         if let Some(other) = call.impersonated()? {
             if let Some(account) = &call.account {
@@ -223,6 +225,7 @@ impl Api {
             "compiler": "rustc", "platform": format!("linux/{}", host_architecture())})
     }
 
+    #[boxed]
     async fn of_objects(
         &self,
         call: &mut Call,

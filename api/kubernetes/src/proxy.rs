@@ -57,13 +57,13 @@ pub async fn answer(
     };
     let (mut sender, connection) = tokio::time::timeout(CONNECT, connect).await.map_err(unreachable)??;
     // It ends with the response.
-    tokio::spawn(connection.with_upgrades());
+    skep_io::task::spawn(connection.with_upgrades());
     let mut response = sender.send_request(request).await.map_err(unreachable)?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return rewritten(response, &prefix).await;
     }
     let sides = (hyper::upgrade::on(&mut call.request), hyper::upgrade::on(&mut response));
-    tokio::spawn(async move {
+    skep_io::task::spawn(async move {
         let (Ok(client), Ok(pod)) = tokio::join!(sides.0, sides.1) else { return };
         let (mut client, mut pod) = (TokioIo::new(client), TokioIo::new(pod));
         tokio::select! {

@@ -10,6 +10,7 @@ use skep_backend::ControlError;
 use skep_backend::control::Resolve;
 use skep_backend::engine::{Distribution, EngineError};
 use skep_backend::image_transfer::SharedManifest;
+use skep_io::task::boxed;
 use skep_proto::digest::Digest;
 use skep_proto::model::Labels;
 use skep_proto::model::container::RegistryAuth;
@@ -85,6 +86,7 @@ impl Backend {
     /// one has. `service` is the service to be changed. Returns a warning for each image that cannot be found.
     ///
     /// Images with a digest, and those that nodes must have themselves (`imagePullPolicy: Never`), stay as they are.
+    #[boxed]
     pub async fn pin_images(&self, spec: &mut ServiceSpec, service: Option<&str>, resolve: Resolve) -> Vec<String> {
         let lacks_platforms = spec.task.placement.platforms.is_empty()
             && spec.task.containers.first().is_some_and(|first| first.image.contains('@'));

@@ -9,6 +9,7 @@ use skep_backend::control::Resolve;
 use skep_backend::stacks::APPLIES_VERSION;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
+use skep_io::task::boxed;
 use skep_io::thread::Workers;
 use skep_manifest::export::{Export, Exported};
 use skep_manifest::kube::known::StackContext;
@@ -75,6 +76,7 @@ impl Stacks {
     ///
     /// # Cancel safety
     /// The apply is stored as a whole or not at all.
+    #[boxed]
     pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
         let (stack, limit) = (request.wanted.name.clone(), self.limit.clone());
         let (mut request, open, sealed) = self
@@ -148,7 +150,7 @@ impl Stacks {
             skep_backend::gateway::terms(&spec.0, &*self.control)
         }));
         let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
-        let storing = tokio::spawn(store(Arc::clone(&self.control), stack, index, record, targets));
+        let storing = skep_io::task::spawn(store(Arc::clone(&self.control), stack, index, record, targets));
         let number = storing.await.map_err(internal)??;
         answer.accepted.iter_mut().for_each(|accepted| accepted.apply = Some(number));
         Ok(answer)

@@ -78,7 +78,7 @@ impl Gateway for NodeGateway {
         {
             let rotate =
                 move || rotate(&log).inspect_err(|error| tracing::warn!(%error, "cannot rotate the access log"));
-            self.rotation = Some(tokio::task::spawn_blocking(rotate));
+            self.rotation = Some(skep_io::task::spawn_blocking(rotate));
         }
         news
     }

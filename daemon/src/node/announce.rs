@@ -54,7 +54,7 @@ pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDe
             unfilled
         } else {
             let services = Arc::clone(&services);
-            tokio::task::spawn_blocking(move || services.empty_volumes(unfilled)).await.unwrap_or_default()
+            skep_io::task::spawn_blocking(move || services.empty_volumes(unfilled)).await.unwrap_or_default()
         };
         let labels = services.volume_labels();
         describe.send_if_modified(|description| {
@@ -76,7 +76,7 @@ pub async fn health(
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
 ) {
-    let kernel = tokio::task::spawn_blocking(host::kernel).await.unwrap_or_default();
+    let kernel = skep_io::task::spawn_blocking(host::kernel).await.unwrap_or_default();
     let (mut interval, mut credentials) = (tokio::time::interval(HEALTH_INTERVAL), live.subscribe());
     let mut flushes = Flushes::new(root.clone());
     loop {
@@ -86,7 +86,7 @@ pub async fn health(
             Ok(()) = credentials.changed() => {}
         }
         let root = root.clone();
-        let checked = tokio::task::spawn_blocking(move || (host::resources(&root), host::is_disk_full(&root)));
+        let checked = skep_io::task::spawn_blocking(move || (host::resources(&root), host::is_disk_full(&root)));
         let (resources, disk_full) = checked.await.unwrap_or_default();
         let (flush, validity) = (flushes.check().await, live.current().validity);
         let checks = kernel.iter().cloned().chain(resources).chain([flush, judge_certificate(validity, live.now())]);

@@ -43,7 +43,7 @@ impl Flushes {
             self.began = began;
             // A disk that is full or broken is another check's finding.
             let flush = move || flush(&root).map_or(Duration::ZERO, |()| began.elapsed());
-            self.running = Some(tokio::task::spawn_blocking(flush));
+            self.running = Some(skep_io::task::spawn_blocking(flush));
         }
         judge(self.running.as_ref().map(|_| self.began.elapsed()), self.slow)
     }

@@ -11,6 +11,7 @@ use skep_agent::executor::files::Files;
 use skep_backend::protection::Repositories;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, TcpDialer};
+use skep_io::task::erase;
 use skep_io::thread::Workers;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::disk::{Disk, Folder};
@@ -95,11 +96,11 @@ impl Host for NodeServices {
 
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
         let Membership { live, session, describe, data_path, inlet, stop } = membership;
-        parts.spawn(encryption::run(Arc::clone(&self), live.clone(), session, describe.clone(), stop.clone()));
-        parts.spawn(peers::serve(Arc::clone(&self), live.clone(), inlet, stop.clone()));
-        parts.spawn(announce::health(self.config.root.clone(), live, describe.clone(), stop.clone()));
-        parts.spawn(announce::volumes(Arc::clone(&self), describe.clone(), stop.clone()));
-        parts.spawn(announce::addresses(self, data_path, describe, stop));
+        parts.spawn(erase(encryption::run(Arc::clone(&self), live.clone(), session, describe.clone(), stop.clone())));
+        parts.spawn(erase(peers::serve(Arc::clone(&self), live.clone(), inlet, stop.clone())));
+        parts.spawn(erase(announce::health(self.config.root.clone(), live, describe.clone(), stop.clone())));
+        parts.spawn(erase(announce::volumes(Arc::clone(&self), describe.clone(), stop.clone())));
+        parts.spawn(erase(announce::addresses(self, data_path, describe, stop)));
     }
 }
 

@@ -22,6 +22,7 @@ use arc_swap::ArcSwapOption;
 use skep_agent::session::SessionStatus;
 use skep_backend::ControlError;
 use skep_identity::{Connector, Disk, NodeSeal};
+use skep_io::task::boxed;
 use skep_manager::raft::config::Config as RaftConfig;
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::rpc::inlet::Inlet;
@@ -153,6 +154,7 @@ impl ManagerRole {
         self.ways.inlet.clone()
     }
 
+    #[boxed]
     async fn start(
         &self,
         number: u64,
@@ -220,6 +222,7 @@ impl ManagerRole {
     }
 
     /// Stops the manager; the node keeps its role.
+    #[boxed]
     pub async fn stop(&self) {
         if let Some(manager) = self.manager.swap(None) {
             manager.stop().await;

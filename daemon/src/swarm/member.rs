@@ -17,6 +17,7 @@ use skep_agent::session::grpc::Grpc;
 use skep_agent::{Agent, AgentDeps, state};
 use skep_backend::control::{ControlError, ControlPlane, LocalState, SwarmStatus};
 use skep_identity::{Connector, Credentials, Disk, LiveIdentity, Renewer, Revoked};
+use skep_io::task::{boxed, erase};
 use skep_manager::raft::keys::UnlockKey;
 use skep_manager::rpc::detour::{Detours, KnownManager};
 use skep_manager::rpc::inlet::Inlet;
@@ -63,6 +64,7 @@ pub struct Member {
 
 impl Member {
     /// Starts the parts, and saves the membership once they run.
+    #[boxed]
     pub async fn start(
         root: &Path,
         host: &Arc<dyn Host>,
@@ -118,14 +120,14 @@ impl Member {
         });
         let user_tls = connector.live().user_server_config();
         let mut parts = JoinSet::new();
-        parts.spawn(mover.run(stop.clone()));
-        parts.spawn(protector.run(leases, stop.clone()));
-        parts.spawn(announce_trust(connector.live().clone(), describe.clone(), stop.clone()));
+        parts.spawn(erase(mover.run(stop.clone())));
+        parts.spawn(erase(protector.run(leases, stop.clone())));
+        parts.spawn(erase(announce_trust(connector.live().clone(), describe.clone(), stop.clone())));
         let (live, data_path) = (connector.live().clone(), saved.data_path);
         let inlet = role.inlet();
         let membership = Membership { live, session: session.clone(), describe, data_path, inlet, stop: stop.clone() };
         Arc::clone(host).accompany(membership, &mut parts);
-        parts.spawn(renew(connector, disk, session.clone(), stop.clone()));
+        parts.spawn(erase(renew(connector, disk, session.clone(), stop.clone())));
         let mut member = Self {
             node: identity.node,
             user_tls,
@@ -144,7 +146,7 @@ impl Member {
             return Err(error);
         }
         let parts = member.parts.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
-        parts.spawn(Arc::clone(&member.role).run(member.session.clone()));
+        parts.spawn(erase(Arc::clone(&member.role).run(member.session.clone())));
         Ok(member)
     }
 

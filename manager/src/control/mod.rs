@@ -390,7 +390,7 @@ impl ControlPlane for Control {
 
     async fn changes(&self, query: ChangeQuery) -> std::io::Result<Vec<Event>> {
         let events = Arc::clone(&self.parts.events);
-        tokio::task::spawn_blocking(move || events.changes(&query)).await?
+        skep_io::task::spawn_blocking(move || events.changes(&query)).await?
     }
 
     fn task_counters(&self) -> Arc<TaskCounters> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError as OpenraftError};
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
+use skep_io::task::{boxed, erase};
 use skep_wire::raft as pb;
 use skep_wire::raft::raft_server::RaftServer;
 use tokio::sync::watch;
@@ -116,6 +117,7 @@ impl Raft {
             .map_err(|e| StartError::Recover(format!("the start was interrupted: {e}")))?
     }
 
+    #[boxed]
     async fn start_here(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -159,14 +161,14 @@ impl Raft {
             growth: std::sync::Mutex::default(),
         });
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        tasks.spawn(leadership::keep(Arc::clone(&shared), leader_tx, tenure_tx, stop.clone()));
-        tasks.spawn(timers::keep(Arc::clone(&shared), stop.clone()));
-        tasks.spawn(compact::keep(
+        tasks.spawn(erase(leadership::keep(Arc::clone(&shared), leader_tx, tenure_tx, stop.clone())));
+        tasks.spawn(erase(timers::keep(Arc::clone(&shared), stop.clone())));
+        tasks.spawn(erase(compact::keep(
             Arc::clone(&shared),
             config.snapshot_after_bytes,
             compact::Growth { bytes: config.keep_log_bytes, entries: config.keep_log_entries },
             stop.clone(),
-        ));
+        )));
         tasks.close();
         Ok(Self { shared, tenure, stop, tasks })
     }
@@ -308,6 +310,7 @@ impl Raft {
         self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, peer)])), within).await
     }
 
+    #[boxed]
     async fn change(&self, change: ChangeMembers<RaftId, Peer>, within: Duration) -> Result<(), RaftError> {
         self.changed(within, async { self.shared.raft.change_membership(change, false).await.map(drop) }).await
     }

@@ -23,7 +23,7 @@ pub type Download = BoxStream<'static, io::Result<Bytes>>;
 /// When the stream is dropped, the next write fails.
 pub fn produce(work: impl FnOnce(&mut dyn Write) -> Result<(), ArchiveError> + Send + 'static) -> Download {
     let (sender, chunks) = mpsc::channel(QUEUE);
-    let writing = tokio::task::spawn_blocking(move || {
+    let writing = skep_io::task::spawn_blocking(move || {
         let mut writer = ChunkWriter { sender, filled: Vec::with_capacity(CHUNK) };
         if let Err(error) = work(&mut writer).and_then(|()| Ok(writer.flush()?)) {
             if !writer.sender.is_closed() {

@@ -20,6 +20,6 @@ where
 {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // Its errors reach the caller through the response or its body.
-    tokio::spawn(connection.with_upgrades());
+    crate::task::spawn(connection.with_upgrades());
     sender.send_request(request).await
 }

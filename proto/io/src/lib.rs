@@ -4,4 +4,5 @@
 pub mod fds;
 pub mod file;
 pub mod http;
+pub mod task;
 pub mod thread;

@@ -156,7 +156,7 @@ impl NodeEngine {
             return;
         }
         let this = self.clone();
-        let detaching = tokio::spawn(async move {
+        let detaching = skep_io::task::spawn(async move {
             let _lock = this.runner.lock(Owner::Container(id)).await;
             let _attaching = this.inner.attaching.read().await;
             // It may have been started again.

@@ -36,7 +36,7 @@ impl Containers {
                     let entry = Arc::new(Entry::new(record, paths));
                     self.index(&entry);
                     let containers = self.clone();
-                    adopted.push(tokio::spawn(async move { containers.adopt(entry).await }));
+                    adopted.push(skep_io::task::spawn(async move { containers.adopt(entry).await }));
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => sweep(&paths),
                 Err(error) => {
@@ -60,7 +60,7 @@ impl Containers {
         let Some(Ok(released @ Some(_))) = log.map(|log| self.inner.removed_logs.add(log, || Ok(()))) else {
             return sweep(&paths);
         };
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             if let Err(error) = super::history::remove_files(paths, released).await {
                 tracing::warn!(%error, "removing the leftover files of a container");
             }

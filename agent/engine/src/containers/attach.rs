@@ -33,7 +33,7 @@ impl Containers {
         let attach = Attach { stdin: wanted.stdin, stdout: wanted.stdout, stderr: wanted.stderr };
         match Connection::open(&entry.paths.run()).await {
             Ok(mut connection) => match connection.ask(Op::Attach(attach)).await {
-                Ok(_) => drop(tokio::spawn(pump(connection, client, |_| ()))),
+                Ok(_) => drop(skep_io::task::spawn(pump(connection, client, |_| ()))),
                 Err(ShimError::Disconnected(_)) => drop(client),
                 Err(e) => return Err(ContainerError::internal("attaching to the container", std::io::Error::other(e))),
             },

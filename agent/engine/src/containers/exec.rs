@@ -160,7 +160,7 @@ impl Containers {
         }
         let (attached, client) = pair(wanted, tty);
         let (session, containers, exec) = (session.clone(), self.clone(), exec.to_owned());
-        tokio::spawn(pump(connection, client, move |code| containers.end_session(&exec, &session, code)));
+        skep_io::task::spawn(pump(connection, client, move |code| containers.end_session(&exec, &session, code)));
         Ok(Some(attached))
     }
 

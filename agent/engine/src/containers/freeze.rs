@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use skep_io::task::boxed;
 use skep_proto::model::ContainerId;
 use skep_shim::clock::{boot_time, nanos};
 use skep_shim::protocol::{Answer, Freeze, FrozenSince, Op, Thaw};
@@ -100,6 +101,7 @@ async fn thaw(entry: &Entry, shim: &mut Connection) -> Result<(), ContainerError
 }
 
 /// Sends a request on a new connection; `None` if the container does not run, or ends first.
+#[boxed]
 pub(super) async fn ask_running(entry: &Entry, op: Op) -> Result<Option<(Connection, Answer)>, ShimError> {
     let mut progress = entry.progress.subscribe();
     let exits = progress.borrow().exits;

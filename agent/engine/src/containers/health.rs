@@ -24,7 +24,7 @@ impl Containers {
     pub(super) fn start_probes(&self, entry: &Arc<Entry>) -> Option<JoinHandle<()>> {
         let check = Check::of(&entry.record().process)?;
         let first = check.pause(HealthStatus::Starting, Duration::ZERO);
-        Some(tokio::spawn(self.clone().run_probes(entry.clone(), check, first)))
+        Some(skep_io::task::spawn(self.clone().run_probes(entry.clone(), check, first)))
     }
 
     /// Continues to probe a container that an earlier daemon process started.
@@ -33,7 +33,7 @@ impl Containers {
         let pause = check.pause(entry.health_status(), self.running_time(entry));
         // A random first delay spreads the probes of the node's containers.
         let first = pause.mul_f64(rand::rng().random::<f64>());
-        Some(tokio::spawn(self.clone().run_probes(entry.clone(), check, first)))
+        Some(skep_io::task::spawn(self.clone().run_probes(entry.clone(), check, first)))
     }
 
     /// Runs until aborted: the code that records the container's end aborts it.

@@ -22,7 +22,7 @@ impl Containers {
         // The last daemon may have ended after it recorded a requirement and before it sent it.
         for entry in self.writers(|volume| leases.end(volume).is_some()) {
             let containers = self.clone();
-            tokio::spawn(async move {
+            skep_io::task::spawn(async move {
                 if let Err(error) = containers.send_leases_to(entry).await {
                     tracing::warn!(error = %chain(&error), "a container that was found running has no lease");
                 }

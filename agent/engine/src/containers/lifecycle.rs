@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use skep_io::task::boxed;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{ContainerConfig, ContainerStatus, NetworkMode};
 use skep_shim::protocol::{Op, Shutdown};
@@ -32,6 +33,7 @@ impl Containers {
     /// # Errors
     /// [`ContainerError::Conflict`] when the id or name is taken, [`ContainerError::Invalid`] for an invalid
     /// configuration.
+    #[boxed]
     pub async fn create(&self, mut new: NewContainer) -> Result<(), ContainerError> {
         let invalid = |e: spec::SpecError| ContainerError::Invalid(e.to_string());
         let process = spec::resolve_process(&new.config, &new.image.config).map_err(invalid)?;
@@ -125,7 +127,7 @@ impl Containers {
         let (inner, id, paths) = (self.inner.clone(), entry.id.to_string(), entry.paths.clone());
         let (gone, cgroups) = (tokio::sync::oneshot::channel(), self.cgroups_of(entry));
         let (files, unmounting, root) = (entry.paths.clone(), run_state.unmounting.take(), entry.replace_root(None));
-        let processes = tokio::spawn(async move {
+        let processes = skep_io::task::spawn(async move {
             if shim_is_left && let Ok(mut shim) = Connection::open(&paths.run()).await {
                 // The shim's answer is that it exits.
                 let _ = tokio::time::timeout(KILL_TIMEOUT, shim.ask(Op::Shutdown(Shutdown {}))).await;
@@ -137,7 +139,7 @@ impl Containers {
             ended
         });
         let inner = self.inner.clone();
-        let files = tokio::spawn(async move {
+        let files = skep_io::task::spawn(async move {
             // Also continues if the other task panicked.
             let _ = gone.1.await;
             // A failed unmount is repeated below.
@@ -179,7 +181,7 @@ impl Containers {
     pub async fn size(&self, id: ContainerId) -> Result<u64, ContainerError> {
         let upper = self.entry(id)?.paths.upper();
         let written = move || crate::disk::used(&upper).saturating_sub(rootfs::size_of_marks(&upper));
-        Ok(tokio::task::spawn_blocking(written).await.unwrap_or_default())
+        Ok(skep_io::task::spawn_blocking(written).await.unwrap_or_default())
     }
 
     /// Records where the mounts with these targets have their sources at the next start.
@@ -208,6 +210,7 @@ impl Containers {
     ///
     /// # Errors
     /// [`ContainerError::Conflict`] for a running one without `force`.
+    #[boxed]
     pub async fn remove(&self, id: ContainerId, force: bool) -> Result<(), ContainerError> {
         let entry = self.entry(id)?;
         let status = entry.state().status;
@@ -254,7 +257,7 @@ impl Containers {
         })
         .await?;
         let removed = entry.clone();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             // The task may have looked for the mount before or after the directory moved.
             let _ = join(files).await;
             removed.log_forwarded().await;
@@ -306,7 +309,7 @@ impl Containers {
 /// Unmounts a running container's file systems on the node, in the background.
 pub(super) fn unmount_on_node(entry: &Entry, run_state: &mut RunState) {
     let paths = entry.paths.clone();
-    run_state.unmounting = Some(tokio::spawn(on_thread(move || run::unmount_on_node(&paths))));
+    run_state.unmounting = Some(skep_io::task::spawn(on_thread(move || run::unmount_on_node(&paths))));
 }
 
 /// Waits until the last run is cleaned up.

@@ -71,7 +71,7 @@ impl Containers {
         let used =
             |(key, id, cgroups): (K, ContainerId, _)| Some((key, load::of_container(&cgroups, &id.to_string(), None)?));
         // Fails only if the daemon stops.
-        tokio::task::spawn_blocking(move || found.into_iter().filter_map(used).collect()).await.unwrap_or_default()
+        skep_io::task::spawn_blocking(move || found.into_iter().filter_map(used).collect()).await.unwrap_or_default()
     }
 
     /// Adds a point for the node and each running container. Called every [`skep_proto::model::load::INTERVAL`].
@@ -86,7 +86,7 @@ impl Containers {
             (load::of_node(), running.into_iter().filter_map(used).collect::<BTreeMap<_, _>>())
         };
         // Fails only if the daemon stops.
-        let Ok((node, containers)) = tokio::task::spawn_blocking(read).await else { return };
+        let Ok((node, containers)) = skep_io::task::spawn_blocking(read).await else { return };
         let now = Instant::now();
         let mut points = self.inner.loads.points();
         if let Some(node) = node {

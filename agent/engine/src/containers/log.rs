@@ -100,10 +100,10 @@ impl Entry {
             return;
         }
         let (progress, log, id) = (self.progress.subscribe(), self.log_path(), self.id);
-        *forwarder = Some(tokio::spawn(async move {
+        *forwarder = Some(skep_io::task::spawn(async move {
             let driver = record.config.log.clone().unwrap_or_default();
             let open = move || Forwarder::open(&receiver, &driver, &record.log_subject(), &log);
-            match tokio::task::spawn_blocking(open).await.map_err(io::Error::other).flatten() {
+            match skep_io::task::spawn_blocking(open).await.map_err(io::Error::other).flatten() {
                 Ok(forwarder) => forwarder.run(progress).await,
                 Err(error) => tracing::error!(container.id = %id, %error, "a log cannot be sent to its receiver"),
             }

@@ -63,7 +63,7 @@ impl Containers {
 
     pub(super) fn restart_later(&self, entry: Arc<Entry>, delay: Duration) {
         let containers = self.clone();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             tokio::time::sleep(delay).await;
             let mut run_state = loop {
                 let run_state = entry.run_state.lock().await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use prost::Message;
+use skep_io::task::boxed;
 use skep_shim::protocol::{Answer, MAX_FRAME, Op, Reply, Request, SOCKET, UNSUPPORTED, put_frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -59,6 +60,7 @@ pub struct Writer {
 impl Connection {
     /// Connects to the shim with the run directory `run`. A socket address is limited to 108 bytes, so the path goes
     /// through a descriptor.
+    #[boxed]
     pub async fn open(run: &Path) -> Result<Self, ShimError> {
         let dir = File::open(run)?;
         let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())).await?;
@@ -67,6 +69,7 @@ impl Connection {
     }
 
     /// Sends a request and waits for the answer.
+    #[boxed]
     pub async fn ask(&mut self, op: Op) -> Result<Answer, ShimError> {
         self.writer.send(op).await?;
         match self.reader.next().await? {

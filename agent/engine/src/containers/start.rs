@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_io::task::boxed;
 use skep_proto::model::engine::ContainerStatus;
 use skep_proto::model::{ContainerId, HealthStatus, Timestamp};
 use skep_shim::protocol::{Answer, Attach, ExitRecord, Op, Start, Watch};
@@ -24,6 +25,7 @@ impl Containers {
     ///
     /// # Errors
     /// [`ContainerError::StartFailed`] with the OCI runtime's message when the process cannot be started.
+    #[boxed]
     pub async fn start(&self, id: ContainerId, options: StartOptions) -> Result<bool, ContainerError> {
         let entry = self.entry(id)?;
         let mut run_state = entry.run_state.lock().await;
@@ -58,8 +60,10 @@ impl Containers {
 
     /// Prepares the kernel for a start within the next few milliseconds, in the background (`runtime/warmup.rs`).
     pub fn warm_up(&self) {
-        let inner = self.inner.clone();
-        drop(tokio::task::spawn_blocking(move || inner.warmup.run(&inner.cgroups)));
+        if self.inner.cgroups.version() == 2 {
+            let inner = self.inner.clone();
+            drop(skep_io::task::spawn_blocking(move || inner.warmup.run(&inner.cgroups)));
+        }
     }
 
     pub(super) async fn start_locked(
@@ -136,7 +140,7 @@ impl Containers {
             let wanted = client.wanted;
             let attach = Attach { stdin: wanted.stdin, stdout: wanted.stdout, stderr: wanted.stderr };
             connection.ask(Op::Attach(attach)).await.map_err(failed)?;
-            tokio::spawn(pump(connection, client, |_| ()));
+            skep_io::task::spawn(pump(connection, client, |_| ()));
         }
         let mut shim = Connection::open(&run).await.map_err(failed)?;
         // Until the container is recorded as running, so that it misses no change of its leases.
@@ -206,7 +210,7 @@ impl Containers {
     /// Reads the shim's events until the container ends, then handles the end.
     pub(super) fn supervise(&self, entry: Arc<Entry>, watch: Connection) -> tokio::task::JoinHandle<()> {
         let containers = self.clone();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             // The write half stays open: the shim takes its end for a disconnected daemon.
             let Connection { mut reader, writer: _writer } = watch;
             let exit = tokio::select! {
@@ -215,7 +219,7 @@ impl Containers {
             };
             let exit = exit.or_else(|| entry.paths.exit_record());
             // In a task of its own, because the next start replaces the supervisor.
-            tokio::spawn(async move { containers.ended(entry, exit, true).await });
+            skep_io::task::spawn(async move { containers.ended(entry, exit, true).await });
         })
     }
 
@@ -249,7 +253,7 @@ impl Containers {
         if exit.is_none() {
             let (cgroups, id) = (self.cgroups_of(&entry), entry.id.to_string());
             // First of all, because processes that survived the shim have lost their streams.
-            let _ = tokio::task::spawn_blocking(move || cgroups.kill_all(&id)).await;
+            let _ = skep_io::task::spawn_blocking(move || cgroups.kill_all(&id)).await;
         }
         let mut run_state = entry.run_state.lock().await;
         let state = entry.state();

@@ -57,7 +57,7 @@ impl Containers {
         let receiver = sender.subscribe();
         senders.insert(id, sender.clone());
         drop(senders);
-        tokio::spawn(self.clone().measure(entry, sender));
+        skep_io::task::spawn(self.clone().measure(entry, sender));
         Ok(receiver)
     }
 
@@ -109,6 +109,6 @@ impl Containers {
             let measurement = probe.measure(&node, memory);
             (probe, measurement)
         };
-        tokio::task::spawn_blocking(work).await.ok()
+        skep_io::task::spawn_blocking(work).await.ok()
     }
 }

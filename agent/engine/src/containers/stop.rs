@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_io::task::boxed;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ContainerStatus;
 use skep_shim::protocol::{Kill, Op, Pause};
@@ -22,6 +23,7 @@ impl Containers {
     ///
     /// # Errors
     /// When the container does not end after SIGKILL either.
+    #[boxed]
     pub async fn stop(
         &self,
         id: ContainerId,
@@ -85,6 +87,7 @@ impl Containers {
         Ok(true)
     }
 
+    #[boxed]
     pub async fn kill(&self, id: ContainerId, signal: i32) -> Result<(), ContainerError> {
         let entry = self.entry(id)?;
         let ends = signal == libc::SIGKILL || signal == entry.record().process.stop_signal;
@@ -152,6 +155,7 @@ impl Containers {
         }
     }
 
+    #[boxed]
     async fn signal(&self, entry: &Entry, signal: i32, is_stop: bool) -> Result<(), ContainerError> {
         let kill = Op::Kill(Kill { exec: String::new(), signal, is_stop });
         self.publish(entry.id, EventKind::Kill { signal });
@@ -196,6 +200,7 @@ impl Containers {
     }
 
     /// Through the shim, which has other reasons to keep the container frozen.
+    #[boxed]
     pub(super) async fn set_paused(&self, entry: &Entry, is_paused: bool) -> Result<(), ContainerError> {
         let failed = |e| ContainerError::internal("freezing or thawing the container", e);
         let ask = async { Connection::open(&entry.paths.run()).await?.ask(Op::Pause(Pause { is_paused })).await };

@@ -63,7 +63,7 @@ pub fn pair(wanted: StreamSelection, tty: bool) -> (Attached, ClientStreams) {
 pub async fn pump(connection: Connection, client: ClientStreams, ended: impl FnOnce(i32)) {
     let Connection { reader, writer } = connection;
     let ClientStreams { output, input, wanted } = client;
-    let sends = tokio::spawn(send_input(writer, input));
+    let sends = skep_io::task::spawn(send_input(writer, input));
     if let Some(exit) = receive(reader, &output, wanted).await {
         ended(exit.code);
     }

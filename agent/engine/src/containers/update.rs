@@ -22,7 +22,7 @@ impl Containers {
     /// The limits that the kernel supports. `None` only if the daemon stops.
     pub async fn supported_limits(&self) -> Option<Support> {
         let cgroups = self.inner.cgroups.clone();
-        tokio::task::spawn_blocking(move || Support::detect(&cgroups)).await.ok()
+        skep_io::task::spawn_blocking(move || Support::detect(&cgroups)).await.ok()
     }
 
     /// Removes the limits that the kernel does not support from the configuration of a new container, and returns a

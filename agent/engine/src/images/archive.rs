@@ -33,7 +33,7 @@ pub fn written_by(
     work: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> BoxStream<'static, io::Result<Bytes>> {
     let (sender, mut chunks) = mpsc::channel(QUEUE);
-    tokio::task::spawn_blocking(move || {
+    skep_io::task::spawn_blocking(move || {
         let mut writer = BufWriter::with_capacity(CHUNK, ChunkWriter(sender.clone()));
         if let Err(error) = work(&mut writer).and_then(|()| writer.flush()) {
             // Fails if the reader is gone.

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use skep_io::task::boxed;
 use skep_proto::digest::{Digest, Hasher};
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::model::service::Protocol;
@@ -29,6 +30,7 @@ pub fn local_name(reference: &Reference) -> String {
 
 impl Images {
     /// Builds the image again if it was removed, because no registry has it.
+    #[boxed]
     pub(super) async fn restore_builtin(&self, reference: &Reference) -> Result<(), ImageError> {
         match &self.0.whoami {
             Some(program) if local_name(reference) == local_name(&WHOAMI.parse()?) => {

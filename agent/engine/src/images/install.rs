@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use skep_io::task::boxed;
 use skep_proto::digest::Digest;
 use skep_proto::reference::Reference;
 
@@ -71,6 +72,7 @@ impl Images {
     }
 
     /// The same with the time of the names; `None` for those of another node.
+    #[boxed]
     pub(super) async fn install_named(
         &self,
         lease: &Arc<Lease>,

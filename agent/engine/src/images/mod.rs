@@ -37,6 +37,7 @@ mod sent;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use skep_io::task::boxed;
 pub use skep_proto::model::Clock;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::Image;
@@ -140,6 +141,7 @@ impl Images {
     ///
     /// # Errors
     /// [`ImageError::Storage`] when the stores cannot be read or written.
+    #[boxed]
     pub async fn open(config: ImagesConfig, clock: Clock) -> Result<Self, ImageError> {
         let root = config.root.clone();
         let limits = config.limits;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use skep_io::task::boxed;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::ImageConfig;
 use skep_proto::reference::Reference;
@@ -51,6 +52,7 @@ impl Images {
     ///
     /// # Cancel safety
     /// A dropped call keeps finished downloads for the next one.
+    #[boxed]
     pub async fn resolve(
         &self,
         reference: &str,
@@ -99,6 +101,7 @@ impl Images {
         self.lease_of(stored).ok_or_else(|| ImageError::NotFound(id.to_owned()))
     }
 
+    #[boxed]
     async fn fetch(&self, reference: &str, auth: Option<&RegistryAuth>) -> Result<(), ImageError> {
         let mut progress = self.pull(reference, None, auth).await?;
         while let Some(step) = progress.next().await {
@@ -107,6 +110,7 @@ impl Images {
         Ok(())
     }
 
+    #[boxed]
     async fn local(&self, reference: &str) -> Result<ImageRef, ImageError> {
         let state = self.0.catalog.state();
         let stored = state.find(reference)?;

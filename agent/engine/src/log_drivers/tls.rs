@@ -27,7 +27,7 @@ pub struct TlsFiles {
 /// # Errors
 /// When a file cannot be read, or the receiver's certificate is not accepted.
 pub async fn connect(stream: TcpStream, host: &str, files: TlsFiles) -> io::Result<TlsStream<TcpStream>> {
-    let config = tokio::task::spawn_blocking(move || config(&files)).await.map_err(io::Error::other)??;
+    let config = skep_io::task::spawn_blocking(move || config(&files)).await.map_err(io::Error::other)??;
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }

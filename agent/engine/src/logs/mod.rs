@@ -33,7 +33,7 @@ pub fn read(
     ended: impl Future<Output = ()> + Send + 'static,
 ) -> BoxStream<'static, io::Result<LogLine>> {
     let (sender, lines) = mpsc::channel(LINES);
-    tokio::spawn(async move {
+    skep_io::task::spawn(async move {
         if let Err(e) = send_lines(path, query, ended, &sender).await {
             // Fails if the client disconnected.
             let _ = sender.send(Err(e)).await;

@@ -223,7 +223,7 @@ impl Volumes {
             return Ok(0);
         }
         let content = volume.mountpoint;
-        Ok(tokio::task::spawn_blocking(move || crate::disk::used(&content)).await.unwrap_or_default())
+        Ok(skep_io::task::spawn_blocking(move || crate::disk::used(&content)).await.unwrap_or_default())
     }
 
     /// Creates a volume, or returns the existing one of that name, whatever its options. An empty name is replaced with

@@ -132,7 +132,8 @@ async fn serve_http1(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'stati
 async fn serve_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: Arc<Client>) -> Option<()> {
     let service = service_fn(|request| {
         let client = Arc::clone(&client);
-        async move { Ok::<_, Infallible>(request::answer(&client, request).await) }
+        // Boxed, because hyper moves it several times on its way into a task.
+        Box::pin(async move { Ok::<_, Infallible>(request::answer(&client, request).await) })
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.max_header_list_size(MAX_HEAD as u32).max_concurrent_streams(MAX_STREAMS);

@@ -71,7 +71,7 @@ async fn verify(users: &Users, credentials: &str) -> Result<bool, LocalResponse>
     let hash = own.or_else(|| users.0.values().next()).ok_or(LocalResponse::Unauthorized)?.clone();
     let _place = WAITING.try_acquire().map_err(|_| LocalResponse::TooMany)?;
     let (turn, password) = (HASHING.acquire().await, password.to_owned());
-    let is_right = tokio::task::spawn_blocking(move || (matches(&hash, password.as_bytes()), drop(turn)).0).await;
+    let is_right = skep_io::task::spawn_blocking(move || (matches(&hash, password.as_bytes()), drop(turn)).0).await;
     Ok(is_right.unwrap_or(false) && own.is_some())
 }
 

@@ -209,13 +209,13 @@ impl Task {
         let http = match protocol {
             TaskProtocol::Http => {
                 let (sender, connection) = http1.handshake(TokioIo::new(stream)).await?;
-                tokio::spawn(connection.with_upgrades());
+                skep_io::task::spawn(connection.with_upgrades());
                 Http::V1(sender)
             }
             TaskProtocol::Https => {
                 let (sender, connection) =
                     http1.handshake(TokioIo::new(tls::connect(self.address, stream).await?)).await?;
-                tokio::spawn(connection.with_upgrades());
+                skep_io::task::spawn(connection.with_upgrades());
                 Http::V1(sender)
             }
             TaskProtocol::H2c => {
@@ -227,7 +227,7 @@ impl Task {
                 let (sender, mut connection) = http2.handshake(TokioIo::new(stream)).await?;
                 let allowed = Arc::new(AtomicUsize::new(MAX_STREAMS));
                 let streams = Streams { allowed: Arc::clone(&allowed), holders: Arc::default() };
-                tokio::spawn(std::future::poll_fn(move |cx| {
+                skep_io::task::spawn(std::future::poll_fn(move |cx| {
                     allowed.store(connection.current_max_send_streams().min(MAX_STREAMS), Relaxed);
                     Pin::new(&mut connection).poll(cx)
                 }));

@@ -113,7 +113,7 @@ async fn sockets(server: SocketAddr, netns: Option<&Path>) -> io::Result<(UdpSoc
     };
     let (udp, tcp) = match netns.map(Path::to_owned) {
         Some(path) => {
-            let opened = tokio::task::spawn_blocking(move || Netns::open(&path)?.enter(open)?);
+            let opened = skep_io::task::spawn_blocking(move || Netns::open(&path)?.enter(open)?);
             opened.await.map_err(io::Error::other)??
         }
         None => open()?,

@@ -165,7 +165,7 @@ impl Inner {
             return;
         }
         let inner = self.clone();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             let mut live = cell.lock_owned().await;
             // Requests from here on need a newer view than the one read below, so they must register again.
             lock(&inner.deferred).remove(&id);

@@ -162,7 +162,7 @@ impl NodeNetwork {
         let identity = NodeIdentity { node: Some(node), data_path };
         identity.validate()?;
         let inner = self.inner.clone();
-        tokio::spawn(async move { inner.enter(identity).await }).await.unwrap_or(Err(NetworkError::Stopped))
+        skep_io::task::spawn(async move { inner.enter(identity).await }).await.unwrap_or(Err(NetworkError::Stopped))
     }
 
     /// Leaves the cluster: removes its networks, names and ports. Local bridges continue to work.
@@ -171,7 +171,7 @@ impl NodeNetwork {
     /// The first failure; the remaining steps are still tried.
     pub async fn leave(&self) -> Result<(), NetworkError> {
         let inner = self.inner.clone();
-        tokio::spawn(async move { inner.leave().await }).await.unwrap_or(Err(NetworkError::Stopped))
+        skep_io::task::spawn(async move { inner.leave().await }).await.unwrap_or(Err(NetworkError::Stopped))
     }
 
     /// Range of the infrastructure addresses.
@@ -196,14 +196,14 @@ impl NodeNetwork {
     /// The first failure; the remaining steps are still tried.
     pub async fn apply(&self, view: Arc<NetworkView>) -> Result<(), NetworkError> {
         let inner = self.inner.clone();
-        tokio::spawn(async move { inner.apply(view).await }).await.unwrap_or(Err(NetworkError::Stopped))
+        skep_io::task::spawn(async move { inner.apply(view).await }).await.unwrap_or(Err(NetworkError::Stopped))
     }
 
     /// Opens these TCP ports of the node in the host's firewalls, instead of those before.
     pub async fn open_ports(&self, ports: Vec<u16>) {
         let inner = self.inner.clone();
         // Fails only if the daemon stops.
-        _ = tokio::task::spawn_blocking(move || {
+        _ = skep_io::task::spawn_blocking(move || {
             lock(&inner.firewalls).ports = ports;
             inner.open_firewalls();
         })
@@ -232,7 +232,9 @@ impl NodeNetwork {
     /// The creation continues; another call for the same id waits for it.
     pub async fn create_sandbox(&self, spec: SandboxSpec) -> Result<Sandbox, NetworkError> {
         let inner = self.inner.clone();
-        tokio::spawn(async move { inner.create_sandbox(spec).await }).await.unwrap_or(Err(NetworkError::Stopped))
+        skep_io::task::spawn(async move { inner.create_sandbox(spec).await })
+            .await
+            .unwrap_or(Err(NetworkError::Stopped))
     }
 
     /// Removes a sandbox and everything that belongs to it. A missing sandbox is not an error.
@@ -244,7 +246,7 @@ impl NodeNetwork {
     /// The removal continues.
     pub async fn delete_sandbox(&self, id: &SandboxId) -> Result<(), NetworkError> {
         let (inner, id) = (self.inner.clone(), id.clone());
-        tokio::spawn(async move { inner.delete_sandbox(&id).await }).await.unwrap_or(Err(NetworkError::Stopped))
+        skep_io::task::spawn(async move { inner.delete_sandbox(&id).await }).await.unwrap_or(Err(NetworkError::Stopped))
     }
 
     /// Changes the networks of an existing sandbox, or its names on them. Links that stay, and their connections, are
@@ -258,7 +260,9 @@ impl NodeNetwork {
     /// The change continues.
     pub async fn reshape_sandbox(&self, spec: SandboxSpec) -> Result<Sandbox, NetworkError> {
         let inner = self.inner.clone();
-        tokio::spawn(async move { inner.reshape_sandbox(spec).await }).await.unwrap_or(Err(NetworkError::Stopped))
+        skep_io::task::spawn(async move { inner.reshape_sandbox(spec).await })
+            .await
+            .unwrap_or(Err(NetworkError::Stopped))
     }
 
     /// All sandboxes, ordered by id.

@@ -26,7 +26,7 @@ impl Inner {
     /// Starts to withdraw the names of removed and draining tasks, if there are any.
     pub(super) fn withdraw_names(self: &Arc<Self>) -> JoinHandle<()> {
         let inner = self.clone();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             if inner.state().withdrawn_view.is_some() {
                 inner.send_zones(false).await;
             }

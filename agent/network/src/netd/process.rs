@@ -65,7 +65,7 @@ pub async fn run(config: NetdConfig) -> Result<(), NetdError> {
     // If two processes start at the same time, the lock makes the second one wait, and it then takes over from the
     // first.
     let starting = fs::File::create(config.dir.join("netd.lock")).map_err(failed("lock"))?;
-    let starting = tokio::task::spawn_blocking(move || {
+    let starting = skep_io::task::spawn_blocking(move || {
         flock(&starting, FlockOperation::LockExclusive).map(|()| starting).map_err(io::Error::from)
     });
     let starting = starting.await.map_err(io::Error::other).flatten().map_err(failed("lock"))?;
@@ -100,7 +100,7 @@ pub async fn run(config: NetdConfig) -> Result<(), NetdError> {
 
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_COMMANDS);
     let gone = CancellationToken::new();
-    let accepting = tokio::spawn(accept(listener, sender, gone.clone(), tasks.clone()));
+    let accepting = skep_io::task::spawn(accept(listener, sender, gone.clone(), tasks.clone()));
     server.run(receiver).await;
     gone.cancel();
     let _ = accepting.await;

@@ -17,7 +17,7 @@ pub async fn below(name: &str, root: PathBuf, subpath: &str, creates: bool) -> R
     }
     if creates && tokio::fs::symlink_metadata(root.join(subpath)).await.is_err() {
         let (root, path) = (root.clone(), PathBuf::from(subpath));
-        let created = tokio::task::spawn_blocking(move || create(&root, &path).map_err(std::io::Error::from)).await;
+        let created = skep_io::task::spawn_blocking(move || create(&root, &path).map_err(std::io::Error::from)).await;
         created.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(|error| {
             RunError::Invalid(format!("subpath {subpath} cannot be created in volume {name}: {error}"))
         })?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
 use skep_engine::images::{CollectPolicy, ImagePeers, ImageRef, Images, PullPolicy, SentImage};
+use skep_io::task::boxed;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::transfer::TaskImage;
@@ -75,6 +76,7 @@ async fn fetch_from_peers(images: &Images, peers: &dyn ImagePeers, image: &str) 
 }
 
 impl NodeExecutor {
+    #[boxed]
     pub(super) async fn resolve_image(&self, image: TaskImage) -> Result<ImageRef, ExecutorError> {
         let TaskImage { reference, auth, pull } = image;
         let policy = match pull {
@@ -141,7 +143,7 @@ impl NodeExecutor {
     /// Removes unused images when the disk is nearly full.
     pub(super) async fn collect_images(&self) -> Result<(), ExecutorError> {
         let root = self.root.clone();
-        let used = tokio::task::spawn_blocking(move || used_share(&root))
+        let used = skep_io::task::spawn_blocking(move || used_share(&root))
             .await
             .map_err(|_| RunError::Stopping)?
             .map_err(|error| ExecutorError::temporary(format!("cannot see how full the disk is: {error}")))?;

@@ -31,7 +31,7 @@ pub(super) async fn accepts(netns: Option<&Path>, pid: u32, address: SocketAddr)
         Ok(Err(_)) => connect(netns, address).await.is_ok(),
         Err(_) => {
             let read = move |table| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
-            let tables = tokio::task::spawn_blocking(move || ["tcp", "tcp6"].map(read)).await;
+            let tables = skep_io::task::spawn_blocking(move || ["tcp", "tcp6"].map(read)).await;
             tables.iter().flatten().any(|table| is_accepted(table, address.port(), own))
         }
     }

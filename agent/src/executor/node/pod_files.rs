@@ -90,7 +90,7 @@ impl NodeExecutor {
             true => folders::write(&dir, &tree, gid, &mounts),
             false => folders::write_plain(&dir, &tree, gid),
         };
-        let written = tokio::task::spawn_blocking(write).await.map_err(|_| RunError::Stopping)?;
+        let written = skep_io::task::spawn_blocking(write).await.map_err(|_| RunError::Stopping)?;
         written.map_err(|error| ExecutorError::temporary(format!("writing the files of {}: {error}", folder.target)))
     }
 }

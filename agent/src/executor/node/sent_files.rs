@@ -99,7 +99,7 @@ impl NodeExecutor {
             let _guards = guards;
             write(&all, &container, secrets)
         };
-        tokio::task::spawn_blocking(work).await.map_err(|_| RunError::Stopping)?
+        skep_io::task::spawn_blocking(work).await.map_err(|_| RunError::Stopping)?
     }
 
     /// The parts that the volume has not had yet, with their images.
@@ -116,7 +116,7 @@ impl NodeExecutor {
                 deliveries.retain(|delivery| !sent_files::is_delivered(&volume, delivery).unwrap_or(false));
                 deliveries
             };
-            deliveries = tokio::task::spawn_blocking(look).await.map_err(|_| RunError::Stopping)?;
+            deliveries = skep_io::task::spawn_blocking(look).await.map_err(|_| RunError::Stopping)?;
         }
         let mut due = Vec::new();
         for delivery in deliveries {
@@ -140,7 +140,7 @@ impl NodeExecutor {
             return Ok(None);
         }
         let (volume, source) = (volume.to_owned(), PathBuf::from(&files.import));
-        let is_done = tokio::task::spawn_blocking(move || sent_files::is_imported(&volume).unwrap_or(false));
+        let is_done = skep_io::task::spawn_blocking(move || sent_files::is_imported(&volume).unwrap_or(false));
         if is_done.await.map_err(|_| RunError::Stopping)? {
             return Ok(None);
         }

@@ -55,7 +55,7 @@ impl Mover {
     /// Deletes replicas as they get old. It ends when there are none.
     fn collect(self: &Arc<Self>) -> AbortOnDropHandle<()> {
         let this = Arc::clone(self);
-        AbortOnDropHandle::new(tokio::spawn(async move {
+        AbortOnDropHandle::new(skep_io::task::spawn(async move {
             loop {
                 let orders = this.orders.borrow().clone().unwrap_or_default();
                 let moved = orders.volumes.iter().filter(|volume| volume.role != VolumeRole::Own).map(|v| &v.name);

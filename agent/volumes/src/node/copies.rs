@@ -97,7 +97,7 @@ impl CopyStore for NodeCopies {
         let (lock, runner, name) =
             (Arc::clone(&self.leasing).lock_owned().await, self.volumes.runner.clone(), name.to_owned());
         // A task of its own, so that it is not left half done.
-        let change = tokio::spawn(async move {
+        let change = skep_io::task::spawn(async move {
             let _lock = lock;
             runner.require_lease(&name, is_required).await.map_err(permanent)
         });

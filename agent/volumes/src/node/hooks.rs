@@ -170,7 +170,7 @@ impl Drop for After {
             return;
         }
         let hooks = std::mem::take(&mut self.0);
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             for hooked in hooks {
                 if let Err(error) = hooked.run(AFTER_BACKUP_LABEL, &hooked.hooks.after, None).await {
                     tracing::warn!(error, "the command after a cancelled backup failed");

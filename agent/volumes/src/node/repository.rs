@@ -85,7 +85,7 @@ impl Workers {
                 let call = call.map_err(|reason| JobError::Unreachable { node: folder.hostname.clone(), reason })?;
                 let dir = scratch()?;
                 let socket = dir.path().join("store");
-                let relay = AbortOnDropHandle::new(tokio::spawn(relay(UnixListener::bind(&socket)?, call)));
+                let relay = AbortOnDropHandle::new(skep_io::task::spawn(relay(UnixListener::bind(&socket)?, call)));
                 (Storage::Socket(socket), Some((relay, dir)))
             }
         };

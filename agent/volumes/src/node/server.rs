@@ -93,8 +93,8 @@ fn answer(
     let mut pipe = Pipe::new(requests.map_ok(|request| request.data).boxed(), answers.clone(), wrap, cancel.clone());
     let progress = Arc::new(Progress::default());
     let shared = Arc::clone(&progress);
-    let sending = tokio::task::spawn_blocking(move || work(&mut pipe, &shared));
-    tokio::spawn(async move {
+    let sending = skep_io::task::spawn_blocking(move || work(&mut pipe, &shared));
+    skep_io::task::spawn(async move {
         tokio::select! {
             sent = sending => if let Ok(Err(status)) = sent {
                 drop(cancel.run_until_cancelled(answers.send(Err(status))).await);

@@ -190,7 +190,7 @@ fn movable(runner: &Runner, name: &str) -> Result<Volume, TransferError> {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, TransferError> + Send + 'static,
 ) -> Result<T, TransferError> {
-    tokio::task::spawn_blocking(work).await.map_err(permanent)?
+    skep_io::task::spawn_blocking(work).await.map_err(permanent)?
 }
 
 pub(super) fn permanent(error: impl std::error::Error + 'static) -> TransferError {

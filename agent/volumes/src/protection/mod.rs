@@ -137,7 +137,7 @@ impl Protector {
     /// Deletes copies that no order needs, when their time has come.
     fn collect(self: &Arc<Self>, orders: Arc<VolumeOrders>) -> AbortOnDropHandle<()> {
         let this = Arc::clone(self);
-        AbortOnDropHandle::new(tokio::spawn(async move {
+        AbortOnDropHandle::new(skep_io::task::spawn(async move {
             loop {
                 let next =
                     this.store.collect_copies(&orders).await.inspect_err(|error| warn!(%error, "old copies stay"));

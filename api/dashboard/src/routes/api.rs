@@ -102,7 +102,7 @@ async fn connect(State(dashboard): State<Dashboard>, mut request: Request) -> Re
         return Err(ApiError(StatusCode::BAD_REQUEST, "this address needs an upgrade of the connection".into()));
     }
     let upgrade = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    skep_io::task::spawn(async move {
         match upgrade.await {
             Ok(connection) => serve_connection(TokioIo::new(connection), dashboard.loopback_router()).await,
             Err(error) => tracing::debug!(%error, "the client left before the connection was upgraded"),

@@ -68,7 +68,7 @@ async fn apply(backend: Backend, text: String, name: String, seen: Option<String
     let (stacks, runtime) = (Arc::new(Stacks::new(backend)?), tokio::runtime::Handle::current());
     let of_thread = Arc::clone(&stacks);
     // Parsed files cannot move between threads, and large ones take a while.
-    let read = tokio::task::spawn_blocking(move || {
+    let read = skep_io::task::spawn_blocking(move || {
         let input = Input { name: STANDARD_INPUT.to_owned(), text, directory: "/".into() };
         let stack = Some(name).filter(|name| !name.is_empty());
         let options = Options { stack, directory: "/".into(), env_files: Some(Vec::new()), ..Options::default() };

@@ -134,7 +134,7 @@ pub async fn open(
     };
     tracing::info!(by = %session.name, container.id = %container, "a terminal was opened");
     let (sender, receiver) = mpsc::channel(WAITING);
-    tokio::spawn(write_keys(input.unwrap_or_else(|| Box::new(tokio::io::sink())), receiver));
+    skep_io::task::spawn(write_keys(input.unwrap_or_else(|| Box::new(tokio::io::sink())), receiver));
     let secret = hex::encode(rand::rng().random::<[u8; 16]>());
     app.shared.terminals.open().insert(secret.clone(), Terminal { exec, input: sender });
     let guard = Guard(app.shared.terminals.clone(), secret.clone());

@@ -96,7 +96,7 @@ where
 {
     let (protocol, answer) = choose(call.request.headers(), spdy_protocol)?;
     let upgraded = hyper::upgrade::on(&mut call.request);
-    tokio::spawn(async move {
+    skep_io::task::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             tokio::select! {
                 () = serve(protocol, TokioIo::new(upgraded)) => {}

@@ -54,7 +54,7 @@ impl Feeds {
         let feed = feeds.entry(name(kind)).or_insert_with(|| {
             let followed = control.follow();
             let latest = Arc::clone(&followed.state);
-            tokio::spawn(run(self.clone(), kind.clone(), followed));
+            skep_io::task::spawn(run(self.clone(), kind.clone(), followed));
             let since = latest.index();
             Feed { steps: broadcast::Sender::new(QUEUE), latest, recent: VecDeque::new(), since }
         });
@@ -162,7 +162,7 @@ async fn run(feeds: Feeds, kind: Kind, Followed { mut state, mut changes }: Foll
         if is_used || !feeds.publish(kind, &changed, &state, None) {
             let kind_of_step = kind.clone();
             let compute = move || delta::between(&kind_of_step, &old, &new, Some(&by));
-            let Ok(entries) = tokio::task::spawn_blocking(compute).await else {
+            let Ok(entries) = skep_io::task::spawn_blocking(compute).await else {
                 break;
             };
             feeds.publish(kind, &changed, &state, Some(entries));

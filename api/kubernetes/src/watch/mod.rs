@@ -118,7 +118,7 @@ pub async fn computed<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 's
         true => Refusal::new(500, "InternalError", "the request failed: see the daemon's log"),
         false => Refusal::new(503, "ServiceUnavailable", "the manager stops"),
     };
-    tokio::task::spawn_blocking(compute).await.map_err(stopped)
+    skep_io::task::spawn_blocking(compute).await.map_err(stopped)
 }
 
 impl Watcher {

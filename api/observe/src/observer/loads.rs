@@ -87,7 +87,7 @@ impl LoadReader {
         let queries: Vec<(NodeId, LoadQuery)> = queries.collect();
         drop(state);
         let (backend, state) = (backend.clone(), self.0.clone());
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             let asking = queries.into_iter().map(|(id, query)| {
                 let backend = &backend;
                 async move { (id, query.history, ask(backend, id, &query).await) }

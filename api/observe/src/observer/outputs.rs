@@ -61,7 +61,7 @@ impl OutputReader {
                 continue;
             }
             let (backend, task, state) = (backend.clone(), task.clone(), self.0.clone());
-            tokio::spawn(async move {
+            skep_io::task::spawn(async move {
                 let id = task.id;
                 let lines = last_lines(&backend, task).await;
                 let mut state = lock(&state);

@@ -13,7 +13,7 @@ use super::Batches;
 /// rest of the feeds and of those that it adds follow as they arrive.
 pub(super) fn by_time(feeds: Vec<Batches>, tail: Option<usize>, later: Option<BoxStream<'static, Batches>>) -> Batches {
     let (sender, mut merged) = mpsc::channel(1);
-    tokio::spawn(async move {
+    skep_io::task::spawn(async move {
         let output =
             Output { to: sender.clone(), batch: LogBatch::default(), last: tail.map(|n| (n, VecDeque::new())) };
         tokio::select! {

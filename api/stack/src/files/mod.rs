@@ -76,7 +76,7 @@ pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<A
     }
     let state = backend.control()?.current_state().await?;
     let (view, stack) = (state.clone(), request.wanted.name.clone());
-    let known = tokio::task::spawn_blocking(move || Known::of(&*view, &stack)).await;
+    let known = skep_io::task::spawn_blocking(move || Known::of(&*view, &stack)).await;
     let known = known.map_err(crate::stacks::internal)??;
     attach_with(&ClusterNodes { backend, state }, request, (&mounts, &known), (backend.clock)().0).await
 }

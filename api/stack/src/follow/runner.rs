@@ -113,7 +113,7 @@ impl Looker {
                 let of = (document.id, follow.source.clone());
                 let job = earlier.remove(&stack).filter(|job| job.of == of).unwrap_or_else(|| {
                     let (follow, current) = watch::channel(follow.clone());
-                    let task = tokio::spawn(self.clone().keep_current(stack.clone(), current));
+                    let task = skep_io::task::spawn(self.clone().keep_current(stack.clone(), current));
                     Job { of, follow, _task: AbortOnDropHandle::new(task) }
                 });
                 job.follow.send_replace(follow);

@@ -113,7 +113,7 @@ impl Endpoint {
                 let pipes = ssh.stdout.take().zip(ssh.stdin.take()).zip(ssh.stderr.take());
                 let ((output, input), errors) = pipes.context("ssh has no pipes")?;
                 let mut text = format!("cannot reach the daemon at {self}: ");
-                let complaint = tokio::spawn(async move {
+                let complaint = skep_io::task::spawn(async move {
                     // What could be read is enough.
                     let said = errors.take(MAX_COMPLAINT).read_to_string(&mut text).await;
                     let _ = ssh.wait().await;
@@ -152,7 +152,7 @@ impl Endpoint {
 async fn start<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(stream: S) -> anyhow::Result<Sender> {
     let (requests, connection) = handshake(TokioIo::new(stream)).await.context("handshake with the daemon")?;
     // Ends when the response is read or dropped, or with an upgraded connection.
-    tokio::spawn(connection.with_upgrades());
+    skep_io::task::spawn(connection.with_upgrades());
     Ok(Sender { requests, complaint: None })
 }
 

@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use skep_io::task::boxed;
 pub use skep_proto::percent::encode;
 
 pub use answer::{for_each_line, parse};
@@ -89,6 +90,7 @@ impl Client {
 
     /// Sends a request on a new connection, and returns the response once its headers have arrived, whatever its
     /// status.
+    #[boxed]
     async fn exchange(
         &self,
         method: Method,
@@ -118,6 +120,7 @@ impl Client {
     }
 
     /// Sends a request, and returns a successful response with its body unread.
+    #[boxed]
     pub async fn open(
         &self,
         method: Method,
@@ -135,6 +138,7 @@ impl Client {
     }
 
     /// Sends a request, and returns the body of a successful response.
+    #[boxed]
     pub async fn call(&self, method: Method, path: &str, body: Option<Bytes>) -> anyhow::Result<Bytes> {
         collect(self.open(method, path, &[], whole(body.unwrap_or_default())).await?).await
     }

@@ -80,7 +80,7 @@ pub async fn run(flags: DashboardFlags, client: &Client) -> anyhow::Result<()> {
     loop {
         let (browser, _) = listener.accept().await.context("accepting a connection")?;
         let client = client.clone();
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             if let Err(error) = carry(browser, &client).await {
                 eprintln!("skep: {}", crate::output::chain(&error));
             }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use serde_json::Value;
+use skep_io::task::boxed;
 
 use crate::client::{Client, encode, is_not_found};
 use crate::output::format::Format;
@@ -83,6 +84,7 @@ pub struct KindFlags {
     names: Vec<String>,
 }
 
+#[boxed(?Send)]
 pub async fn run(flags: InspectFlags, client: &Client) -> anyhow::Result<ExitCode> {
     show(flags.kind.as_ref().map_or(Kind::value_variants(), std::slice::from_ref), flags.flags, client).await
 }

@@ -12,6 +12,7 @@ use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::File;
 use skep_docker_json::visible::REVISION_LABEL;
+use skep_io::task::boxed;
 use skep_manifest::stack::STACK_LABEL;
 use skep_stack::{CANCELLED, Request, Revision};
 use tokio::time::Instant;
@@ -175,6 +176,7 @@ impl DeployFlags {
     }
 }
 
+#[boxed(?Send)]
 pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Deploy(flags) => super::apply::run(flags.apply()?, client).await?,

@@ -10,6 +10,7 @@ use skep_docker_json::types::swarm::{
     InitRequest, JoinRequest, Node, Swarm, SwarmInfo, SwarmSpec, TlsInfo, UnlockKey, UnlockRequest,
 };
 use skep_docker_json::types::system::SystemInfo;
+use skep_io::task::boxed;
 
 use super::set;
 use super::swarm_settings::SwarmSettings;
@@ -125,6 +126,7 @@ enum Action {
     },
 }
 
+#[boxed(?Send)]
 pub async fn run(command: SwarmCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Init {

@@ -34,7 +34,7 @@ pub async fn dial_stdio(client: &Client) -> anyhow::Result<()> {
     })?;
     let (mut from_daemon, mut to_daemon) = stream.into_split();
     // The daemon may answer without reading all of a request.
-    tokio::spawn(async move { tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await });
+    skep_io::task::spawn(async move { tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await });
     let mut output = tokio::io::stdout();
     tokio::io::copy(&mut from_daemon, &mut output).await?;
     Ok(output.flush().await?)

@@ -11,6 +11,7 @@ use skep_client::commands::backup_target::BucketFlags;
 use skep_client::commands::cluster::first_line;
 use skep_client::commands::volume::{backup, status};
 use skep_daemon::restore::{self, StateRepository, Target};
+use skep_io::task::boxed;
 use skep_proto::model::node::CLUSTER_PORT;
 
 #[derive(Debug, Args)]
@@ -40,6 +41,7 @@ pub struct RestoreArgs {
     port: u16,
 }
 
+#[boxed(?Send)]
 pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let RestoreArgs { file, from, at, bucket, root, passphrase_file, advertise_addr, port } = args;
     anyhow::ensure!(

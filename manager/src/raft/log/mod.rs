@@ -81,7 +81,7 @@ impl LogStore {
                 std::thread::Builder::new().name("raft-log".into()).spawn(move || appender.run(rx)).map_err(io)?;
             }
             Workers::Local { delay } => {
-                tokio::spawn(appender.run_local(rx, delay));
+                skep_io::task::spawn(appender.run_local(rx, delay));
             }
         }
         let appended = Arc::new(recovered.state.bytes.into());

@@ -82,7 +82,7 @@ impl Detours {
                 }
             }
         };
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             let ((mut from_user, mut to_user), (mut from_manager, mut to_manager)) =
                 (tokio::io::split(&mut theirs), tokio::io::split(&mut stream));
             tokio::select! {

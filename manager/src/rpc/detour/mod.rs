@@ -39,7 +39,7 @@ async fn call(direct: &Connector, through: SocketAddr, to: Option<SocketAddr>) -
         request.metadata_mut().insert(TO, to.to_string().parse().map_err(io::Error::other)?);
     }
     let answer = DetoursClient::new(channel).carry(request).await.map_err(io::Error::other)?;
-    tokio::spawn(write_chunks(answer.into_inner(), writer));
+    skep_io::task::spawn(write_chunks(answer.into_inner(), writer));
     Ok(ours)
 }
 

@@ -58,7 +58,7 @@ impl Detours for DetourService {
         let place = place.map_err(|_| Status::resource_exhausted("this manager carries too many connections"))?;
         let to = request.metadata().get(TO).map(|to| to.to_str().unwrap_or_default().to_owned());
         let (reader, writer) = tokio::io::split(self.open(to.as_deref()).await?);
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             write_chunks(request.into_inner(), writer).await;
             drop(place);
         });

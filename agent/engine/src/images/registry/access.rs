@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use skep_io::task::boxed;
 use tokio::sync::Mutex;
 
 use super::super::error::ImageError;
@@ -108,6 +109,7 @@ impl Access {
     }
 
     /// Sends a request whose body cannot be repeated.
+    #[boxed]
     pub async fn send_once(&self, request: RequestBuilder, timeout: Option<Duration>) -> Result<Response, ImageError> {
         let mut request = build(request)?;
         let url = request.url().clone();
@@ -142,6 +144,7 @@ impl Access {
         Ok(())
     }
 
+    #[boxed]
     async fn authorize(&self, required: Challenge) -> Result<Option<HeaderValue>, ImageError> {
         let text = match (required, &self.credentials) {
             (Challenge::Nothing, _) => return Ok(None),

@@ -6,6 +6,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use reqwest::header::WWW_AUTHENTICATE;
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
+use skep_io::task::boxed;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::percent::encode;
 use skep_proto::reference::DEFAULT_REGISTRY;
@@ -217,6 +218,7 @@ pub(super) fn parse_challenge(header: &str) -> Option<Challenge> {
     Some(Challenge::Bearer { realm: realm?, service })
 }
 
+#[boxed]
 async fn token_of(http: &Http, request: reqwest::RequestBuilder, realm: &str) -> Result<String, ImageError> {
     #[derive(Deserialize)]
     struct Answer {

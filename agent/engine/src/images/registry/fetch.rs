@@ -8,6 +8,7 @@ use bytes::Bytes;
 use rand::Rng;
 use reqwest::header::{ACCEPT, LINK, RANGE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use skep_io::task::boxed;
 use skep_proto::digest::Digest;
 use skep_proto::reference::Reference;
 use tokio::sync::mpsc;
@@ -46,6 +47,7 @@ pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
 impl Session {
     /// The digest that a tag stands for now. Unlike requests for manifests, this request does not count against the
     /// limits of registries.
+    #[boxed]
     pub async fn digest(&self, reference: &Reference) -> Option<Digest> {
         let url = self.manifest_url(reference);
         // After an error the manifest is requested, which succeeds or reports the reason.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, Request, RequestBuilder, Response, StatusCode, Url};
+use skep_io::task::boxed;
 use tokio::time::Instant;
 
 use super::super::error::{ImageError, blocking};
@@ -55,6 +56,7 @@ impl Http {
     }
 
     /// Sends a request; `timeout` limits the time until its answer begins.
+    #[boxed]
     pub async fn execute(&self, request: Request, timeout: Option<Duration>) -> Result<Response, ImageError> {
         let (first, rest) = request.method().as_str().split_at(1);
         // As Go's HTTP client names a request.
@@ -97,6 +99,7 @@ pub async fn next_chunk(answer: &mut Response) -> Result<Option<Bytes>, ImageErr
 }
 
 /// Reads a body of at most `limit` bytes.
+#[boxed]
 pub async fn read_answer(mut answer: Response, limit: u64) -> Result<Vec<u8>, ImageError> {
     let mut body = Vec::new();
     while let Some(chunk) = next_chunk(&mut answer).await? {

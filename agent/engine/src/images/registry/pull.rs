@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
+use skep_io::task::boxed;
 use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::engine::PullProgress;
@@ -53,6 +54,7 @@ impl Images {
     /// The call returns errors that occur before the first progress message: [`ImageError::NoManifest`],
     /// [`ImageError::AccessDenied`], [`ImageError::Unauthorized`], [`ImageError::Registry`]. The stream returns a later
     /// error as its last item.
+    #[boxed]
     pub async fn pull(
         &self,
         reference: &str,
@@ -134,6 +136,7 @@ impl Images {
     }
 
     /// Fetches the documents: index, manifest, configuration.
+    #[boxed]
     pub(super) async fn plan_pull(
         &self,
         session: Session,
@@ -307,6 +310,7 @@ impl Images {
     }
 
     /// Downloads the layer's blob, unless it is here or another pull is downloading it.
+    #[boxed]
     async fn download(
         &self,
         session: &Session,

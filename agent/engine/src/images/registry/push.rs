@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
+use skep_io::task::boxed;
 use skep_proto::digest::Digest;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::image_transfer::{Compression, ImageFormat, PushProgress, PushTarget, PushedTag};
@@ -49,6 +50,7 @@ impl Images {
     ///
     /// # Errors
     /// The call returns [`ImageError::InvalidReference`] and [`ImageError::Invalid`], the stream all others.
+    #[boxed]
     pub async fn push(
         &self,
         name: &str,
@@ -193,6 +195,7 @@ impl Images {
     }
 
     /// Sends layers, configuration and manifest, the last under the tag or digest `name`; returns its size in bytes.
+    #[boxed]
     async fn upload(
         &self,
         access: &Access,

@@ -26,7 +26,7 @@ where
 {
     let (lines, receiver) = mpsc::channel(QUEUE);
     let work = work(Reporter { lines: lines.clone() });
-    let work = AbortOnDropHandle::new(tokio::spawn(async move {
+    let work = AbortOnDropHandle::new(skep_io::task::spawn(async move {
         if let Err(error) = work.await {
             // Fails if the client disconnected.
             let _ = lines.send(Err(error)).await;

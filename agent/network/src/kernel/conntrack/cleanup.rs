@@ -98,7 +98,7 @@ impl Inner {
         }
         self.cleanup.added.notify_one();
         if !std::mem::replace(&mut pending.is_running, true) {
-            tokio::spawn(self.clone().run_cleanup());
+            skep_io::task::spawn(self.clone().run_cleanup());
         }
     }
 

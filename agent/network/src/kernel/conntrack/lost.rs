@@ -35,7 +35,7 @@ impl Inner {
         let withdrawn = pairs.filter(|(old, new)| old.serving && !new.serving && Some(new.node) != own);
         let tasks: Vec<TaskId> = withdrawn.map(|(_, new)| new.task).collect();
         if !tasks.is_empty() {
-            tokio::spawn(watch(Arc::downgrade(self), tasks));
+            skep_io::task::spawn(watch(Arc::downgrade(self), tasks));
         }
     }
 

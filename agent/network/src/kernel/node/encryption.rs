@@ -59,7 +59,7 @@ impl NodeNetwork {
             }
             Ok(true)
         };
-        tokio::spawn(switch).await.unwrap_or(Err(NetworkError::Stopped))
+        skep_io::task::spawn(switch).await.unwrap_or(Err(NetworkError::Stopped))
     }
 
     pub async fn encryption(&self) -> Encryption {

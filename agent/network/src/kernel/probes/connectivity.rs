@@ -37,7 +37,7 @@ impl NodeNetwork {
     pub async fn examine_connectivity(&self, limit: Duration) -> Vec<Check> {
         let network = self.clone();
         // Runs as a separate task, so that the cleanup also happens if the caller times out.
-        let trial = tokio::spawn(async move {
+        let trial = skep_io::task::spawn(async move {
             let mut tried = network.try_connectivity().await;
             if !tried.as_ref().is_ok_and(Connectivity::is_open) {
                 // The firewall may have just been reloaded: the watch restores our rules within this time.

@@ -78,7 +78,7 @@ impl Client {
         let (watch, _) = shared.ensure().await?;
         let supervising = CancellationToken::new();
         let (task, token) = (shared.clone(), supervising.clone());
-        tokio::spawn(async move {
+        skep_io::task::spawn(async move {
             tokio::select! {
                 // Checked first, so that a process that ends because of the cancellation is not started again.
                 biased;
@@ -287,7 +287,7 @@ impl Shared {
     async fn spawn(&self) -> Result<(), NetdError> {
         let config = self.config.clone();
         let path = config.exe.display().to_string();
-        let spawned = tokio::task::spawn_blocking(move || {
+        let spawned = skep_io::task::spawn_blocking(move || {
             let (exe, dir) = (std::path::absolute(&config.exe)?, std::path::absolute(&config.dir)?);
             fs::create_dir_all(&dir)?;
             let log = fs::OpenOptions::new().create(true).append(true).open(dir.join("netd.log"))?;

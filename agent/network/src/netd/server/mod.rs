@@ -256,7 +256,7 @@ async fn write<T: Send + 'static>(
 ) -> Result<T, NetdError> {
     let failed =
         |error| NetworkError::Record { step: "write", path: "a record".into(), source: io::Error::other(error) };
-    let written = tokio::task::spawn_blocking(act).await.map_err(failed).flatten();
+    let written = skep_io::task::spawn_blocking(act).await.map_err(failed).flatten();
     written.map_err(|source| NetdError::Record { source })
 }
 

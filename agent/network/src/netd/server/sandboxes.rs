@@ -56,7 +56,7 @@ impl NetdServer {
 
     pub(super) async fn open(&self, dns: &SandboxDns, ports: Option<DnsPorts>) -> io::Result<Open> {
         let path = dns.netns.clone();
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = skep_io::task::spawn_blocking(move || {
             let netns = Netns::open(&path)?;
             let (udp, tcp) = netns.enter(|| open(ports))??;
             Ok::<_, io::Error>((identity(&netns)?, udp, tcp))

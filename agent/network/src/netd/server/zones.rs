@@ -56,7 +56,8 @@ impl NetdServer {
     /// Appends an update to the journal, or writes all zones if the journal is full.
     async fn append_to_journal(&mut self, update: Update) {
         let Some(mut journal) = self.journal.take() else { return self.flush().await };
-        let appended = tokio::task::spawn_blocking(move || journal.append(&update).map(|kept| kept.then_some(journal)));
+        let appended =
+            skep_io::task::spawn_blocking(move || journal.append(&update).map(|kept| kept.then_some(journal)));
         match appended.await.map_err(std::io::Error::other).flatten() {
             Ok(Some(journal)) => self.journal = Some(journal),
             Ok(None) => self.flush().await,

@@ -66,7 +66,7 @@ impl Watchers {
             (first.started, first.ready) = (false, false);
         }
         let (sender, probed) = watch::channel(first);
-        let work = tokio::spawn(probe(containers.clone(), watched, probes, hook, sender));
+        let work = skep_io::task::spawn(probe(containers.clone(), watched, probes, hook, sender));
         all.insert(id, Watcher { task, probed, work });
     }
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
+use skep_io::task::boxed;
 use skep_manifest::Stack;
 use skep_manifest::plan::directives::Pull;
 use skep_manifest::plan::{How, Prune};
@@ -151,6 +152,7 @@ pub struct DiffFlags {
     output: Output,
 }
 
+#[boxed(?Send)]
 pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
     if command.watch {
         return watch::run(&command, client).await;

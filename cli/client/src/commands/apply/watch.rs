@@ -124,7 +124,7 @@ impl Sources {
             sources.sent.iter().for_each(|source| source.look(&mut seen));
             (seen.finish(), begun.elapsed())
         };
-        tokio::task::spawn_blocking(look).await.context("looking at the sources")
+        skep_io::task::spawn_blocking(look).await.context("looking at the sources")
     }
 }
 

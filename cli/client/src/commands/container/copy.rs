@@ -111,7 +111,7 @@ async fn from_container(
     ensure!(Path::new(&dir).is_dir(), "{dir} is no directory");
     let body: Upload = response.into_body().into_data_stream().map_err(std::io::Error::other).boxed();
     let unpack = |reader: UploadReader| {
-        tokio::task::spawn_blocking(move || {
+        skep_io::task::spawn_blocking(move || {
             let mut counted = Counted { inner: reader, bytes: 0 };
             extract(&mut counted, Path::new(&dir), &options)?;
             Ok::<_, archive::ArchiveError>(counted.bytes)

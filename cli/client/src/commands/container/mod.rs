@@ -23,6 +23,7 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use skep_io::task::boxed;
 
 use super::inspect;
 use crate::client::{Client, encode};
@@ -133,6 +134,7 @@ pub async fn with_hint<T>(result: anyhow::Result<T>, client: &Client) -> anyhow:
     Err(error)
 }
 
+#[boxed(?Send)]
 pub async fn run_verb(verb: Verb, client: &Client) -> anyhow::Result<ExitCode> {
     match verb {
         Verb::Run(flags) => return run::run(*flags, client).await,

@@ -21,6 +21,7 @@ use hyper::body::Frame;
 use jiff::Timestamp;
 use serde_json::json;
 use skep_docker_json::types::image::{ImageDeleted, ImageSummary, ImagesPruned};
+use skep_io::task::boxed;
 use skep_proto::reference::with_default_tag;
 use tokio::fs::File;
 use tokio_util::io::ReaderStream;
@@ -188,6 +189,7 @@ pub async fn run(command: ImageCommand, client: &Client) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
+#[boxed(?Send)]
 pub async fn run_verb(verb: Verb, client: &Client) -> anyhow::Result<()> {
     match verb {
         Verb::Images(flags) => list(flags, client).await,

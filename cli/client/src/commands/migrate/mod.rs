@@ -16,6 +16,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::Value;
+use skep_io::task::boxed;
 
 use super::confirm;
 use crate::client::{API_VERSION, Client, Endpoint};
@@ -59,6 +60,7 @@ enum Work {
     Left,
 }
 
+#[boxed(?Send)]
 pub async fn run(from: From, client: &Client) -> anyhow::Result<()> {
     match from {
         From::Docker(flags) => from_docker(flags, client).await,

@@ -8,6 +8,7 @@ use http::Method;
 use serde_json::Value;
 use skep_docker_json::types::swarm::{Node, NodeSpec};
 use skep_docker_json::types::system::SystemInfo;
+use skep_io::task::boxed;
 use skep_proto::labels::{ALLOW_LABEL, LEAVE_VOLUMES_LABEL};
 use skep_proto::model::node::Allowance;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
@@ -122,6 +123,7 @@ enum Action {
     },
 }
 
+#[boxed(?Send)]
 pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Add(flags) => super::servers::join::add(flags, client).await?,

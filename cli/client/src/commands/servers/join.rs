@@ -5,6 +5,7 @@ use clap::Args;
 use serde_json::json;
 use skep_docker_json::types::swarm::{Node, Swarm};
 use skep_docker_json::types::system::SystemInfo;
+use skep_io::task::boxed;
 use skep_proto::model::node::CLUSTER_PORT;
 
 use super::programs::Sources;
@@ -69,6 +70,7 @@ pub async fn add(AddFlags { manager, join }: AddFlags, client: &Client) -> anyho
 
 impl JoinFlags {
     /// Without a `cluster`, the first server begins one. Returns false for a dry run.
+    #[boxed(?Send)]
     async fn run(&self, cluster: Option<Client>, managers: usize) -> anyhow::Result<bool> {
         let sources = Sources::read(&self.flags.programs)?;
         let servers = inspect(&self.servers, &sources, |server| self.obstacles(server)).await?;

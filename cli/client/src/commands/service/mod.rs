@@ -27,6 +27,7 @@ use serde_json::Value;
 use skep_docker_json::types::CreatedId;
 use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
+use skep_io::task::boxed;
 use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::reference::without_digest;
 
@@ -149,6 +150,7 @@ enum Action {
     },
 }
 
+#[boxed(?Send)]
 pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<ExitCode> {
     match command.action {
         Action::Exec(flags) => return one_off::exec(flags, client).await,

@@ -9,6 +9,7 @@ pub mod status;
 use clap::{Args, Subcommand};
 use skep_docker_json::types::Empty;
 use skep_docker_json::types::volume::{Volume, VolumeCreate, VolumeList};
+use skep_io::task::boxed;
 use skep_proto::model::volume::{VolumeChoice, VolumeCopy};
 
 use super::{inspect_each, remove_each};
@@ -105,6 +106,7 @@ enum Action {
     },
 }
 
+#[boxed(?Send)]
 pub async fn run(command: VolumeCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         Action::Create { name } => {

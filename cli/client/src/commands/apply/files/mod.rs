@@ -76,7 +76,7 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
         }
         let new = sources_of(request, &answer)?;
         sources.extend(new.iter().map(|source| (source.path.clone(), source.clone())));
-        let scanning = tokio::task::spawn_blocking(move || {
+        let scanning = skep_io::task::spawn_blocking(move || {
             let found = scan::scan(&new, &mut budget, cache::folder().as_deref());
             found.map(|found| (found, budget))
         });

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
+use skep_io::task::boxed;
 use skep_proto::model::volume::VolumeCopy;
 
 use super::SwarmFlags;
@@ -53,6 +54,7 @@ fn named<'a>(objects: &'a [Value], name: &Value) -> Option<&'a Value> {
     objects.iter().find(|object| object["Spec"]["Name"] == *name)
 }
 
+#[boxed(?Send)]
 pub async fn read(flags: &SwarmFlags, source: &Source, services: &[Value], client: &Client) -> anyhow::Result<Plan> {
     let networks: Vec<Value> = source.manager.get("/networks").await?;
     let mut network_names: BTreeMap<_, _> = networks.iter().map(|one| (text(&one["Id"]), text(&one["Name"]))).collect();

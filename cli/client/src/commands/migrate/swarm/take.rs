@@ -9,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
+use skep_io::task::boxed;
 use skep_proto::reference::without_digest;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,6 +24,7 @@ use crate::commands::{filters, text};
 const RECEIVER: &str = "skep-import";
 const CHUNKED: [(&str, &str); 1] = [("Transfer-Encoding", "chunked")];
 
+#[boxed(?Send)]
 pub async fn all(plan: &Plan, source: &Source, client: &Client) -> anyhow::Result<()> {
     label_nodes(plan, source, client).await?;
     let (mut specs, mut images) = (BTreeMap::new(), BTreeMap::new());
