@@ -1,4 +1,4 @@
-//! Writes the limits of a container to its cgroup.
+//! Writes to the cgroup of a container.
 
 use std::fs;
 use std::io::{self, Write};
@@ -6,7 +6,14 @@ use std::path::Path;
 
 use crate::protocol::CgroupValue;
 
-/// Writes one value.
+/// Moves this process, which has one thread, to a cgroup.
+pub(crate) fn join(dir: &str) -> io::Result<()> {
+    // On version 1 a thread can move itself. Moving a process first stops all forks, which takes some 8 ms.
+    let open = |name| fs::File::options().write(true).open(Path::new(dir).join(name));
+    open("tasks").or_else(|_| open("cgroup.procs"))?.write_all(b"0")
+}
+
+/// Writes one limit.
 ///
 /// # Errors
 /// Names the file and the value, because the kernel's error names neither.

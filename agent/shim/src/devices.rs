@@ -15,12 +15,11 @@ use crate::sys::{self, BpfInstruction};
 const ACCESS: [(char, i32); 3] = [('m', 1), ('r', 2), ('w', 4)];
 const ALL: i32 = 7;
 
-/// Compiles the rules in `spec` and attaches the program to `cgroup`.
+/// Compiles the rules and attaches the program to `cgroup`.
 ///
 /// # Errors
 /// When the kernel refuses the program: the container must not start then.
-pub fn attach_rules(spec: &Value, cgroup: &Path) -> io::Result<()> {
-    let rules = spec.pointer("/linux/resources/devices").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+pub fn attach_rules(rules: &[Value], cgroup: &Path) -> io::Result<()> {
     let program = sys::load_device_program(&compile(rules))?;
     let dir = std::fs::File::open(cgroup)?;
     sys::attach_device_program(&dir, &program)
@@ -112,15 +111,15 @@ mod tests {
     fn devices_can_be_opened_and_created_according_to_the_rules() {
         let cgroup = Cgroup(version_two().join(format!("shi-devices-{}", skep_test_support::run_id())));
         std::fs::create_dir(&cgroup.0).unwrap();
-        let rules = json!({"linux": {"resources": {"devices": [
+        let rules = json!([
             {"allow": false, "access": "rwm"},
             {"allow": true, "type": "b", "access": "m"},
             {"allow": true, "type": "c", "major": 1, "minor": 5, "access": "rwm"},
             {"allow": true, "type": "c", "major": 1, "minor": 3, "access": "rwm"},
             {"allow": true, "type": "c", "major": 1, "minor": 8, "access": "rw"},
             {"allow": false, "type": "c", "major": 1, "minor": 8, "access": "w"},
-        ]}}});
-        attach_rules(&rules, &cgroup.0).unwrap();
+        ]);
+        attach_rules(rules.as_array().unwrap(), &cgroup.0).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let script = "echo 0 > $1/cgroup.procs; cd $2
             can() { if ( \"$@\" ) 2> error; then echo yes; else cat error | grep -q 'not permitted' && echo no; fi; }

@@ -8,7 +8,6 @@ use std::ffi::CString;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::str::FromStr;
 
 use crate::protocol::Params;
@@ -18,12 +17,11 @@ use libc::sock_filter;
 use crate::{apparmor, seccomp, sys};
 
 /// The restrictions of a process: capabilities, seccomp filter, no_new_privs, AppArmor profile.
-#[derive(Clone)]
 pub struct Confinement {
     keep: CapsHashSet,
-    filter: Option<Rc<[sock_filter]>>,
+    filter: Option<Vec<sock_filter>>,
     no_new_privileges: bool,
-    apparmor: Rc<str>,
+    apparmor: String,
 }
 
 /// Why a program cannot be started. The texts are those of runc, which clients match.
@@ -59,12 +57,12 @@ impl Confinement {
             keep: process.iter().map(parse).collect::<Result<_, _>>()?,
             filter: params.seccomp.then(|| filter(params)).transpose()?,
             no_new_privileges: params.no_new_privileges,
-            apparmor: params.apparmor.as_str().into(),
+            apparmor: params.apparmor.clone(),
         })
     }
 
     /// Applies the restrictions. The caller must have all capabilities in its effective set.
-    fn apply(&self) -> Result<(), LaunchError> {
+    pub fn apply(&self) -> Result<(), LaunchError> {
         let step = |step| move |source: io::Error| LaunchError::Step { step, source };
         let caps_step =
             |step| move |e: caps::errors::CapsError| LaunchError::Step { step, source: io::Error::other(e) };
@@ -91,24 +89,36 @@ impl Confinement {
         caps::set(None, CapSet::Effective, &keep).map_err(caps_step("setting effective capabilities"))?;
         caps::set(None, CapSet::Permitted, &keep).map_err(caps_step("setting permitted capabilities"))
     }
+}
 
-    /// Confines this process and replaces it with the program `args`. Returns only on failure.
-    pub fn exec(&self, args: &[String], env: &[String]) -> Result<Infallible, LaunchError> {
+/// An executable file with its arguments and environment.
+pub struct Program {
+    file: CString,
+    args: Vec<CString>,
+    env: Vec<CString>,
+}
+
+impl Program {
+    pub fn find(args: &[String], env: &[String]) -> Result<Self, LaunchError> {
         let path = find(args.first().map_or("", String::as_str), env)?;
         let words = |list: &[String]| -> Result<Vec<CString>, LaunchError> {
             list.iter().map(|s| CString::new(s.as_str()).map_err(|_| LaunchError::ZeroByte)).collect()
         };
-        let (args, env) = (words(args)?, words(env)?);
         let file = CString::new(path.as_os_str().as_encoded_bytes()).map_err(|_| LaunchError::ZeroByte)?;
-        self.apply()?;
-        sys::execve(&file, &args, &env).map_err(|source| LaunchError::Exec { path: path.display().to_string(), source })
+        Ok(Self { file, args: words(args)?, env: words(env)? })
+    }
+
+    /// Replaces this process, which [`Confinement::apply`] has confined.
+    pub fn exec(&self) -> Result<Infallible, LaunchError> {
+        sys::execve(&self.file, &self.args, &self.env)
+            .map_err(|source| LaunchError::Exec { path: self.file.to_string_lossy().into_owned(), source })
     }
 }
 
-fn filter(params: &Params) -> Result<Rc<[sock_filter]>, LaunchError> {
+fn filter(params: &Params) -> Result<Vec<sock_filter>, LaunchError> {
     match params.seccomp_profile.as_str() {
-        "" => Ok(seccomp::program(&params.capabilities).into()),
-        profile => Ok(seccomp::custom::program(profile).map_err(LaunchError::Seccomp)?.into()),
+        "" => Ok(seccomp::program(&params.capabilities)),
+        profile => seccomp::custom::program(profile).map_err(LaunchError::Seccomp),
     }
 }
 

@@ -28,10 +28,28 @@ pub const SPEC: &str = "spec.json";
 /// File with the [`ExitRecord`] in the run directory.
 pub const EXIT: &str = "exit";
 
-/// The mounts of the node that libcontainer needs.
-pub const KERNEL_MOUNTS: [&str; 3] = ["/sys", "/proc", "/dev"];
-/// The directory for all other mounts that a container is made of.
-pub const SCRATCH: &str = "/scratch";
+/// The only directory in the namespace of [`Params::empty_mounts`].
+pub const ROOT_MOUNT_POINT: &str = "/scratch";
+
+/// Names of resource limits in the kernel's order (asm-generic/resource.h).
+pub const RLIMITS: [&str; 16] = [
+    "cpu",
+    "fsize",
+    "data",
+    "stack",
+    "core",
+    "rss",
+    "nproc",
+    "nofile",
+    "memlock",
+    "as",
+    "locks",
+    "sigpending",
+    "msgqueue",
+    "nice",
+    "rtprio",
+    "rttime",
+];
 
 /// Parameters of a shim, written by the daemon to [`PARAMS`].
 #[derive(Clone, PartialEq, Message)]
@@ -104,11 +122,10 @@ pub struct Params {
     /// Number the log's lines in `LOG_PATH.lines`.
     #[prost(bool, tag = "23")]
     pub log_line_numbers: bool,
-    /// Program of the OCI runtime that runs the container, and its arguments; empty for libcontainer.
+    /// Program of the OCI runtime that runs the container, and its arguments; empty if the shim does that itself.
     #[prost(string, repeated, tag = "24")]
     pub runtime: Vec<String>,
-    /// The shim's standard input is a mount namespace with nothing but the directories [`KERNEL_MOUNTS`] and
-    /// [`SCRATCH`].
+    /// The shim's standard input is a mount namespace with nothing but the directory [`ROOT_MOUNT_POINT`].
     #[prost(bool, tag = "25")]
     pub empty_mounts: bool,
     /// Initial rows of the terminal; 0 for the default.

@@ -6,10 +6,14 @@ use std::ffi::{CString, c_int};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::time::Duration;
 
 use libc::sock_filter;
+use rustix::mount::{MountAttrFlags, MountPropagationFlags};
 use rustix::process::Pid;
+use rustix::thread::UnshareFlags;
 
 /// The two processes after a fork.
 pub enum Fork {
@@ -29,10 +33,32 @@ pub fn fork() -> io::Result<Fork> {
     }
 }
 
-/// Moves this process to a new mount namespace with a copy of the mounts. Only for a process with a single thread.
-pub fn unshare_mounts() -> io::Result<()> {
-    // SAFETY: no other thread shares this one's view of the file system.
-    unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.map_err(Into::into)
+/// Moves this process to new namespaces. Only for a process with a single thread.
+pub fn unshare(namespaces: UnshareFlags) -> io::Result<()> {
+    // SAFETY: no other thread shares this one's descriptors or its view of the file system.
+    unsafe { rustix::thread::unshare_unsafe(namespaces) }.map_err(Into::into)
+}
+
+/// Adds attributes to a mount, and sets its propagation unless that is empty (mount_setattr(2), Linux 5.12).
+pub fn change_mount(
+    mount: &OwnedFd,
+    attributes: MountAttrFlags,
+    propagation: MountPropagationFlags,
+    with_submounts: bool,
+) -> io::Result<()> {
+    let times = MountAttrFlags::MOUNT_ATTR__ATIME;
+    let change = libc::mount_attr {
+        attr_set: attributes.bits().into(),
+        // The modes of access times exclude each other.
+        attr_clr: if attributes.intersects(times) { times.bits().into() } else { 0 },
+        propagation: propagation.bits().into(),
+        userns_fd: 0,
+    };
+    let flags = libc::AT_EMPTY_PATH | if with_submounts { libc::AT_RECURSIVE } else { 0 };
+    let (fd, size) = (mount.as_raw_fd(), size_of_val(&change));
+    // SAFETY: the path and the struct outlive the call, which only reads them; the size is that of the struct.
+    let rc = unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const change, size) };
+    if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Ends this process at once, without running exit handlers.
@@ -49,6 +75,18 @@ pub fn reset_signals() {
         unsafe { libc::signal(signal, libc::SIG_DFL) };
     }
     set_mask(libc::SIG_SETMASK, &[]);
+}
+
+/// A command whose process does not inherit the signals that this one blocks.
+pub fn command(program: &str) -> Command {
+    let mut command = Command::new(program);
+    let reset = || {
+        reset_signals();
+        Ok(())
+    };
+    // SAFETY: the function only makes system calls, which are safe between fork and execve.
+    unsafe { command.pre_exec(reset) };
+    command
 }
 
 /// Blocks the signals that end daemons; returns a descriptor that becomes readable when a child ends.
@@ -131,11 +169,17 @@ pub fn load_seccomp(program: &[sock_filter]) -> io::Result<()> {
     if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Marks all descriptors above standard error as close-on-exec.
-pub fn close_on_exec() -> io::Result<()> {
-    // SAFETY: only flags of descriptors change; they stay open until execve.
-    let rc = unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
-    if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+/// Closes all descriptors above standard error but one. Only for a forked child that ends with execve(2) or
+/// [`exit_now`].
+pub fn close_all_but(kept: &OwnedFd) -> io::Result<()> {
+    let kept = kept.as_raw_fd().unsigned_abs();
+    for (first, last) in [(3, kept - 1), (kept + 1, u32::MAX)] {
+        // SAFETY: their owners belong to the parent's state, which the child neither uses nor drops.
+        if first <= last && unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
 }
 
 /// Replaces this process with the program `path`. Returns only on failure.

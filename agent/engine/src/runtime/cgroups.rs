@@ -1,6 +1,6 @@
 //! Cgroups of containers on version 1, version 2 and both side by side (hybrid).
 //!
-//! libcontainer creates cgroups; this module locates, kills, freezes and removes them. On a hybrid machine the
+//! The shim creates cgroups; this module locates, kills, freezes and removes them. On a hybrid machine the
 //! controllers of version 1 are used.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ enum Layout {
     V2(PathBuf),
 }
 
-/// Controllers of version 1 that libcontainer uses.
+/// Controllers of version 1 that containers get.
 const CONTROLLERS: [&str; 12] = [
     "cpu",
     "cpuacct",

@@ -1,4 +1,4 @@
-//! Devices of the node for containers: found here, created by libcontainer, allowed by the cgroup's device rules.
+//! Devices of the node for containers: found here, created by the shim, allowed by the cgroup's device rules.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -55,7 +55,6 @@ pub fn mounts(input: &Input<'_>) -> Vec<Value> {
         mounts.push(json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
             "options": ["nosuid", "noexec", "nodev", "relatime", cgroups]}));
     } else if !input.controllers.is_empty() {
-        // Mounted here, because libcontainer would mount all controllers writable.
         mounts.push(fs("/sys/fs/cgroup", "tmpfs", &["nosuid", "noexec", "nodev", "mode=755", "size=64k"]));
         for (controller, dir) in input.controllers {
             let options = ["bind", "rprivate", "nosuid", "noexec", "nodev", cgroups];

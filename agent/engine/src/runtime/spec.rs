@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use skep_proto::model::container::Ulimit;
 use skep_proto::model::engine::{ContainerConfig, EtcFiles, ImageConfig, ResolvedMount, ResolvedProcess};
 use skep_proto::model::isolation::{MASKED_PATHS, READONLY_PATHS};
+use skep_shim::protocol::RLIMITS;
 
 pub use super::capabilities::capabilities;
 use super::devices::{self, Device};
@@ -201,26 +202,6 @@ pub fn can_be_set(
     Ok(())
 }
 
-/// Names of resource limits in the kernel's order (asm-generic/resource.h).
-const RLIMITS: [&str; 16] = [
-    "cpu",
-    "fsize",
-    "data",
-    "stack",
-    "core",
-    "rss",
-    "nproc",
-    "nofile",
-    "memlock",
-    "as",
-    "locks",
-    "sigpending",
-    "msgqueue",
-    "nice",
-    "rtprio",
-    "rttime",
-];
-
 /// Builds the OCI configuration.
 ///
 /// # Errors
@@ -314,8 +295,10 @@ fn device_rules(input: &Input<'_>) -> Value {
         json!({"allow": true, "type": "c", "access": "m"}),
         json!({"allow": true, "type": "b", "access": "m"}),
     ];
-    // null, zero, full, random, urandom, tty, console, ptmx, then pseudo-terminals.
-    rules.extend([(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 1), (5, 2)].map(|(a, b)| open(a, Some(b))));
+    // null, zero, full, random, urandom, tty, console, ptmx, tun (as runc), then pseudo-terminals.
+    rules.extend(
+        [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 1), (5, 2), (10, 200)].map(|(a, b)| open(a, Some(b))),
+    );
     rules.push(open(136, None));
     rules.extend(input.devices.iter().map(Device::rule));
     rules.extend(input.config.isolation.device_rules.iter().filter_map(|rule| devices::parse_rule(rule)));

@@ -1,4 +1,4 @@
-//! Shortens the first start of a container after a pause.
+//! Shortens the first start of a container after a pause, on cgroup version 2.
 //!
 //! The kernel lets processes fork without a lock while none is moved between cgroups. The first move after a pause
 //! waits about 8 ms, until every processor has seen the change; moves within about the same time after it do not wait

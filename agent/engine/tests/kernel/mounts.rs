@@ -61,7 +61,7 @@ async fn start(node: &Node, script: &str, mounts: Vec<ResolvedMount>) -> (Contai
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn sources_are_looked_up_on_the_node_without_a_copy_of_its_mounts() {
+async fn sources_are_looked_up_on_the_node() {
     let node = Node::new().await;
     let (shared, link) = (Shared::new(&node), node.dir.path().join("link"));
     shared.mount_disk();
@@ -71,8 +71,6 @@ async fn sources_are_looked_up_on_the_node_without_a_copy_of_its_mounts() {
     for path in ["m/disk/made", "file"] {
         assert_eq!(fs::read_to_string(root.join(path)).unwrap(), "on the disk");
     }
-    // A shim that stays in the node's namespace writes the bundle to the disk.
-    assert!(!node.run_dir(id).join("bundle").exists());
     node.containers.remove(id, true).await.unwrap();
     assert!(shared.0.join("disk/made").exists());
 }
@@ -127,4 +125,38 @@ async fn mounts_propagate_from_the_host_only_on_request() {
         assert_eq!(root.join("m/disk/made").exists(), is_seen, "{propagation}");
         node.containers.remove(id, true).await.unwrap();
     }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_link_leads_no_mount_out_of_the_container_into_its_proc_or_onto_its_root() {
+    let node = Node::new().await;
+    let [volume, source, outside] = ["volume", "source", "outside"].map(|name| node.dir.path().join(name));
+    [&volume, &source, &outside].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    fs::write(source.join("file"), "").unwrap();
+    for (name, target) in [("out", outside.as_path()), ("proc", Path::new("/proc/sys")), ("root", Path::new("../.."))] {
+        std::os::unix::fs::symlink(target, volume.join(name)).unwrap();
+    }
+    let mounts = |target| vec![bind(&volume, "/v", ""), bind(&source, target, "")];
+    let (id, root) = start(&node, "true", mounts("/v/out/made")).await;
+    assert!(root.join(outside.strip_prefix("/").unwrap()).join("made/file").exists());
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+    node.containers.remove(id, true).await.unwrap();
+    for (target, reason) in [("/v/proc", "inside /proc"), ("/v/root", "leads to the root")] {
+        let id = create(&node, "true", mounts(target)).await;
+        let error = node.containers.start(id, Node::start_with()).await.unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+        node.containers.remove(id, true).await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_bound_dev_gets_no_files() {
+    let node = Node::new().await;
+    let dev = node.dir.path().join("dev");
+    fs::create_dir(&dev).unwrap();
+    let (id, root) = start(&node, "true", vec![bind(&dev, "/dev", "")]).await;
+    assert_eq!([dev, root.join("dev")].map(|dir| fs::read_dir(dir).unwrap().count()), [0, 0]);
+    node.containers.remove(id, true).await.unwrap();
 }

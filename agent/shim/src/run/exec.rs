@@ -5,10 +5,9 @@
 //! one becomes the program. Both report on one socket. Its end without an error report means that execve(2) succeeded.
 
 use std::fs;
-use std::io::{IoSlice, Write};
+use std::io::IoSlice;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::Path;
 
 use crate::protocol::{Exec, Params};
 use rustix::fs::{Mode, OFlags};
@@ -17,7 +16,8 @@ use rustix::process::{DumpableBehavior, Gid, Uid};
 use rustix::pty::OpenptFlags;
 use rustix::thread::ThreadNameSpaceType;
 
-use crate::launch::{Confinement, LaunchError};
+use super::process::ChildEnds;
+use crate::launch::{Confinement, LaunchError, Program};
 use crate::sys::{self, Fork};
 
 /// First byte of a report with the pid in the next four bytes, little endian.
@@ -26,9 +26,17 @@ pub const PID: u8 = b'p';
 pub const TERMINAL: u8 = b't';
 /// First byte of a report with the text of an error.
 pub const ERROR: u8 = b'e';
+/// The report of a container's first process that waits for the shim.
+pub const WAITING: u8 = b'w';
 
 /// Magic number of a devpts file system (linux/magic.h).
 const DEVPTS: i64 = 0x1cd1;
+
+/// A process's ends of its streams.
+pub enum Streams {
+    Pipes(ChildEnds),
+    Terminal(OwnedFd),
+}
 
 /// Starts the process. The returned socket delivers reports until the program runs or has failed.
 ///
@@ -40,7 +48,7 @@ pub fn start(
     init: BorrowedFd<'_>,
     params: &Params,
     exec: &Exec,
-    streams: Option<[OwnedFd; 3]>,
+    streams: Option<ChildEnds>,
 ) -> std::io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC;
     let (ours, theirs) = rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
@@ -49,7 +57,7 @@ pub fn start(
             drop(ours);
             sys::reset_signals();
             if let Err(e) = join_and_fork(init, params, exec, streams, &theirs) {
-                report_error(&theirs, &e);
+                report_error(&theirs, &e.to_string());
             }
             sys::exit_now(0)
         }
@@ -64,9 +72,9 @@ fn step(step: &'static str) -> impl Fn(rustix::io::Errno) -> LaunchError {
     move |e| LaunchError::Step { step, source: e.into() }
 }
 
-fn report_error(to: &OwnedFd, error: &LaunchError) {
+pub fn report_error(to: &OwnedFd, error: &str) {
     let mut text = vec![ERROR];
-    text.extend_from_slice(error.to_string().as_bytes());
+    text.extend_from_slice(error.as_bytes());
     // Fails if the shim has died.
     let _ = rustix::io::write(to, &text);
 }
@@ -75,12 +83,12 @@ fn join_and_fork(
     init: BorrowedFd<'_>,
     params: &Params,
     exec: &Exec,
-    streams: Option<[OwnedFd; 3]>,
+    streams: Option<ChildEnds>,
     report: &OwnedFd,
 ) -> Result<(), LaunchError> {
     let confinement = Confinement::new(params, &exec.capabilities)?;
     for cgroup in &params.cgroups {
-        fs::write(Path::new(cgroup).join("cgroup.procs"), "0")
+        crate::cgroup::join(cgroup)
             .map_err(|source| LaunchError::Step { step: "joining the container's cgroup", source })?;
     }
     // Best effort: lowering the score needs a capability that a nested engine may lack.
@@ -94,11 +102,21 @@ fn join_and_fork(
         | ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME
         | ThreadNameSpaceType::CONTROL_GROUP;
     rustix::thread::move_into_thread_name_spaces(init, all).map_err(step("joining the container's namespaces"))?;
-    let terminal = if exec.tty { Some(open_terminal(exec, report)?) } else { None };
+    let streams = match streams {
+        Some(ends) => Streams::Pipes(ends),
+        None => {
+            let terminals = rustix::fs::open("/dev/pts", OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+            Streams::Terminal(open_terminal(&terminals.map_err(step("opening /dev/pts"))?, exec, report)?)
+        }
+    };
     match sys::fork().map_err(|source| LaunchError::Step { step: "starting a process in the container", source })? {
         Fork::Child => {
-            let failed = become_program(&confinement, exec, streams, terminal);
-            report_error(report, &failed);
+            let Err(error) = prepare(exec, streams, report).and_then(|()| {
+                let program = Program::find(&exec.args, &exec.env)?;
+                confinement.apply()?;
+                program.exec()
+            });
+            report_error(report, &error.to_string());
             sys::exit_now(255)
         }
         Fork::Parent(pid) => {
@@ -111,11 +129,12 @@ fn join_and_fork(
     }
 }
 
-/// Opens a terminal in the container's own devpts, so that its name is valid there. Returns the process's side.
-fn open_terminal(exec: &Exec, report: &OwnedFd) -> Result<OwnedFd, LaunchError> {
+/// Opens a terminal in the container's devpts `terminals`, so that its name is valid there. Sends the master side to
+/// the shim, and returns the process's.
+pub fn open_terminal(terminals: &OwnedFd, exec: &Exec, report: &OwnedFd) -> Result<OwnedFd, LaunchError> {
     let failed = step("opening a terminal in the container");
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-    let master = rustix::fs::open("/dev/pts/ptmx", flags, Mode::empty()).map_err(&failed)?;
+    let master = rustix::fs::openat(terminals, "ptmx", flags, Mode::empty()).map_err(&failed)?;
     // The container may have replaced the device with another file (CVE-2025-52565).
     if rustix::fs::fstatfs(&master).map_err(&failed)?.f_type != DEVPTS {
         return Err(failed(rustix::io::Errno::NOTTY));
@@ -141,49 +160,44 @@ pub fn set_size(terminal: impl AsFd, rows: u32, columns: u32) -> rustix::io::Res
     rustix::termios::tcsetwinsize(terminal, size)
 }
 
-fn become_program(
-    confinement: &Confinement,
-    exec: &Exec,
-    streams: Option<[OwnedFd; 3]>,
-    terminal: Option<OwnedFd>,
-) -> LaunchError {
-    let run = || -> Result<std::convert::Infallible, LaunchError> {
-        rustix::process::setsid().map_err(step("starting a session"))?;
-        set_streams(exec, streams, terminal)?;
-        for limit in &exec.limits {
-            sys::set_limit(limit.resource, limit.soft, limit.hard)
-                .map_err(|source| LaunchError::Step { step: "setting resource limits", source })?;
+/// Gives this process, which is in the container, its session, streams, limits, user and directory. It keeps all
+/// capabilities, and no other descriptor than `report`.
+pub fn prepare(exec: &Exec, streams: Streams, report: &OwnedFd) -> Result<(), LaunchError> {
+    rustix::process::setsid().map_err(step("starting a session"))?;
+    set_streams(exec, streams).map_err(step("connecting the process's streams"))?;
+    // The container could name a descriptor of the node as its directory or program (CVE-2024-21626).
+    sys::close_all_but(report).map_err(|source| LaunchError::Step { step: "closing descriptors", source })?;
+    for limit in &exec.limits {
+        sys::set_limit(limit.resource, limit.soft, limit.hard)
+            .map_err(|source| LaunchError::Step { step: "setting resource limits", source })?;
+    }
+    set_user(exec).map_err(step("changing the user"))?;
+    let all = caps::read(None, caps::CapSet::Permitted).unwrap_or_default();
+    caps::set(None, caps::CapSet::Effective, &all)
+        .map_err(|e| LaunchError::Step { step: "raising capabilities", source: std::io::Error::other(e) })?;
+    rustix::process::chdir(exec.dir.as_str()).map_err(step("changing to the working directory"))?;
+    // With the node's processes in sight, /proc has links to directories outside of the root (getcwd(2)).
+    match rustix::process::getcwd(Vec::new()) {
+        Ok(dir) if !dir.as_bytes().starts_with(b"/") => {
+            let source = std::io::Error::other("it is outside of the container");
+            Err(LaunchError::Step { step: "changing to the working directory", source })
         }
-        set_user(exec).map_err(step("changing the user"))?;
-        let all = caps::read(None, caps::CapSet::Permitted).unwrap_or_default();
-        caps::set(None, caps::CapSet::Effective, &all)
-            .map_err(|e| LaunchError::Step { step: "raising capabilities", source: std::io::Error::other(e) })?;
-        rustix::process::chdir(exec.dir.as_str()).map_err(step("changing to the working directory"))?;
-        sys::close_on_exec().map_err(|source| LaunchError::Step { step: "closing descriptors", source })?;
-        confinement.exec(&exec.args, &exec.env)
-    };
-    match run() {
-        Ok(never) => match never {},
-        Err(e) => e,
+        _ => Ok(()),
     }
 }
 
-fn set_streams(exec: &Exec, streams: Option<[OwnedFd; 3]>, terminal: Option<OwnedFd>) -> Result<(), LaunchError> {
-    let failed = step("connecting the process's streams");
-    if let Some(terminal) = terminal {
-        rustix::process::ioctl_tiocsctty(&terminal).map_err(&failed)?;
-        let (uid, gid) = (Some(Uid::from_raw(exec.uid)), None::<Gid>);
-        rustix::fs::fchown(&terminal, uid, gid).map_err(&failed)?;
-        rustix::stdio::dup2_stdin(&terminal).map_err(&failed)?;
-        rustix::stdio::dup2_stdout(&terminal).map_err(&failed)?;
-        rustix::stdio::dup2_stderr(&terminal).map_err(&failed)?;
-    } else if let Some([stdin, stdout, stderr]) = streams {
-        rustix::stdio::dup2_stdin(&stdin).map_err(&failed)?;
-        rustix::stdio::dup2_stdout(&stdout).map_err(&failed)?;
-        rustix::stdio::dup2_stderr(&stderr).map_err(&failed)?;
-    }
-    // Flushed before the program takes over the stream.
-    std::io::stdout().flush().map_err(|source| LaunchError::Step { step: "connecting the process's streams", source })
+fn set_streams(exec: &Exec, streams: Streams) -> rustix::io::Result<()> {
+    let [stdin, stdout, stderr] = match &streams {
+        Streams::Pipes(ends) => ends.each_ref(),
+        Streams::Terminal(terminal) => {
+            rustix::process::ioctl_tiocsctty(terminal)?;
+            rustix::fs::fchown(terminal, Some(Uid::from_raw(exec.uid)), None::<Gid>)?;
+            [terminal; 3]
+        }
+    };
+    rustix::stdio::dup2_stdin(stdin)?;
+    rustix::stdio::dup2_stdout(stdout)?;
+    rustix::stdio::dup2_stderr(stderr)
 }
 
 fn set_user(exec: &Exec) -> rustix::io::Result<()> {

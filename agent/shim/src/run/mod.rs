@@ -4,7 +4,6 @@
 //! reads nothing for [`STALL_TIMEOUT`] while its process waits for it is disconnected. The shim exits when the
 //! container's exit is on disk and every client was notified.
 
-mod bound_dev;
 mod client;
 mod create;
 mod exec;
@@ -14,7 +13,6 @@ mod log;
 mod process;
 mod program;
 mod requests;
-mod staging;
 mod time;
 
 use std::collections::BTreeMap;
@@ -29,10 +27,9 @@ use prost::Message;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use rustix::process::Uid;
-use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer};
 
 use self::client::{Client, MAX_UNSENT, Role};
-use self::create::{CONSOLE_SOCKET, ChildStreams};
+use self::create::{Created, Spec};
 use self::freeze::Freezing;
 pub use self::freeze::guard;
 use self::log::Log;
@@ -77,7 +74,7 @@ pub fn run(dir: &Path) -> io::Result<()> {
     detach()?;
     if !params.own_cgroup.is_empty() {
         // If this fails, the shim still works, but counts as part of the daemon's service.
-        let _ = std::fs::write(Path::new(&params.own_cgroup).join("cgroup.procs"), "0");
+        let _ = crate::cgroup::join(&params.own_cgroup);
     }
     let mut shim = Shim::new(dir, params, listener)?;
     shim.create(empty_mounts);
@@ -109,6 +106,8 @@ struct Shim {
     processes: BTreeMap<u32, Process>,
     next_id: u32,
     create_error: Option<String>,
+    /// The socket on which the container's first process waits for its start.
+    waiting: Option<OwnedFd>,
     /// When the shim exits after a failed creation, even if no daemon asked for the reason.
     give_up_at: Option<Instant>,
     started_at: Option<u64>,
@@ -144,6 +143,7 @@ impl Shim {
             processes: BTreeMap::new(),
             next_id: 1,
             create_error: None,
+            waiting: None,
             give_up_at: None,
             started_at: None,
             unclaimed_exits: Vec::new(),
@@ -163,33 +163,23 @@ impl Shim {
         }
     }
 
-    fn try_create(&self, empty_mounts: Option<OwnedFd>) -> Result<Process, String> {
+    fn try_create(&mut self, empty_mounts: Option<OwnedFd>) -> Result<Process, String> {
         let text = |e: io::Error| format!("preparing the container's streams: {e}");
-        let user = create::read_spec(&self.dir)?["process"]["user"]["uid"].as_u64();
-        let user = Uid::from_raw(user.and_then(|id| id.try_into().ok()).unwrap_or(0));
-        let (mut init, streams, console) = if self.params.tty {
-            let console = UnixListener::bind(CONSOLE_SOCKET).map_err(text)?;
-            (Process::with_terminal(""), ChildStreams::Terminal, Some(console))
+        let spec = Spec::read(&self.dir)?;
+        let user = Uid::from_raw(spec.process.user.uid);
+        let (mut init, streams) = if self.params.tty {
+            (Process::with_terminal(""), None)
         } else {
             let (init, ends) = Process::with_pipes("", self.params.open_stdin, user).map_err(text)?;
-            (init, ChildStreams::Pipes(ends), None)
+            (init, Some(ends))
         };
-        let pid = match self.params.runtime.is_empty() {
-            true => create::create(&self.dir, &self.params, streams, empty_mounts)?,
-            false => program::create(&self.dir, &self.params, streams)?,
+        let Created { pid, terminal, waiting } = match self.params.runtime.is_empty() {
+            true => create::create(&self.dir, (&self.params, &spec), streams, empty_mounts)?,
+            false => program::create(&self.dir, &self.params, streams, user)?,
         };
         init.set_pid(pid).map_err(text)?;
-        if let Some(console) = console {
-            let terminal = process::receive_terminal(&console).map_err(text)?;
-            if self.params.rows > 0 && self.params.columns > 0 {
-                exec::set_size(&terminal, self.params.rows, self.params.columns).map_err(|e| text(e.into()))?;
-            }
-            if !user.is_root() {
-                let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-                process::give(&ioctl_tiocgptpeer(&terminal, flags).map_err(|e| text(e.into()))?, user).map_err(text)?;
-            }
-            init.set_terminal(terminal).map_err(text)?;
-        }
+        terminal.map(|terminal| init.set_terminal(terminal)).transpose().map_err(text)?;
+        self.waiting = waiting;
         Ok(init)
     }
 
@@ -344,6 +334,7 @@ impl Shim {
                     process.exit = claimed.map(|at| self.unclaimed_exits.swap_remove(at).1);
                 }
                 Report::Terminal(master) => drop(process.set_terminal(master)),
+                Report::Waiting => {}
                 Report::Failed(text) => return self.launch_failed(id, &text),
                 Report::End => {
                     process.launching = None;

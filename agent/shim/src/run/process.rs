@@ -169,6 +169,8 @@ pub enum Report {
     Pid(Pid),
     /// The master side of its terminal.
     Terminal(OwnedFd),
+    /// The container's first process waits for the shim.
+    Waiting,
     /// Why the launch failed.
     Failed(String),
     /// The program runs, or the helper process died.
@@ -198,6 +200,7 @@ pub fn read_report(from: impl AsFd) -> Option<Report> {
             Report::Pid(pid)
         }
         (Some((&super::exec::ERROR, text)), _) => Report::Failed(String::from_utf8_lossy(text).into_owned()),
+        (Some((&super::exec::WAITING, _)), _) => Report::Waiting,
         _ => Report::End,
     })
 }

@@ -1,57 +1,89 @@
-//! Containers of another OCI runtime, such as runc or crun: its program creates and starts them in place of libcontainer
+//! Containers of another OCI runtime, such as runc or crun: its program creates and starts them in place of `create`
 //! (runtime-spec, `runtime.md`, and the command line of runc).
 //!
 //! The program ends when the container exists. The shim is the subreaper, so the container's first process becomes its
-//! child, and streams, signals, exec sessions and the end are as with libcontainer.
+//! child, and streams, signals, exec sessions and the end are as without it.
 
-use std::fs;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::{fs, io};
 
-use crate::protocol::Params;
-use rustix::process::Pid;
+use rustix::process::{Pid, Uid};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer};
 use serde_json::Value;
 
-use super::create::{CONSOLE_SOCKET, ChildStreams, STATE, read_spec, write_bundle};
+use super::create::Created;
+use super::exec;
+use super::process::{self, ChildEnds};
+use crate::protocol::{Params, SPEC};
 use crate::seccomp;
 
+/// The directory with `config.json`.
+pub const BUNDLE: &str = "bundle";
+const STATE: &str = "state";
+/// The socket on which the program sends the terminal's master side.
+const CONSOLE_SOCKET: &str = "console.sock";
 /// The program's errors. Its standard error is the container's.
 const LOG: &str = "runtime.log";
 const PID_FILE: &str = "pid";
 /// Some programs run others, such as nvidia-container-runtime.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Creates the container from the files in `dir`; returns the pid of its first process.
+/// Creates the container from the files in `dir`. `streams` are `None` for a terminal, which `user` then owns.
 ///
 /// # Errors
 /// The program's message.
-pub fn create(dir: &Path, params: &Params, streams: ChildStreams) -> Result<Pid, String> {
+pub fn create(dir: &Path, params: &Params, streams: Option<ChildEnds>, user: Uid) -> Result<Created, String> {
     if !params.secret_env.is_empty() {
         return Err("this runtime would write secret variables to the disk: mount the secrets as files".to_owned());
     }
-    write_bundle(dir, &spec(dir, params)?)?;
+    write_bundle(dir, params)?;
+    let text = |e: io::Error| format!("preparing the container's terminal: {e}");
+    let console = streams.is_none().then(|| UnixListener::bind(CONSOLE_SOCKET)).transpose().map_err(text)?;
     let mut command = command(dir, params, "create");
-    command.arg("--bundle").arg(dir.join("bundle")).arg("--pid-file").arg(dir.join(PID_FILE));
+    command.arg("--bundle").arg(dir.join(BUNDLE)).arg("--pid-file").arg(dir.join(PID_FILE));
     match streams {
-        ChildStreams::Terminal => {
+        None => {
             // Short, because a socket's address is limited to 108 bytes, and absolute, because the program changes its
             // directory.
             let socket = format!("/proc/{}/cwd/{CONSOLE_SOCKET}", std::process::id());
             command.arg("--console-socket").arg(socket);
         }
-        ChildStreams::Pipes([stdin, stdout, stderr]) => {
+        Some([stdin, stdout, stderr]) => {
             command.stdin(stdin).stdout(stdout).stderr(stderr);
         }
     }
     command.arg(&params.id);
     run(dir, command)?;
-    let created = || -> Result<Pid, String> {
-        let text = fs::read_to_string(dir.join(PID_FILE)).map_err(|e| format!("reading the container's pid: {e}"))?;
-        let pid = text.trim().parse().ok().and_then(Pid::from_raw).ok_or("the runtime wrote an invalid pid")?;
+    let created = || -> Result<Created, String> {
+        let pid = fs::read_to_string(dir.join(PID_FILE)).map_err(|e| format!("reading the container's pid: {e}"))?;
+        let pid = pid.trim().parse().ok().and_then(Pid::from_raw).ok_or("the runtime wrote an invalid pid")?;
         params.limits.iter().try_for_each(crate::cgroup::write).map_err(|e| e.to_string())?;
-        Ok(pid)
+        let terminal = console.map(|console| receive_terminal(&console, params, user)).transpose().map_err(text)?;
+        Ok(Created { pid, terminal, waiting: None })
     };
     created().inspect_err(|_| delete(dir, params))
+}
+
+fn receive_terminal(console: &UnixListener, params: &Params, user: Uid) -> io::Result<OwnedFd> {
+    let terminal = process::receive_terminal(console)?;
+    if params.rows > 0 && params.columns > 0 {
+        exec::set_size(&terminal, params.rows, params.columns)?;
+    }
+    if !user.is_root() {
+        let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+        process::give(&ioctl_tiocgptpeer(&terminal, flags)?, user)?;
+    }
+    Ok(terminal)
+}
+
+/// Writes the configuration for other programs.
+pub fn write_bundle(dir: &Path, params: &Params) -> Result<(), String> {
+    let (bundle, spec) = (dir.join(BUNDLE), spec(dir, params)?);
+    let written = fs::create_dir_all(&bundle).and_then(|()| fs::write(bundle.join("config.json"), spec.to_string()));
+    written.map_err(|e| format!("writing the container's configuration: {e}"))
 }
 
 /// Starts the created container.
@@ -74,7 +106,7 @@ pub fn delete(dir: &Path, params: &Params) {
 
 fn command(dir: &Path, params: &Params, verb: &str) -> Command {
     let (program, arguments) = params.runtime.split_first().map_or(("", &[][..]), |(name, rest)| (name.as_str(), rest));
-    let mut command = Command::new(program);
+    let mut command = crate::sys::command(program);
     command.args(arguments).arg("--root").arg(dir.join(STATE)).arg("--log").arg(dir.join(LOG));
     command.args(["--log-format", "json", verb]).env_clear().env("PATH", PATH);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -103,9 +135,10 @@ fn last_error(log: &str) -> Option<String> {
     Some(text.find("exec: \"").map_or(text.as_str(), |at| &text[at..]).to_owned())
 }
 
-/// The container's configuration, with what the shim itself applies to containers of libcontainer.
+/// The container's configuration, with what the shim itself applies to the containers that it creates.
 fn spec(dir: &Path, params: &Params) -> Result<Value, String> {
-    let mut spec = read_spec(dir)?;
+    let spec = fs::read(dir.join(SPEC)).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    let mut spec: Value = spec.map_err(|e| format!("reading the container's configuration: {e}"))?;
     spec["process"]["noNewPrivileges"] = params.no_new_privileges.into();
     if !params.apparmor.is_empty() {
         spec["process"]["apparmorProfile"] = params.apparmor.as_str().into();

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use crate::protocol::{
@@ -10,9 +9,8 @@ use crate::protocol::{
 };
 
 use super::client::Role;
-use super::create::START_SOCKET;
 use super::process::Process;
-use super::{INIT, Shim, exec, pid_number, program, time};
+use super::{INIT, Shim, create, exec, pid_number, program, time};
 
 impl Shim {
     pub(super) fn request(&mut self, id: u32, request: Request) {
@@ -66,16 +64,14 @@ impl Shim {
             if !self.freezing.may_run() {
                 return refused("the lease of a volume has expired");
             }
-            let started = if self.params.runtime.is_empty() {
-                // The container's init waits for this connection. The path is relative, because a socket's address is
-                // limited to 108 bytes.
-                UnixStream::connect(START_SOCKET).map(drop).map_err(|e| format!("starting the container: {e}"))
-            } else {
-                program::start(&self.dir, &self.params)
+            let started = match &self.waiting {
+                Some(init) => create::proceed(init, pid),
+                None => program::start(&self.dir, &self.params),
             };
             if let Err(text) = started {
                 return refused(&text);
             }
+            self.waiting = None;
             self.started_at = Some(time::now_nanos());
         }
         Answer::Started(Started { pid: pid_number(pid), at_nanos: self.started_at.unwrap_or_default() })
