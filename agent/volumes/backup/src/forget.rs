@@ -4,9 +4,10 @@ use skep_proto::model::repository::Retention;
 
 use crate::error::printable;
 use crate::format::Id;
+use crate::prune::prune;
 use crate::session::Session;
 use crate::store::{Kind, Name};
-use crate::{Error, retention, rustic};
+use crate::{Error, retention};
 
 pub fn forget(session: &Session, retention: &Retention, lineage: &str) -> Result<(), Error> {
     let backups: Vec<_> = session.backups()?.into_iter().map(|(backup, _)| backup).collect();
@@ -14,7 +15,7 @@ pub fn forget(session: &Session, retention: &Retention, lineage: &str) -> Result
         session.store.remove(Name { kind: Kind::Snapshot, id })?;
     }
     // Also if none has expired: an earlier run may have marked packs, and a failed backup leaves some.
-    rustic::prune(session, rustic::GRACE_HOURS)
+    prune(session, jiff::Timestamp::now())
 }
 
 pub fn remove(session: &Session, backup: &str) -> Result<(), Error> {
@@ -23,5 +24,5 @@ pub fn remove(session: &Session, backup: &str) -> Result<(), Error> {
     session.store.get(name, None)?.ok_or_else(missing)?;
     session.store.remove(name)?;
     // Another damaged backup prevents it, and a later run makes up for it.
-    rustic::prune(session, rustic::GRACE_HOURS).or_else(|error| if error.is_damaged() { Ok(()) } else { Err(error) })
+    prune(session, jiff::Timestamp::now()).or_else(|error| if error.is_damaged() { Ok(()) } else { Err(error) })
 }

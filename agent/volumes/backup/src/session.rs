@@ -62,7 +62,9 @@ impl<'a> Session<'a> {
         if !self.exists {
             // The configuration makes it exist, so it is never without its key file.
             self.put(Kind::Key, self.repository.key.file.clone().into())?;
-            crate::rustic::create(self)?;
+            let mut config = Vec::new();
+            self.cipher.seal(&crate::format::new_config(), &mut config);
+            self.store.put(Name::CONFIG, config.into())?;
         }
         Ok(())
     }

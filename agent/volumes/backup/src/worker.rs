@@ -94,7 +94,7 @@ fn work() -> Result<Outcome, Error> {
 
     let (progress, failure) = (Arc::new(Progress::default()), Arc::new(FirstError::default()));
     let (on_panic, on_close) = (failure.clone(), failure.clone());
-    // After a panic in one of rustic_core's threads, the others may wait for ever.
+    // After a panic in one of a job's threads, the others may wait for ever.
     std::panic::set_hook(Box::new(move |panic| _ = on_panic.set(Error::worker(panic))));
     thread::spawn(move || {
         _ = io::copy(&mut io::stdin(), &mut io::sink());

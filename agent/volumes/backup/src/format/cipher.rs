@@ -2,7 +2,8 @@
 
 use aes256ctr_poly1305aes::aead::AeadInPlace;
 use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key};
-use rustic_core::repofile::MasterKey;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use skep_proto::model::repository::RepositoryKey;
 
 use super::Id;
@@ -12,17 +13,21 @@ const NONCE: usize = 16;
 const TAG: usize = 16;
 
 pub struct Cipher {
-    pub master: MasterKey,
+    encryption_key: Vec<u8>,
     aead: Aes256CtrPoly1305Aes,
 }
 
 impl Cipher {
     pub fn new(key: &RepositoryKey) -> Result<Self, Error> {
-        let master = serde_json::from_str::<MasterKey>(&key.master.0).ok();
-        let master = master.filter(|key| (key.encrypt.len(), key.mac.k.len(), key.mac.r.len()) == (32, 16, 16));
-        let master = master.ok_or_else(|| Error::invalid("key of the repository", "it is no master key of restic"))?;
-        let bytes = [&master.encrypt[..], &master.mac.k, &master.mac.r].concat();
-        Ok(Self { aead: Aes256CtrPoly1305Aes::new(Key::from_slice(&bytes)), master })
+        let master: serde_json::Value = serde_json::from_str(&key.master.0).unwrap_or_default();
+        let part =
+            |path, length| STANDARD.decode(master.pointer(path)?.as_str()?).ok().filter(|key| key.len() == length);
+        let (Some(encryption_key), Some(k), Some(r)) = (part("/encrypt", 32), part("/mac/k", 16), part("/mac/r", 16))
+        else {
+            return Err(Error::invalid("key of the repository", "it is no master key of restic"));
+        };
+        let bytes = [&encryption_key[..], &k, &r].concat();
+        Ok(Self { aead: Aes256CtrPoly1305Aes::new(Key::from_slice(&bytes)), encryption_key })
     }
 
     /// Appends the message to `out`.
@@ -45,6 +50,6 @@ impl Cipher {
 
     /// A secret for another purpose, which does not reveal the key.
     pub fn derive(&self, purpose: &[u8]) -> Id {
-        Id::of(&[purpose, &self.master.encrypt].concat())
+        Id::of(&[purpose, &self.encryption_key].concat())
     }
 }

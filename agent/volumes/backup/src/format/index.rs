@@ -12,6 +12,8 @@ use crate::store::{Kind, MAX_FILE, Name};
 
 /// A prune replaces the index once.
 const ATTEMPTS: usize = 3;
+/// Blobs at which an index file is closed.
+pub const INDEX_BLOBS: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -20,15 +22,38 @@ pub enum BlobKind {
     Tree,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct IndexFile {
     pub packs: Vec<IndexedPack>,
+    /// Packs that a prune has marked as unused. This is an extension of rustic's, which restic ignores.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub packs_to_delete: Vec<IndexedPack>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct IndexedPack {
     pub id: Id,
     pub blobs: Vec<IndexedBlob>,
+    /// When it was marked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<jiff::Timestamp>,
+    /// Of a marked pack whose blobs are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+}
+
+impl IndexedPack {
+    pub fn new(id: Id, blobs: Vec<IndexedBlob>) -> Self {
+        Self { id, blobs, time: None, size: None }
+    }
+
+    /// The blobs that lie within a pack of this number and size.
+    pub fn locations(&self, pack: u32, size: u64) -> impl Iterator<Item = (BlobKind, Location)> {
+        let all = self.blobs.iter().map(move |&IndexedBlob { id, kind, offset, length, uncompressed_length }| {
+            (kind, Location { pack, offset, length, uncompressed: uncompressed_length.unwrap_or(0), id })
+        });
+        all.filter(move |(_, location)| location.length > 0 && location.end() <= size.min(MAX_FILE))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,12 +107,8 @@ impl Index {
             let (data, trees) = &mut *blobs.lock().unwrap_or_else(PoisonError::into_inner);
             for indexed in file.packs {
                 let Some(&pack) = numbers.get(&indexed.id) else { continue };
-                for IndexedBlob { id, kind, offset, length, uncompressed_length } in indexed.blobs {
-                    let location =
-                        Location { pack, offset, length, uncompressed: uncompressed_length.unwrap_or(0), id };
-                    if length > 0 && location.end() <= packs[pack as usize].1.min(MAX_FILE) {
-                        if kind == BlobKind::Data { &mut *data } else { &mut *trees }.push(location);
-                    }
+                for (kind, location) in indexed.locations(pack, packs[pack as usize].1) {
+                    if kind == BlobKind::Data { &mut *data } else { &mut *trees }.push(location);
                 }
             }
             Ok(true)

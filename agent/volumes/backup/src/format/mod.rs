@@ -1,18 +1,21 @@
 //! restic's repository format 2, as its `doc/design.rst` defines it.
 
 mod cipher;
+mod config;
 mod id;
 mod index;
+mod name;
 mod node;
 mod pack;
 mod snapshot;
 mod tree;
 
 pub use cipher::Cipher;
+pub use config::new_config;
 pub use id::Id;
-pub use index::{BlobKind, Index, IndexFile, IndexedBlob, IndexedPack, Location};
+pub use index::{BlobKind, INDEX_BLOBS, Index, IndexFile, IndexedBlob, IndexedPack, Location};
 pub use node::Node;
-pub use pack::{LEVEL, MAX_BLOB, PACK_SIZE, PackBuilder, TREE_PACK_SIZE, Unpacker, decompress};
+pub use pack::{LEVEL, MAX_BLOB, MAX_BLOBS, PACK_SIZE, PackBuilder, TREE_PACK_SIZE, Unpacker, decompress};
 pub use snapshot::{Snapshot, Summary};
 pub use tree::{TREE_START, TreeBuilder, TreeCursor, TreeReader};
 

@@ -1,17 +1,14 @@
 //! One name of a tree, with its inode.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use rustic_core::repofile as rustic;
 use rustix::fs::{major, makedev, minor};
 use serde::{Deserialize, Serialize};
 use skep_mirror::tree::{Attributes, Shape, Stamp, is_local_xattr};
 
 use super::Id;
+use super::name::{escape, unescape};
 
 /// The set-user-id, set-group-id and sticky bits: those of Linux, and those of Go's `fs.FileMode`.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
@@ -21,7 +18,6 @@ const MIN_SECOND: i64 = -62_135_596_800;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Node {
-    /// Escaped like a string of Go, without the quotes.
     name: String,
     #[serde(rename = "type")]
     kind: NodeKind,
@@ -113,15 +109,11 @@ impl Node {
 
     /// Also completes a node that was read, for writing.
     pub fn named(self, name: &[u8]) -> Self {
-        let name = rustic::Node::new_node(OsStr::from_bytes(name), Default::default(), Default::default()).name;
-        Self { name, atime: self.mtime, ..self }
+        Self { name: escape(name), atime: self.mtime, ..self }
     }
 
     pub fn name(&self) -> Vec<u8> {
-        if !self.name.contains('\\') {
-            return self.name.clone().into_bytes();
-        }
-        rustic::Node { name: self.name.clone(), ..Default::default() }.name().as_bytes().to_vec()
+        unescape(&self.name).unwrap_or_else(|| self.name.clone().into_bytes())
     }
 
     pub fn set_settled(&mut self, stamp: &Stamp) {

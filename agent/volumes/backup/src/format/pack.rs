@@ -13,7 +13,7 @@ use crate::store::{Kind, Name};
 pub const PACK_SIZE: usize = 8 << 20;
 pub const TREE_PACK_SIZE: usize = 4 << 20;
 /// Blobs at which a pack is closed, which keeps its header and its part of an index small.
-const MAX_BLOBS: usize = 10_000;
+pub const MAX_BLOBS: usize = 10_000;
 /// Limit on the decompressed bytes of a blob or a file. A tree has about 300 for each name and 67 for each chunk.
 pub const MAX_BLOB: usize = 1 << 30;
 /// Of zstd; its default.
@@ -42,6 +42,14 @@ impl PackBuilder {
         cipher.seal(stored, &mut self.content);
         let length = (self.content.len() - offset) as u32;
         self.blobs.push(IndexedBlob { id, kind, offset: offset as u32, length, uncompressed_length });
+    }
+
+    /// Adds a blob of another pack as it is.
+    pub fn add_sealed(&mut self, kind: BlobKind, blob: &Location, sealed: &[u8]) {
+        let (offset, uncompressed_length) =
+            (self.content.len() as u32, Some(blob.uncompressed).filter(|size| *size > 0));
+        self.content.extend_from_slice(sealed);
+        self.blobs.push(IndexedBlob { id: blob.id, kind, offset, length: blob.length, uncompressed_length });
     }
 
     pub fn is_empty(&self) -> bool {

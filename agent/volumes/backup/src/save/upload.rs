@@ -11,7 +11,8 @@ use zstd::bulk::Compressor;
 
 use crate::Error;
 use crate::format::{
-    BlobKind, Id, Index, IndexFile, IndexedPack, LEVEL, MAX_BLOB, PACK_SIZE, PackBuilder, TREE_PACK_SIZE, TreeBuilder,
+    BlobKind, INDEX_BLOBS, Id, Index, IndexFile, IndexedPack, LEVEL, MAX_BLOB, PACK_SIZE, PackBuilder, TREE_PACK_SIZE,
+    TreeBuilder,
 };
 use crate::session::Session;
 use crate::store::Kind;
@@ -20,8 +21,6 @@ use crate::store::Kind;
 const THREADS: usize = 3;
 /// Bytes that are passed to a thread at once. Waking one for each small file would cost more than its work.
 const BATCH: usize = 1 << 20;
-/// Blobs in an index file. A backup that is interrupted keeps the packs that an index names.
-const INDEX_BLOBS: usize = 10_000;
 
 pub struct Uploader<'a> {
     output: &'a Output<'a>,
@@ -145,7 +144,8 @@ impl Output<'_> {
         let (content, blobs) = pack.finish(&self.session.cipher);
         self.bytes.fetch_add(content.len() as u64, Relaxed);
         let id = self.session.put(Kind::Pack, content.into())?;
-        self.unindexed.lock().unwrap_or_else(PoisonError::into_inner).push(IndexedPack { id, blobs });
+        self.unindexed.lock().unwrap_or_else(PoisonError::into_inner).push(IndexedPack::new(id, blobs));
+        // A backup that is interrupted keeps the packs that an index names.
         self.write_index(INDEX_BLOBS)
     }
 
@@ -156,6 +156,6 @@ impl Output<'_> {
         }
         let packs = take(&mut *unindexed);
         drop(unindexed);
-        self.session.write(Kind::Index, &IndexFile { packs }).map(drop)
+        self.session.write(Kind::Index, &IndexFile { packs, ..IndexFile::default() }).map(drop)
     }
 }

@@ -69,7 +69,7 @@ fn only_the_same_password_and_path_open_a_repository() {
 fn the_key_file_opens_with_the_password() {
     let (world, _) = saved();
     let password = rustic_core::Credentials::password(password(1).as_str());
-    crate::rustic::with(&world.session(), |repository, _| repository.open(&password).map(drop)).unwrap();
+    rustic::with(&world.session(), |repository, _| repository.open(&password).map(drop)).unwrap();
 }
 
 #[test]

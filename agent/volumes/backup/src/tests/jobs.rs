@@ -175,7 +175,7 @@ fn forgotten_data_is_deleted_only_after_the_grace_and_foreign_snapshots_stay() {
     }
     assert_eq!(world.run(Job::List), Ok(Outcome::Listed(vec![last.clone()])));
     assert_eq!(world.files(Kind::Snapshot).len(), 2);
-    crate::rustic::prune(&session, 0).unwrap();
+    crate::prune::prune(&session, jiff::Timestamp::now() + crate::prune::GRACE).unwrap();
     assert!(!forgotten.exists());
     world.assert_restores(&last);
     world.assert_valid();

@@ -2,6 +2,8 @@ mod damage;
 mod fidelity;
 mod hostile;
 mod jobs;
+mod prune;
+mod rustic;
 mod server;
 mod worker;
 
@@ -108,7 +110,7 @@ impl World {
     /// By rustic_core, which shares no code with our writer.
     fn assert_valid(&self) {
         let options = rustic_core::CheckOptions::default().read_data(true);
-        crate::rustic::with(&self.session(), |repository, key| repository.open(key)?.check(options)?.is_ok()).unwrap();
+        rustic::with(&self.session(), |repository, key| repository.open(key)?.check(options)?.is_ok()).unwrap();
         assert_eq!(self.verify(), Ok(Outcome::Done));
     }
 

@@ -1,40 +1,25 @@
-//! What rustic_core does for us: it creates a repository's configuration, and prunes.
+//! Opens a repository with rustic_core, which shares no code with ours. Earlier releases pruned with it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use bytesize::ByteSize;
 use rustic_core::{
-    BytesList, ConfigOptions, Credentials, ErrorKind, FileType, KeyOptions, PruneOptions, ReadBackend, Repository,
-    RepositoryBackends, RepositoryOptions, RusticError, RusticResult, WriteBackend,
+    BytesList, Credentials, ErrorKind, FileType, PruneOptions, ReadBackend, Repository, RepositoryBackends,
+    RepositoryOptions, RusticError, RusticResult, WriteBackend,
 };
 
 use crate::Error;
 use crate::error::{FirstError, printable};
-use crate::format::{Id, PACK_SIZE, TREE_PACK_SIZE};
-use crate::save::chunker::{AVERAGE_CHUNK, MAX_CHUNK, MIN_CHUNK};
+use crate::format::Id;
 use crate::session::Session;
 use crate::store::{Kind, Name, Store};
-
-/// Between marking a pack as unused and deleting it. A concurrent job still finds it, so no lock is needed.
-pub const GRACE_HOURS: i64 = 24;
 
 /// After the first error it fails every call at once, because rustic_core continues for long.
 struct Backend {
     store: Arc<dyn Store>,
     failure: Arc<FirstError>,
     repository: String,
-}
-
-pub fn create(session: &Session) -> Result<(), Error> {
-    let size = |bytes: usize| Some(ByteSize::b(bytes as u64));
-    let mut config = ConfigOptions::default();
-    config.set_chunk_size = size(AVERAGE_CHUNK);
-    (config.set_chunk_min_size, config.set_chunk_max_size) = (size(MIN_CHUNK), size(MAX_CHUNK));
-    (config.set_datapack_size, config.set_datapack_growfactor) = (size(PACK_SIZE), Some(0));
-    (config.set_treepack_size, config.set_treepack_growfactor) = (size(TREE_PACK_SIZE), Some(0));
-    with(session, |repository, key| repository.init(key, &KeyOptions::default(), &config).map(drop))
 }
 
 pub fn prune(session: &Session, grace_hours: i64) -> Result<(), Error> {
@@ -53,7 +38,7 @@ pub fn with<T>(
     let backend =
         Backend { store: session.store.clone(), failure: session.failure.clone(), repository: session.shown() };
     let backends = RepositoryBackends::new(Arc::new(backend), None);
-    let key = Credentials::Masterkey(session.cipher.master.clone());
+    let key = Credentials::Masterkey(serde_json::from_str(&session.repository.key.master.0).unwrap());
     let run = || call(Repository::new(&RepositoryOptions::default().no_cache(true), &backends)?, &key);
     let result = catch_unwind(AssertUnwindSafe(run));
     session.failure.check()?;
