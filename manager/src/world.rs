@@ -35,6 +35,7 @@ pub(crate) struct World {
     ids: u128,
     /// The scheduler's cache.
     schedule: scheduler::Cache,
+    allocator: allocator::Allocator,
     /// Every entry so far, with its index.
     pub log: Vec<(u64, bytes::Bytes)>,
     /// Whether agents bring tasks to their desired state at once.
@@ -54,6 +55,7 @@ impl World {
             rng,
             ids: 1,
             schedule: scheduler::Cache::default(),
+            allocator: allocator::Allocator::default(),
             log: Vec::new(),
             agents_run: true,
         };
@@ -233,7 +235,9 @@ impl World {
         let mut env = Env { now: self.now, rng: &mut self.rng };
         let mut all = Plan::default();
         let services: Vec<u32> = state.services().iter().map(|(r, _)| r.handle()).collect();
-        let mut parts = vec![allocator::plan(&state), scheduler::plan(&state, &mut self.schedule, env.now)];
+        let allocated = self.allocator.plan_missing(&state);
+        assert_eq!(allocated, allocator::Allocator::default().plan_missing(&state), "a new leader plans the same");
+        let mut parts = vec![allocated, scheduler::plan(&state, &mut self.schedule, env.now)];
         parts.push(reaper::plan(&state, reaper::Key::Cluster, &env));
         parts.push(crate::volumes::moves::plan(&state, env.now));
         parts.push(crate::volumes::protection::plan(&state, &mut env, &|_| self.lease_wait));

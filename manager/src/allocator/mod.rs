@@ -4,6 +4,7 @@
 //! It is one planner with one key, because all decisions compete for the same pools. Each allocation is checked again
 //! where it is applied. A task leaves the state new only when it has every address that its spec requires.
 
+mod backlog;
 mod pool;
 mod ports;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use skep_proto::model::service::{Endpoint, EndpointMode, VirtualIp};
 use skep_proto::model::status::Reason;
 use skep_proto::model::{Cluster, Network, NetworkId, Service};
 
+use self::backlog::Backlog;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Change, Group, Kind, NetworkRef, Reference, State, TaskRow, Touched};
 
@@ -29,7 +31,7 @@ const FIRST_VNI: u32 = 4097;
 const ROUND: usize = 2000;
 
 #[derive(Debug, Default)]
-pub struct Allocator;
+pub struct Allocator(Backlog);
 
 impl Planner for Allocator {
     type Key = ();
@@ -46,7 +48,7 @@ impl Planner for Allocator {
     }
 
     fn plan(&mut self, state: &State, (): (), _: &mut Env<'_>) -> Plan {
-        plan(state)
+        self.plan_missing(state)
     }
 }
 
@@ -73,16 +75,24 @@ enum Unavailable {
     Impossible(String),
 }
 
-/// Plans all missing allocations.
-pub fn plan(state: &State) -> Plan {
-    let mut plan = Plan::default();
-    let mut allocations = Allocations { fixed: fixed_addresses(state), ..Allocations::default() };
-    networks(state, &mut allocations, &mut plan);
-    services(state, &mut allocations, &mut plan);
+impl Allocator {
+    /// Plans all missing allocations.
+    pub fn plan_missing(&mut self, state: &State) -> Plan {
+        let (backlog, mut plan) = (&mut self.0, Plan::default());
+        backlog.update(state);
+        let mut allocations = Allocations { fixed: backlog.fixed_addresses(), ..Allocations::default() };
+        networks(state, &backlog.networks, &mut allocations, &mut plan);
+        services(state, &mut backlog.services, &mut allocations, &mut plan);
+        tasks(state, &mut allocations, &mut plan);
+        plan
+    }
+}
+
+fn tasks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
     // Impossible allocations count only once, when their reason is recorded, so that they do not block the others.
     let mut round = ROUND;
     for (handle, row) in state.unallocated() {
-        match task(state, handle, row, &mut allocations) {
+        match task(state, handle, row, allocations) {
             Ok(group) => {
                 plan.groups.push(group);
                 round -= 1;
@@ -99,29 +109,17 @@ pub fn plan(state: &State) -> Plan {
             break;
         }
     }
-    plan
 }
 
-/// Those of previous specs too, for their tasks and for a rollback.
-fn fixed_addresses(state: &State) -> BTreeSet<(NetworkId, IpAddr)> {
-    let specs = state.services().values().flat_map(|s| s.previous.iter().map(|old| &old.spec).chain([&s.spec]));
-    let attachments = specs.flat_map(|spec| &spec.task.networks);
-    attachments.flat_map(|on| on.fixed_addresses().filter_map(|fixed| Some((on.target.parse().ok()?, fixed)))).collect()
-}
-
-fn networks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
-    let waiting = Vec::from_iter(state.networks().values().filter(|n| n.vni.is_none() && !n.pending_delete));
+fn networks(state: &State, waiting: &BTreeSet<u32>, allocations: &mut Allocations, plan: &mut Plan) {
     if waiting.is_empty() {
         return;
     }
-    let mut vnis: BTreeSet<u32> = state.networks().values().filter_map(|n| n.vni).collect();
+    let mut vnis = BTreeSet::new();
     let mut taken: Vec<IpNet> = state.networks().values().flat_map(|n| &n.subnets).map(|s| s.subnet).collect();
-    for network in waiting {
-        let Some(vni) =
-            network.spec.asked_vni().into_iter().chain(FIRST_VNI..=LAST_VNI).find(|vni| !vnis.contains(vni))
-        else {
-            return;
-        };
+    for network in waiting.iter().filter_map(|handle| state.networks().at(*handle)) {
+        let mut candidates = network.spec.asked_vni().into_iter().chain(FIRST_VNI..=LAST_VNI);
+        let Some(vni) = candidates.find(|vni| !state.is_vni_used(*vni) && !vnis.contains(vni)) else { return };
         let Some(subnets) = subnets_for(state, network, &taken) else { continue };
         vnis.insert(vni);
         taken.extend(subnets.iter().map(|s| s.subnet));
@@ -170,20 +168,21 @@ fn pools6(cluster: &Cluster) -> Vec<IpNet> {
     if given.is_empty() { vec![unique_local(&cluster.id.0.to_be_bytes()).into()] } else { given }
 }
 
-fn services(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
+/// Removes the services from `open` that are complete.
+fn services(state: &State, open: &mut BTreeSet<u32>, allocations: &mut Allocations, plan: &mut Plan) {
     let mut ports = ports::Ports::of(state);
-    for (reference, service) in state.services().iter().filter(|(_, s)| !s.pending_delete) {
+    open.retain(|handle| {
+        let Some(service) = state.services().at(*handle).filter(|service| !service.pending_delete) else {
+            return false;
+        };
         match endpoint(state, service, allocations, &mut ports) {
-            Ok(wanted) if wanted != service.endpoint => {
-                let mut changed = (**service).clone();
-                changed.endpoint = wanted;
-                plan.groups.push(Group::of(Change::update(&changed)));
-            }
-            Ok(_) => {}
+            Ok(wanted) if wanted == service.endpoint => return false,
+            Ok(endpoint) => plan.groups.push(Group::of(Change::update(&Service { endpoint, ..(**service).clone() }))),
             Err(Unavailable::Later) => {}
-            Err(Unavailable::Impossible(text)) => drop(allocations.stuck.insert(reference.handle(), text)),
+            Err(Unavailable::Impossible(text)) => drop(allocations.stuck.insert(*handle, text)),
         }
-    }
+        true
+    });
 }
 
 /// The endpoint that a service should have.
@@ -191,7 +190,7 @@ fn endpoint(
     state: &State,
     service: &Service,
     allocations: &mut Allocations,
-    ports: &mut ports::Ports,
+    ports: &mut ports::Ports<'_>,
 ) -> Result<Endpoint, Unavailable> {
     let spec = service.spec.endpoint.clone().unwrap_or_default();
     let resolved = ports.resolve(service, &spec).ok_or_else(|| Unavailable::Impossible(ports::none_free()))?;

@@ -15,17 +15,25 @@ pub(super) fn none_free() -> String {
     format!("no published port is free between {} and {}: choose one", DYNAMIC.start(), DYNAMIC.end())
 }
 
-/// The ports that services have, or that Services of Kubernetes reserve.
-pub(super) struct Ports(BTreeSet<(Protocol, u16)>);
+pub(super) struct Ports<'a> {
+    state: &'a State,
+    /// Read when the first number is chosen.
+    taken: Option<BTreeSet<(Protocol, u16)>>,
+}
 
-impl Ports {
-    pub(super) fn of(state: &State) -> Self {
-        let services = state.services().values().filter(|s| !s.pending_delete);
-        let held = services.flat_map(|s| {
-            let asked = s.spec.endpoint.iter().flat_map(|e| &e.ports);
-            s.endpoint.ports.iter().chain(asked).filter_map(|p| Some((p.protocol, p.published?)))
-        });
-        Self(held.chain(crate::pods::namespaces(state).flat_map(|namespace| namespace.node_ports)).collect())
+/// The ports that services have, or that Services of Kubernetes reserve.
+fn taken(state: &State) -> BTreeSet<(Protocol, u16)> {
+    let services = state.services().values().filter(|s| !s.pending_delete);
+    let held = services.flat_map(|s| {
+        let asked = s.spec.endpoint.iter().flat_map(|e| &e.ports);
+        s.endpoint.ports.iter().chain(asked).filter_map(|p| Some((p.protocol, p.published?)))
+    });
+    held.chain(crate::pods::namespaces(state).flat_map(|namespace| namespace.node_ports)).collect()
+}
+
+impl<'a> Ports<'a> {
+    pub(super) fn of(state: &'a State) -> Self {
+        Self { state, taken: None }
     }
 
     /// The ports of a service with their numbers; `None` if no number is free.
@@ -53,8 +61,9 @@ impl Ports {
         if let Some(number) = before.filter_map(|p| p.published).find(|n| DYNAMIC.contains(n) && is_new(n)) {
             return Some(number);
         }
-        let number = DYNAMIC.clone().find(|number| !self.0.contains(&(port.protocol, *number)))?;
-        self.0.insert((port.protocol, number));
+        let taken = self.taken.get_or_insert_with(|| taken(self.state));
+        let number = DYNAMIC.clone().find(|number| !taken.contains(&(port.protocol, *number)))?;
+        taken.insert((port.protocol, number));
         Some(number)
     }
 }

@@ -35,6 +35,18 @@ pub(crate) struct FakeView {
     pub(crate) tasks: BTreeMap<u32, TaskFacts>,
     pub(crate) specs: HashMap<SpecKey, Arc<AssignedSpec>>,
     pub(crate) files: BTreeMap<FileId, FileContent>,
+    /// The number of objects that were read from all versions.
+    pub(crate) reads: Arc<std::sync::atomic::AtomicUsize>,
+}
+
+impl FakeView {
+    fn counted<T>(&self, found: T) -> T
+    where
+        for<'a> &'a T: IntoIterator,
+    {
+        self.reads.fetch_add((&found).into_iter().count(), Ordering::Relaxed);
+        found
+    }
 }
 
 impl ClusterView for FakeView {
@@ -48,46 +60,49 @@ impl ClusterView for FakeView {
         crate::store::CLUSTER_VERSION
     }
     fn node(&self, id: NodeId) -> Option<Arc<Node>> {
-        self.nodes.get(&id).cloned()
+        self.counted(self.nodes.get(&id).cloned())
     }
     fn nodes(&self) -> Vec<Arc<Node>> {
-        self.nodes.values().cloned().collect()
+        self.counted(self.nodes.values().cloned().collect::<Vec<_>>())
+    }
+    fn node_count(&self) -> usize {
+        self.nodes.len()
     }
     fn service(&self, id: ServiceId) -> Option<Arc<Service>> {
-        self.services.get(&id).cloned()
+        self.counted(self.services.get(&id).cloned())
     }
     fn services(&self) -> Vec<Arc<Service>> {
-        self.services.values().cloned().collect()
+        self.counted(self.services.values().cloned().collect::<Vec<_>>())
     }
     fn network(&self, id: NetworkId) -> Option<Arc<Network>> {
-        self.networks.get(&id).cloned()
+        self.counted(self.networks.get(&id).cloned())
     }
     fn ingress(&self) -> Option<NetworkId> {
         self.networks.values().find(|network| network.spec.ingress).map(|network| network.id)
     }
     fn task_at(&self, handle: u32) -> Option<TaskFacts> {
-        self.tasks.get(&handle).cloned()
+        self.counted(self.tasks.get(&handle).cloned())
     }
     fn task(&self, id: TaskId) -> Option<TaskFacts> {
-        self.tasks.values().find(|task| task.id == id).cloned()
+        self.counted(self.tasks.values().find(|task| task.id == id).cloned())
     }
     fn task_reason(&self, _: TaskId) -> Option<Reason> {
         None
     }
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts> {
-        self.tasks.values().filter(|task| task.node == Some(node)).cloned().collect()
+        self.counted(self.tasks.values().filter(|task| task.node == Some(node)).cloned().collect::<Vec<_>>())
     }
     fn tasks_of_service(&self, service: ServiceId) -> Vec<TaskFacts> {
-        self.tasks.values().filter(|task| task.service == Some(service)).cloned().collect()
+        self.counted(self.tasks.values().filter(|task| task.service == Some(service)).cloned().collect::<Vec<_>>())
     }
     fn tasks_without_service(&self) -> Vec<TaskFacts> {
-        self.tasks.values().filter(|task| task.service.is_none()).cloned().collect()
+        self.counted(self.tasks.values().filter(|task| task.service.is_none()).cloned().collect::<Vec<_>>())
     }
     fn spec(&self, key: SpecKey) -> Option<Arc<AssignedSpec>> {
-        self.specs.get(&key).cloned()
+        self.counted(self.specs.get(&key).cloned())
     }
     fn file(&self, id: FileId) -> Option<FileContent> {
-        self.files.get(&id).cloned()
+        self.counted(self.files.get(&id).cloned())
     }
 }
 
@@ -379,7 +394,7 @@ pub(crate) fn node(id: u128) -> Node {
 }
 
 pub(crate) fn address(id: u128) -> IpAddr {
-    IpAddr::from([10, 0, 0, u8::try_from(id).unwrap()])
+    std::net::Ipv4Addr::from(0x0a00_0000 + u32::try_from(id).unwrap()).into()
 }
 
 pub(crate) fn description(id: u128) -> NodeDescription {
@@ -459,7 +474,7 @@ fn assigned_spec(service: &Service) -> AssignedSpec {
 pub(crate) fn task(handle: u32, service: u128, on: u128, networks: &[u128]) -> TaskFacts {
     let attachment = |network: &u128| NetworkAttachment {
         network: NetworkId(*network),
-        addresses: vec![format!("10.0.{network}.{}/24", 10 + handle).parse::<IpNet>().unwrap()],
+        addresses: vec![format!("10.0.{network}.{}/24", (10 + handle) % 256).parse::<IpNet>().unwrap()],
         aliases: vec![],
     };
     TaskFacts {

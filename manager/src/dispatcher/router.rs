@@ -11,6 +11,7 @@ use skep_proto::model::{NodeId, NodeState, TaskId, Timestamp};
 
 use super::directory::{Directory, Key, Update};
 use super::nodes::keys::{self, Keys};
+use super::nodes::liveness::shortest_heartbeat;
 use super::nodes::routing::{Released, Routing, Topic};
 use super::session::assignments::AssignmentSet;
 use super::session::derive;
@@ -175,6 +176,9 @@ impl ChangeRouter {
                 self.mark_tasks(&*before.view, touched);
                 self.mark_objects(touched, &update);
             }
+        }
+        if shortest_heartbeat(before.view.node_count()) != shortest_heartbeat(self.directory.view.node_count()) {
+            self.mark_all(Delay::Urgent, |dirty| dirty.cluster = true);
         }
         for (owner, withdrawn) in update.endpoints {
             self.mark_topic(Topic::Endpoints(owner), !withdrawn.is_empty(), |dirty| dirty.endpoints.extend([owner]));

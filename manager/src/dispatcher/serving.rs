@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::directory::{Directory, Key};
+use super::nodes::liveness;
 use super::nodes::readiness::Unready;
 use super::nodes::troubles::Troubles;
 use super::router::ChangeRouter;
@@ -237,9 +238,11 @@ impl Serving {
         self.heard(node, heartbeat.unwrap_or_else(|| self.heartbeat()));
     }
 
-    /// Time between two heartbeats, from the cluster's record.
+    /// Time between two heartbeats: that of the cluster's record, or longer in a large cluster.
     pub(super) fn heartbeat(&self) -> Duration {
-        self.store.view().cluster().map_or(self.timing.heartbeat, |cluster| cluster.spec.heartbeat_period)
+        let view = self.store.view();
+        let configured = view.cluster().map_or(self.timing.heartbeat, |cluster| cluster.spec.heartbeat_period);
+        configured.max(liveness::shortest_heartbeat(view.node_count()))
     }
 
     /// Records the heartbeat period that the node is sent. Until its next heartbeat the longer of the two periods

@@ -51,6 +51,10 @@ impl ClusterView for State {
         Self::nodes(self).values().cloned().collect()
     }
 
+    fn node_count(&self) -> usize {
+        Self::nodes(self).len()
+    }
+
     fn service(&self, id: ServiceId) -> Option<Arc<Service>> {
         self.services().get(id).cloned()
     }

@@ -50,6 +50,7 @@ pub trait ClusterView: Send + Sync {
     fn cluster_version(&self) -> u32;
     fn node(&self, id: NodeId) -> Option<Arc<Node>>;
     fn nodes(&self) -> Vec<Arc<Node>>;
+    fn node_count(&self) -> usize;
     fn service(&self, id: ServiceId) -> Option<Arc<Service>>;
     fn services(&self) -> Vec<Arc<Service>>;
     fn network(&self, id: NetworkId) -> Option<Arc<Network>>;

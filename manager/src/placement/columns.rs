@@ -19,7 +19,7 @@ use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
 use super::constraint::{self, Constraint};
 use super::filter::{Filter, allowances, plugins, runs_platform};
 use super::rank;
-use crate::store::{NodeRef, Reference, SharedSpec, State};
+use crate::store::{NodeRef, Reference, SharedSpec, State, Table};
 
 /// Classes of specs that are remembered at most. Beyond it all are dropped, and rebuilt when they are needed.
 const MAX_CLASSES: usize = 4096;
@@ -160,9 +160,10 @@ impl Matches {
 /// What is kept between plans. It can be dropped at any time.
 #[derive(Debug, Default)]
 pub struct Cache {
-    nodes_index: u64,
-    /// The node at each handle, and the version of its record that was read last.
-    known: Vec<Option<(NodeRef, u64)>>,
+    /// The records that were read last.
+    seen: Table<Node>,
+    /// The node at each handle.
+    known: Vec<Option<NodeRef>>,
     present: Bits,
     ready: Bits,
     has_disk_space: Bits,
@@ -201,26 +202,14 @@ impl Values {
 impl Cache {
     /// Reads every node whose record changed.
     pub(crate) fn refresh(&mut self, state: &State) {
-        if self.nodes_index == state.nodes_index() && self.known.len() == state.nodes().handles() {
-            return;
-        }
-        self.nodes_index = state.nodes_index();
         let handles = state.nodes().handles();
         self.known.resize(handles, None);
         self.nano_cpus.resize(handles, 0);
         self.memory.resize(handles, 0);
-        let mut present: Vec<Option<(NodeRef, &Node)>> = vec![None; handles];
-        for (reference, node) in state.nodes().iter() {
-            present[reference.handle() as usize] = Some((reference, node));
-        }
-        for (handle, node) in (0u32..).zip(present) {
-            let at = handle as usize;
-            let seen = node.map(|(reference, node)| (reference, node.meta.version.0));
-            if self.known[at] == seen {
-                continue;
-            }
-            self.known[at] = seen;
-            let node = node.map(|(_, node)| node);
+        let earlier = std::mem::replace(&mut self.seen, state.nodes().clone());
+        for handle in state.nodes().changed_since(&earlier).filter(|handle| (*handle as usize) < handles) {
+            let (at, node) = (handle as usize, state.nodes().at(handle).map(|node| &**node));
+            self.known[at] = node.and_then(|node| state.nodes().reference(node.id));
             self.present.set(handle, node.is_some());
             let is_ready = |n: &Node| n.state == NodeState::Ready && n.spec.availability == Availability::Active;
             self.ready.set(handle, node.is_some_and(is_ready));
@@ -238,7 +227,7 @@ impl Cache {
     }
 
     pub(crate) fn node(&self, handle: u32) -> Option<NodeRef> {
-        self.known.get(handle as usize).copied().flatten().map(|(reference, _)| reference)
+        self.known.get(handle as usize).copied().flatten()
     }
 
     /// The columns of a spec's preferences, the outermost first.

@@ -49,7 +49,7 @@ impl Run {
         let stop = CancellationToken::new();
         let mut run = Self { direct, stop, planners: tokio::task::JoinSet::new() };
         run.spawn(Orchestrator::default(), &store, &clock);
-        run.spawn(Allocator, &store, &clock);
+        run.spawn(Allocator::default(), &store, &clock);
         run.spawn(Scheduler::default(), &store, &clock);
         run.spawn(Reaper::default(), &store, &clock);
         run

@@ -108,7 +108,11 @@ impl Reconciler for Stacks {
         let has_records = || state.documents().named_with_prefix(document::Kind::Pod.resource()).next().is_some();
         let is_due =
             touched.objects.iter().any(|object| concerns(object.kind)) || (!touched.tasks.is_empty() && has_records());
-        if is_due { self.keys(state) } else { Vec::new() }
+        // Only a document gives a planner its first stack.
+        let has_documents = touched.objects.iter().any(|object| object.kind == Kind::Document);
+        let surveys = self.surveys.iter().enumerate();
+        let due = surveys.filter(|(_, survey)| is_due && (has_documents || !survey.fingerprints.is_empty()));
+        due.map(|(planner, _)| Key::Survey(planner)).collect()
     }
 
     fn start(&mut self, state: Arc<State>, keys: &[Key], now: Timestamp) -> Round<Key> {

@@ -437,7 +437,6 @@ impl State {
         };
         node.meta = context.meta(old.as_ref().map(|o| &o.meta));
         let id = node.id.0;
-        self.nodes_index = context.index;
         let (reference, xor) = self.nodes.put(node, object_hash(Kind::Node));
         self.derived.node(reference.handle(), old.as_deref(), self.nodes.lookup(reference).map(|new| &**new));
         self.digest ^= xor;
@@ -466,7 +465,6 @@ impl State {
                 outgoing(&self.nodes, id, if_version)?;
                 let reference = self.nodes.raw_reference(id).expect("just found");
                 self.orphan_tasks_of(context, reference);
-                self.nodes_index = context.index;
                 self.remember_removed(NodeId(id), context.at);
                 self.derived.node(reference.handle(), self.nodes.lookup(reference).map(|old| &**old), None);
                 remove_plain(&mut self.nodes, id, &mut self.digest)

@@ -362,7 +362,6 @@ impl State {
 
     /// Rebuilds all indexes and sums from the rows and objects.
     pub(super) fn rebuild_derived(&mut self) {
-        self.nodes_index = self.index;
         self.document_log = super::document_log::DocumentLog::after(self.index);
         self.derived = super::derived::Derived::default();
         let mut counts = std::collections::BTreeMap::<(u32, u64), u32>::new();

@@ -61,8 +61,6 @@ pub struct State {
     pub(super) cursors: Cursors,
     /// Where the search for a free node index continues.
     pub(super) node_index: u16,
-    /// Index of the last change of a node's record.
-    pub(super) nodes_index: u64,
     /// Removed nodes, and until when they are remembered, in milliseconds.
     pub(super) removed: OrdMap<u128, u64>,
     /// The same by time.
@@ -107,12 +105,6 @@ impl State {
         &self.nodes
     }
 
-    /// Raft index of the last change of any node's record. What was computed from the records is valid while it is the
-    /// same.
-    pub fn nodes_index(&self) -> u64 {
-        self.nodes_index
-    }
-
     /// Services, including those being removed (`pending_delete`), which the API does not show.
     pub fn services(&self) -> &Table<Service> {
         &self.services
@@ -121,6 +113,10 @@ impl State {
     /// Networks, including those being removed (`pending_delete`), which the API does not show.
     pub fn networks(&self) -> &Table<Network> {
         &self.networks
+    }
+
+    pub fn is_vni_used(&self, vni: u32) -> bool {
+        self.derived.vnis.contains_key(&vni)
     }
 
     pub fn secrets(&self) -> &Table<Secret> {

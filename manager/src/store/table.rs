@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::{Cluster, ClusterVolume, Config, Document, Meta, Network, Node, Secret, Service};
 use skep_proto::model::{ClusterId, ConfigId, DocumentId, NetworkId, NodeId, SecretId, ServiceId, VolumeId};
@@ -92,6 +93,13 @@ pub(super) struct Slot<T> {
 impl<T> Clone for Slot<T> {
     fn clone(&self) -> Self {
         Self { generation: self.generation, hash: self.hash, value: self.value.clone() }
+    }
+}
+
+/// Each change makes a new value, so comparing two versions of a table needs to read none.
+impl<T> PartialEq for Slot<T> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.value, &other.value)
     }
 }
 
@@ -182,6 +190,16 @@ impl<T: Object> Table<T> {
 
     pub fn values(&self) -> impl Iterator<Item = &Arc<T>> + '_ {
         self.slots.iter().map(|(_, slot)| &slot.value)
+    }
+
+    /// The handles whose objects were created, changed or deleted since an earlier version of this table. The time
+    /// depends on their number, because the versions share the rest.
+    pub fn changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = u32> + 'a {
+        earlier.slots.diff(&self.slots).map(|item| match item {
+            DiffItem::Add(handle, _) | DiffItem::Remove(handle, _) | DiffItem::Update { new: (handle, _), .. } => {
+                *handle
+            }
+        })
     }
 
     pub(crate) fn by_raw_id(&self, id: u128) -> Option<&Arc<T>> {

@@ -324,7 +324,7 @@ fn no_address_leaks_or_is_used_twice_in_a_hundred_thousand_random_changes() {
         }
         let outcomes = world.propose(groups);
         assert!(outcomes.iter().all(|o| matches!(o, Outcome::Applied { .. })), "{outcomes:?}");
-        let plan = crate::allocator::plan(&world.view());
+        let plan = crate::allocator::Allocator::default().plan_missing(&world.view());
         let outcomes = world.propose(plan.groups);
         assert!(outcomes.iter().all(|o| matches!(o, Outcome::Applied { .. })), "{outcomes:?}");
         // Delete dead tasks, as the reaper does.
@@ -382,7 +382,7 @@ proptest! {
             world.add_service(&format!("s{n}"), ServiceMode::Replicated { replicas }, |s| s.task.networks = on(&chosen));
         }
         world.settle();
-        prop_assert!(crate::allocator::plan(&world.view()).groups.is_empty());
+        prop_assert!(crate::allocator::Allocator::default().plan_missing(&world.view()).groups.is_empty());
         let state = world.view();
         let used: usize = networks.iter().map(|n| state.addresses_used(state.networks().reference(*n).unwrap())).sum();
         prop_assert_eq!(used, wanted);

@@ -6,6 +6,17 @@ use std::time::Duration;
 use skep_proto::model::NodeId;
 use tokio::time::Instant;
 
+/// Heartbeats a second from all nodes together.
+const HEARTBEAT_RATE: usize = 1000;
+/// Agents accept no longer period.
+const LONGEST_HEARTBEAT: usize = 60;
+
+/// The period that keeps the total rate of heartbeats. It has whole seconds, because each change is sent to all nodes.
+pub fn shortest_heartbeat(nodes: usize) -> Duration {
+    let seconds = if nodes > HEARTBEAT_RATE { nodes.div_ceil(HEARTBEAT_RATE) } else { 0 };
+    Duration::from_secs(seconds.min(LONGEST_HEARTBEAT) as u64)
+}
+
 /// The time in which nodes connect again, after a change of leader or the loss of their manager. That takes longer for
 /// many nodes, so each one that returns extends it.
 #[derive(Debug)]

@@ -17,6 +17,8 @@ const NODES_PER_PERIOD: usize = 10;
 const LONGEST: u32 = 200;
 /// With more dirty sessions than this, changes that can wait are collected for one more period for each of them.
 const SHORT_BACKLOG: usize = 128;
+/// Beyond a second, so many of those sessions are served in a period: a manager sends them 1,000 messages a second.
+const BUDGET: usize = 5;
 
 /// Keys that may have changed for one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -56,7 +58,11 @@ impl Delay {
     fn periods(self, backlog: &Backlog) -> u32 {
         match self {
             Self::Orders | Self::Urgent => 1,
-            Self::Periods(own) => own.max(periods(backlog.0.load(Ordering::Relaxed).saturating_sub(SHORT_BACKLOG))),
+            Self::Periods(own) => {
+                let sessions = backlog.0.load(Ordering::Relaxed);
+                let within_budget = u32::try_from(sessions / BUDGET).ok().filter(|periods| *periods > LONGEST);
+                within_budget.unwrap_or_else(|| own.max(periods(sessions.saturating_sub(SHORT_BACKLOG))))
+            }
         }
     }
 }
@@ -172,6 +178,10 @@ mod tests {
             began.elapsed()
         };
         assert_eq!([wait(&cells[0]).await, wait(&cells[1]).await], [Duration::from_secs(1), debounce]);
+        let more = Vec::from_iter((400..3000).map(|_| DirtyCell::new(&backlog)));
+        more.iter().for_each(|cell| cell.mark(Delay::among(1), |dirty| dirty.cluster = true));
+        assert_eq!([wait(&cells[0]).await, wait(&cells[1]).await], [Duration::from_secs(3), debounce]);
+        drop(more);
         cells.truncate(200);
         cells[100..].iter().for_each(|cell| drop(cell.take()));
         assert_eq!(wait(&cells[0]).await, debounce, "sessions that have ended or had their step do not count");

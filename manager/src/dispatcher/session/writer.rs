@@ -100,7 +100,7 @@ impl<'a> Writer<'a> {
         let Step { directory, dirty, subscriptions, serial } =
             lock(&serving.router).begin_step(session, cell, &mut self.assignments);
         self.send_changed_nodes(outbound, &directory, &dirty).await?;
-        if dirty.cluster {
+        if dirty.cluster || dirty.all {
             let welcome = self.session.welcome(self.welcome.index);
             if welcome != self.welcome {
                 self.welcome = welcome.clone();

@@ -17,6 +17,7 @@ use super::store_api::TaskFacts;
 use super::*;
 
 mod assignments;
+mod costs;
 mod files;
 mod grpc;
 mod keys;

@@ -1,0 +1,71 @@
+//! The networks and services that may lack an allocation, so that a plan does not read the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use skep_proto::model::{Network, NetworkId, Service};
+
+use crate::store::{State, Table};
+
+/// Follows the state by its differences. A new one finds everything.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    seen: (Table<Network>, Table<Service>),
+    /// Handles of networks without a VXLAN identifier.
+    pub networks: BTreeSet<u32>,
+    /// Handles of services that have changed since a plan found them complete.
+    pub services: BTreeSet<u32>,
+    /// By service, for the few that have any.
+    fixed: BTreeMap<u32, Vec<(NetworkId, IpAddr)>>,
+}
+
+impl Backlog {
+    pub(super) fn update(&mut self, state: &State) {
+        let (networks, services) = (state.networks(), state.services());
+        self.networks.extend(networks.changed_since(&self.seen.0));
+        self.networks.retain(|handle| networks.at(*handle).is_some_and(|one| one.vni.is_none() && !one.pending_delete));
+        for handle in services.changed_since(&self.seen.1) {
+            self.services.insert(handle);
+            match services.at(handle).map(|service| fixed_addresses(service)).filter(|all| !all.is_empty()) {
+                Some(addresses) => self.fixed.insert(handle, addresses),
+                None => self.fixed.remove(&handle),
+            };
+        }
+        self.seen = (networks.clone(), services.clone());
+    }
+
+    pub(super) fn fixed_addresses(&self) -> BTreeSet<(NetworkId, IpAddr)> {
+        self.fixed.values().flatten().copied().collect()
+    }
+}
+
+/// Those of the previous spec too, for its tasks and for a rollback.
+fn fixed_addresses(service: &Service) -> Vec<(NetworkId, IpAddr)> {
+    let specs = service.previous.iter().map(|old| &old.spec).chain([&service.spec]);
+    let attachments = specs.flat_map(|spec| &spec.task.networks);
+    attachments.flat_map(|on| on.fixed_addresses().filter_map(|fixed| Some((on.target.parse().ok()?, fixed)))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::ServiceMode;
+
+    use super::super::Allocator;
+    use crate::world::World;
+
+    #[test]
+    fn a_plan_reads_only_the_services_that_have_changed() {
+        let (mut world, mut allocator) = (World::new(), Allocator::default());
+        let mut read_after = |names: std::ops::Range<usize>| {
+            for name in names {
+                world.add_service(&format!("s{name}"), ServiceMode::Replicated { replicas: 0 }, |_| ());
+            }
+            world.settle();
+            allocator.0.update(&world.view());
+            let read = allocator.0.services.len();
+            assert_eq!(allocator.plan_missing(&world.view()).groups, []);
+            read
+        };
+        assert_eq!([0..100, 100..101, 101..101].map(&mut read_after), [100, 1, 0]);
+    }
+}

@@ -1,0 +1,104 @@
+//! What one change costs the dispatcher, in counts: ten times the nodes must not change them.
+
+use prost::Message;
+use skep_proto::model::node::ManagerMembership;
+use skep_proto::model::view::FULL_MESH;
+use skep_wire::convert::into_messages;
+
+use super::model::{LeaderModel, SessionModel};
+use super::*;
+use crate::dispatcher::nodes::liveness::shortest_heartbeat;
+
+/// Nodes that share a network and a service.
+const GROUP: u32 = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Cost {
+    messages: usize,
+    bytes: usize,
+    objects_read: usize,
+}
+
+/// Node 1 is the manager, and each node has one task.
+struct Cluster {
+    store: Arc<FakeStore>,
+    leader: LeaderModel,
+    sessions: Vec<SessionModel>,
+}
+
+impl Cluster {
+    fn new(nodes: u32) -> Self {
+        let store = FakeStore::new();
+        let manager = Some(ManagerMembership { raft_id: 1, address: LEADER.parse().unwrap() });
+        // One entry, since the store keeps a copy of each version.
+        store.entry(|view| {
+            for number in 1..=nodes {
+                let (id, group) = (u128::from(number), u128::from(number.div_ceil(GROUP)));
+                view.nodes.insert(NodeId(id), Arc::new(Node { manager: manager.filter(|_| id == 1), ..node(id) }));
+                view.networks.insert(network(group).id, Arc::new(network(group)));
+                view.tasks.insert(number, TaskFacts { state: TaskState::Running, ..task(number, group, id, &[group]) });
+            }
+            // The same number of digits in both clusters.
+            view.index = 1000;
+            Default::default()
+        });
+        (1..=nodes / GROUP).map(u128::from).for_each(|group| store.put_service(service(group, &[group], None)));
+        let mut leader = LeaderModel::new(&store, FULL_MESH);
+        let sessions = (1..=nodes).map(|id| leader.connect(id.into(), AgentState::default())).collect();
+        let mut cluster = Self { store, leader, sessions };
+        cluster.cost_of(|_| ());
+        cluster
+    }
+
+    fn cost_of(&mut self, change: impl FnOnce(&FakeStore)) -> Cost {
+        change(&self.store);
+        let reads = self.store.read().reads;
+        reads.store(0, Ordering::Relaxed);
+        self.leader.route(false);
+        let sets = Vec::from_iter(self.sessions.iter_mut().filter_map(|session| self.leader.step(session)));
+        let parts = sets.iter().flat_map(|set| into_messages(&ManagerMessage::Assignments(set.clone())));
+        let bytes = parts.map(|part| part.encoded_len()).sum();
+        Cost { messages: sets.len(), bytes, objects_read: reads.load(Ordering::Relaxed) }
+    }
+
+    /// Of a task, a service and a node.
+    fn costs(nodes: u32) -> [Cost; 3] {
+        let mut cluster = Self::new(nodes);
+        // Beyond 1,000 nodes this one changes the period of heartbeats.
+        cluster.cost_of(|store| store.put_node(node(1999)));
+        [
+            cluster.cost_of(|store| store.put_task(TaskFacts { state: TaskState::Running, ..task(2000, 2, 15, &[2]) })),
+            cluster.cost_of(|store| store.put_service(service(2000, &[2], None))),
+            cluster.cost_of(|store| store.put_node(node(2000))),
+        ]
+    }
+}
+
+#[test]
+fn a_task_a_service_and_a_node_cost_the_same_among_100_and_1000_nodes() {
+    let ([task, service, node], large) = (Cluster::costs(100), Cluster::costs(1000));
+    assert_eq!([task, service], large[..2]);
+    assert_eq!([task.messages, service.messages], [GROUP as usize; 2]);
+    // In a full mesh each node gets the new peer, and beyond that size only the manager.
+    assert_eq!([node.messages, large[2].messages], [100, 1]);
+    assert!(large[2].bytes < node.bytes && large[2].objects_read < 20, "{:?}", large[2]);
+}
+
+#[test]
+fn all_nodes_together_send_1000_heartbeats_a_second_at_most() {
+    let periods = [1000, 1001, 2000, 2001, 10_000].map(|nodes| shortest_heartbeat(nodes).as_secs());
+    assert_eq!(periods, [0, 2, 2, 3, 10]);
+}
+
+#[test]
+fn all_sessions_learn_of_a_longer_heartbeat_period() {
+    let mut cluster = Cluster::new(1000);
+    let mut marked_by = |id| {
+        cluster.store.put_node(node(id));
+        cluster.leader.route(false);
+        let marked = cluster.sessions.iter().filter(|session| session.is_marked()).count();
+        cluster.cost_of(|_| ());
+        marked
+    };
+    assert_eq!([1001, 1002].map(&mut marked_by), [1000, 1]);
+}
