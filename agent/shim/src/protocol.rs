@@ -31,6 +31,21 @@ pub const EXIT: &str = "exit";
 /// The only directory in the namespace of [`Params::empty_mounts`].
 pub const ROOT_MOUNT_POINT: &str = "/scratch";
 
+/// Files of `/proc` that may be replaced, as lxcfs does (runc `libcontainer/rootfs_linux.go`).
+pub const REPLACEABLE: [&str; 11] = [
+    "cpuinfo",
+    "diskstats",
+    "loadavg",
+    "meminfo",
+    "net/dev",
+    "slabinfo",
+    "stat",
+    "swaps",
+    "sys/crypto/fips_enabled",
+    "sys/kernel/ns_last_pid",
+    "uptime",
+];
+
 /// Names of resource limits in the kernel's order (asm-generic/resource.h).
 pub const RLIMITS: [&str; 16] = [
     "cpu",

@@ -8,6 +8,7 @@ use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::engine::ResolvedMount;
 use skep_proto::model::isolation::Isolation;
 use skep_proto::path::clean_absolute;
+use skep_shim::protocol::REPLACEABLE;
 
 use super::spec::{INIT, Input, SpecError};
 
@@ -110,21 +111,6 @@ fn directory(mount: &ResolvedMount, requested: Option<&Mount>) -> Value {
     }
     bind(&mount.source, &mount.target, &options)
 }
-
-/// Files of `/proc` that may be replaced, as lxcfs does (runc `libcontainer/rootfs_linux.go`).
-const REPLACEABLE: [&str; 11] = [
-    "cpuinfo",
-    "diskstats",
-    "loadavg",
-    "meminfo",
-    "net/dev",
-    "slabinfo",
-    "stat",
-    "swaps",
-    "sys/crypto/fips_enabled",
-    "sys/kernel/ns_last_pid",
-    "uptime",
-];
 
 /// Refuses mounts inside `/proc`: the runtime writes the container's kernel parameters and its profile there.
 ///

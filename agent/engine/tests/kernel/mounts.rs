@@ -142,7 +142,9 @@ async fn a_link_leads_no_mount_out_of_the_container_into_its_proc_or_onto_its_ro
     assert!(root.join(outside.strip_prefix("/").unwrap()).join("made/file").exists());
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     node.containers.remove(id, true).await.unwrap();
-    for (target, reason) in [("/v/proc", "inside /proc"), ("/v/root", "leads to the root")] {
+    for (target, reason) in
+        [("/v/proc", "inside /proc"), ("/v/root", "leads to the root"), ("/bin/sh", "a directory onto a file")]
+    {
         let id = create(&node, "true", mounts(target)).await;
         let error = node.containers.start(id, Node::start_with()).await.unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
@@ -158,5 +160,17 @@ async fn a_bound_dev_gets_no_files() {
     fs::create_dir(&dev).unwrap();
     let (id, root) = start(&node, "true", vec![bind(&dev, "/dev", "")]).await;
     assert_eq!([dev, root.join("dev")].map(|dir| fs::read_dir(dir).unwrap().count()), [0, 0]);
+    node.containers.remove(id, true).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_read_only_tmpfs_can_have_mounts_below_it() {
+    let node = Node::new().await;
+    let tmpfs = ResolvedMount { kind: "tmpfs", writable: false, ..bind(Path::new(""), "/t", "") };
+    let shared = Shared::new(&node);
+    let (id, root) = start(&node, "true", vec![tmpfs, bind(&shared.0, "/t/below", "")]).await;
+    assert!(root.join("t/below/disk").exists());
+    assert_eq!(fs::write(root.join("t/new"), "").unwrap_err().kind(), std::io::ErrorKind::ReadOnlyFilesystem);
     node.containers.remove(id, true).await.unwrap();
 }

@@ -86,12 +86,18 @@ pub struct Detached<'a> {
     pub mount: OwnedFd,
     /// Whether it shows files of the node, rather than a new file system.
     pub is_bind: bool,
+    /// Whether it is a new tmpfs that becomes read-only when the mounts below it have their mount points.
+    pub is_sealed_later: bool,
 }
 
 /// Makes the mount. The caller sees the node's files, and is in the container's other namespaces, whose content proc,
 /// sysfs, mqueue and cgroup show.
 pub fn prepare<'a>(config: &'a Mount, linux: &Linux) -> io::Result<Detached<'a>> {
-    let Options { is_bind, has_submounts, attributes, recursive, propagation, data } = Options::of(config);
+    let Options { is_bind, has_submounts, mut attributes, recursive, propagation, data } = Options::of(config);
+    let is_sealed_later = !is_bind && config.kind == "tmpfs" && attributes.contains(Attributes::MOUNT_ATTR_RDONLY);
+    if is_sealed_later {
+        attributes.remove(Attributes::MOUNT_ATTR_RDONLY);
+    }
     let mount = match config.kind.as_str() {
         _ if is_bind => copy_path(Path::new(&config.source), has_submounts)?,
         "cgroup" if linux.namespace(NamespaceKind::Cgroup).is_some() => new("cgroup2", "cgroup", &data)?,
@@ -104,7 +110,12 @@ pub fn prepare<'a>(config: &'a Mount, linux: &Linux) -> io::Result<Detached<'a>>
     if !attributes.is_empty() {
         sys::change_mount(&mount, attributes, Propagation::empty(), false)?;
     }
-    Ok(Detached { config, mount, is_bind })
+    Ok(Detached { config, mount, is_bind, is_sealed_later })
+}
+
+/// Whether mounts below it reach the node.
+pub fn is_shared(config: &Mount) -> bool {
+    Options::of(config).propagation == Propagation::SHARED
 }
 
 /// A new file system.

@@ -19,7 +19,7 @@ use super::dev::{self, DEV};
 use super::mounts::{self, Detached};
 use super::spec::{Mount, Spec};
 use super::{During, paths};
-use crate::protocol::ROOT_MOUNT_POINT;
+use crate::protocol::{REPLACEABLE, ROOT_MOUNT_POINT};
 use crate::sys;
 
 const PROC: &str = "/proc";
@@ -34,14 +34,16 @@ pub struct Rootfs {
     terminals: OwnedFd,
     /// Its `/dev/null`, open for reading.
     pub null: OwnedFd,
+    /// Mounts that are to become read-only.
+    to_seal: Vec<OwnedFd>,
 }
 
 impl Rootfs {
     /// Moves this process to a new mount namespace with the container's mounts.
     pub fn assemble(spec: &Spec, empty: Option<OwnedFd>) -> Result<Self, String> {
         const STEP: &str = "creating a mount namespace";
-        // Hooks are programs of the node, which need its files.
-        if let Some(empty) = empty.filter(|_| spec.hooks.is_none()) {
+        // Hooks are programs of the node, which need its files. A second attempt would repeat mounts that propagate.
+        if let Some(empty) = empty.filter(|_| spec.hooks.is_none() && !spec.mounts.iter().any(mounts::is_shared)) {
             let node = OwnedFd::from(File::open("/proc/self/ns/mnt").during(STEP)?);
             let (root, all) = prepare(spec)?;
             enter(&empty).and_then(|()| sys::unshare(UnshareFlags::NEWNS)).during(STEP)?;
@@ -63,10 +65,14 @@ impl Rootfs {
         let attached = File::open(at).and_then(|target| mounts::attach(&root, &target.into()));
         attached.during("mounting the root file system")?;
         let (mut proc, mut dev, mut terminals, mut null) = (None, None, None, None);
+        let mut to_seal = Vec::new();
         for detached in all {
             let destination = &detached.config.destination;
             let target = mount_point(&root, proc.as_ref(), &detached);
             target.and_then(|target| mounts::attach(&detached.mount, &target)).during(mounting(detached.config))?;
+            if detached.is_sealed_later {
+                to_seal.push(detached.mount.try_clone().during(mounting(detached.config))?);
+            }
             match destination.to_str().filter(|_| !detached.is_bind) {
                 Some(PROC) => proc = proc.or(Some(detached.mount)),
                 Some(TERMINALS) => terminals = terminals.or(Some(detached.mount)),
@@ -83,7 +89,9 @@ impl Rootfs {
             }
         }
         match (proc, dev, terminals, null) {
-            (Some(proc), Some(dev), Some(terminals), Some(null)) => Ok(Self { root, proc, dev, terminals, null }),
+            (Some(proc), Some(dev), Some(terminals), Some(null)) => {
+                Ok(Self { root, proc, dev, terminals, null, to_seal })
+            }
             _ => Err(format!("the configuration lacks one of the mounts {PROC}, {DEV} and {TERMINALS}")),
         }
     }
@@ -150,9 +158,8 @@ impl Rootfs {
 
     /// Makes the mounts the root of this process, and drops all others (pivot_root(2), "pivot_root(".", ".")").
     pub fn pivot(self, spec: &Spec) -> io::Result<()> {
-        if spec.root.readonly {
-            mounts::make_read_only(&self.root)?;
-        }
+        let root = spec.root.readonly.then_some(&self.root);
+        self.to_seal.iter().chain(root).try_for_each(mounts::make_read_only)?;
         fchdir(&self.root)?;
         pivot_root(".", ".")?;
         unmount(".", UnmountFlags::DETACH)?;
@@ -179,7 +186,7 @@ fn mounting(mount: &Mount) -> String {
 
 /// Opens the target of a mount, and creates it if it is missing. `proc` is the container's, once it is mounted.
 fn mount_point(root: &OwnedFd, proc: Option<&OwnedFd>, detached: &Detached<'_>) -> io::Result<OwnedFd> {
-    let Detached { config, mount, is_bind } = detached;
+    let Detached { config, mount, is_bind, .. } = detached;
     let destination = &config.destination;
     if !is_bind && matches!(config.kind.as_str(), "proc" | "sysfs") {
         // Through a link it could be in a volume, where another container can move it (CVE-2019-19921).
@@ -190,10 +197,14 @@ fn mount_point(root: &OwnedFd, proc: Option<&OwnedFd>, detached: &Detached<'_>) 
     }
     let target = paths::create(root, destination, file_type(mount)?)?;
     refuse_root(&target, root)?;
-    // The engine has checked the targets that name a file of /proc. Others got there through a link.
+    if (file_type(mount)? == FileType::Directory) != (file_type(&target)? == FileType::Directory) {
+        // Docker's words.
+        let text = "not a directory: Are you trying to mount a directory onto a file (or vice-versa)?";
+        return Err(io::Error::other(text));
+    }
     let is_allowed = match destination.to_str() {
         Some(PROC) => fstatfs(mount)?.f_type == PROC_SUPER_MAGIC,
-        _ => destination.starts_with(PROC),
+        _ => destination.strip_prefix(PROC).is_ok_and(|file| REPLACEABLE.iter().any(|known| file == Path::new(known))),
     };
     match proc {
         Some(proc) if !is_allowed && fstat(proc)?.st_dev == fstat(&target)?.st_dev => {
