@@ -1,7 +1,7 @@
 //! Frees the space of blobs that no snapshot needs.
 //!
-//! It may be interrupted anywhere: new packs are written before the index files that name them, those before the old
-//! ones are removed, and packs are deleted last. Nothing changes if a snapshot cannot be read whole.
+//! It may be interrupted anywhere: new packs are written before the index files that name them, and those before the
+//! old ones are removed. Nothing changes if a snapshot cannot be read whole.
 
 mod plan;
 
@@ -48,10 +48,21 @@ pub fn prune(session: &Session, now: Timestamp) -> Result<(), Error> {
     let sizes = session.store.list(Kind::Pack)?;
     let (packs, mut files) = read_index(session, &files, &sizes)?;
     let needed = find_needed(session, &index_of(&packs, sizes.clone()), roots.into_iter().flatten().collect())?;
-    let fates = plan::plan(&Vec::from_iter(packs.iter().zip(&needed).map(|(pack, needed)| usage(pack, needed))), now);
+    let mut fates =
+        plan::plan(&Vec::from_iter(packs.iter().zip(&needed).map(|(pack, needed)| usage(pack, needed))), now);
 
-    let repacked = sizes.iter().zip(&needed).zip(&fates).filter(|(_, fate)| **fate == Fate::Repack);
-    let mut entries = repack(session, repacked.map(|(((id, _), needed), _)| (*id, &needed[..])))?;
+    // First, because a full store takes no new file.
+    let expired = sizes.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Delete);
+    session.in_parallel(&Vec::from_iter(expired), |((id, _), _), _| {
+        session.store.remove(Name { kind: Kind::Pack, id: *id })
+    })?;
+    let (mut entries, mut failure) = (Vec::new(), None);
+    let due = sizes.iter().zip(&needed).zip(&mut fates).filter(|(_, fate)| **fate == Fate::Repack);
+    let due = due.map(|(((id, _), needed), fate)| (*id, &needed[..], fate));
+    if let Err(error) = repack(session, due, &mut entries, &mut failure) {
+        fates.iter_mut().filter(|fate| **fate == Fate::Repack).for_each(|fate| *fate = Fate::Keep);
+        failure = Some(error);
+    }
     for (pack, fate) in packs.iter().zip(&fates) {
         let was = if pack.is_marked { pack.entry.time.map(Fate::Marked) } else { Some(Fate::Keep) };
         pack.file.into_iter().for_each(|file| files[file].is_outdated |= was != Some(*fate));
@@ -60,22 +71,21 @@ pub fn prune(session: &Session, now: Timestamp) -> Result<(), Error> {
     if files.iter().filter(|file| file.blobs < INDEX_BLOBS).count() > 1 {
         files.iter_mut().for_each(|file| file.is_outdated |= file.blobs < INDEX_BLOBS);
     }
-    let mut deleted = Vec::new();
-    for ((Pack { mut entry, file, .. }, fate), (id, size)) in packs.into_iter().zip(fates).zip(sizes) {
+    for ((Pack { mut entry, file, .. }, fate), (_, size)) in packs.into_iter().zip(fates).zip(sizes) {
         entry.size = entry.blobs.is_empty().then_some(size);
         match fate {
             _ if file.is_some_and(|file| !files[file].is_outdated) => {}
             Fate::Keep => entries.push(IndexedPack { time: None, ..entry }),
             Fate::Repack => entries.push(IndexedPack { time: Some(now), ..entry }),
             Fate::Marked(at) => entries.push(IndexedPack { time: Some(at), ..entry }),
-            Fate::Delete => deleted.push(Name { kind: Kind::Pack, id }),
+            Fate::Delete => {}
         }
     }
     write_index(session, entries)?;
     for file in files.iter().filter(|file| file.is_outdated) {
         session.store.remove(Name { kind: Kind::Index, id: file.id })?;
     }
-    session.in_parallel(&deleted, |name, _| session.store.remove(*name)).map(drop)
+    failure.map_or(Ok(()), Err)
 }
 
 /// The packs in the order of `sizes`. Of several entries for a pack, one that is not marked counts.
@@ -149,21 +159,26 @@ fn usage(Pack { entry, is_marked, .. }: &Pack, needed: &[(BlobKind, Location)]) 
     Usage { kind, used, unused: all - used, blobs: entry.blobs.len(), marked_at: entry.time.filter(|_| *is_marked) }
 }
 
-/// Checks these blobs of these packs, and copies them to new ones.
+/// Copies these blobs of these packs to new ones, which are added to `written`. A damaged pack is kept as it is.
 fn repack<'a>(
     session: &Session,
-    packs: impl Iterator<Item = (Id, &'a [(BlobKind, Location)])>,
-) -> Result<Vec<IndexedPack>, Error> {
-    let (mut written, mut unpacker) = (Vec::new(), Unpacker::new(session));
+    packs: impl Iterator<Item = (Id, &'a [(BlobKind, Location)], &'a mut Fate)>,
+    written: &mut Vec<IndexedPack>,
+    damage: &mut Option<Error>,
+) -> Result<(), Error> {
+    let mut unpacker = Unpacker::new(session);
     let mut store = |builder: PackBuilder| {
         let (content, blobs) = builder.finish(&session.cipher);
         session.put(Kind::Pack, content.into()).map(|id| written.push(IndexedPack::new(id, blobs)))
     };
     let (mut data, mut trees) = (PackBuilder::default(), PackBuilder::default());
-    for (id, needed) in packs {
+    for (id, needed, fate) in packs {
         let bytes = session.read_pack(id, 0, needed.iter().map(|(_, blob)| blob.end()).max().unwrap_or_default())?;
+        if let Err(error) = needed.iter().try_for_each(|(_, blob)| unpacker.unpack(id, 0, &bytes, blob).map(drop)) {
+            (*fate, *damage) = (Fate::Keep, Some(error));
+            continue;
+        }
         for (kind, blob) in needed {
-            unpacker.unpack(id, 0, &bytes, blob)?;
             let builder = if *kind == BlobKind::Data { &mut data } else { &mut trees };
             builder.add_sealed(*kind, blob, &bytes[blob.offset as usize..blob.end() as usize]);
             if builder.is_full(plan::pack_size(*kind)) {
@@ -171,8 +186,7 @@ fn repack<'a>(
             }
         }
     }
-    [data, trees].into_iter().filter(|builder| !builder.is_empty()).try_for_each(store)?;
-    Ok(written)
+    [data, trees].into_iter().filter(|builder| !builder.is_empty()).try_for_each(store)
 }
 
 /// Entries with a time are marked.

@@ -125,3 +125,14 @@ fn this_release_and_earlier_ones_honour_each_others_marks() {
         world.assert_valid();
     }
 }
+
+#[test]
+fn a_damaged_pack_is_reported_and_kept_while_others_are_deleted() {
+    let (world, _) = partly_used();
+    let [damaged, unindexed] = [0, 1].map(|rank| world.files(Kind::Pack).remove(rank));
+    fs::write(&damaged, vec![0; fs::read(&damaged).unwrap().len()]).unwrap();
+    for days in [0, 2] {
+        assert!(matches!(prune(&world.session(), after_days(days)), Err(Error::Damaged { .. })));
+    }
+    assert_eq!([damaged.exists(), unindexed.exists()], [true, false]);
+}
