@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Bytes;
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::StreamExt;
@@ -30,9 +31,14 @@ pub async fn show(
     State(app): State<App>,
     Extension(session): Extension<Session>,
     Path(name): Path<String>,
-    Query(choice): Query<Choice>,
+    choice: Result<Query<Choice>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
+    // As a page, whose script takes the session's proof out of the address.
+    let Ok(Query(choice)) = choice else {
+        let text = "In this address, hours, until and at must be whole numbers.";
+        return html(StatusCode::BAD_REQUEST, &messages::error("Invalid address", text)).into_response();
+    };
     let Some(_permit) = app.shared.streams.begin(&session.name) else {
         return (StatusCode::TOO_MANY_REQUESTS, "too many open pages").into_response();
     };
