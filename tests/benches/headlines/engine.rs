@@ -193,7 +193,7 @@ impl Engine {
 }
 
 /// Parent of all cgroups of this run, by which `tests/scripts/bench` finds and removes them.
-fn cgroup(dir: &Path) -> &str {
+pub fn cgroup(dir: &Path) -> &str {
     dir.file_name().and_then(|name| name.to_str()).expect("the directory has a name")
 }
 

@@ -7,6 +7,7 @@
 mod builds;
 mod density;
 mod engine;
+mod floor;
 mod group;
 mod requests;
 mod table;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use builds::Project;
 use engine::{Engine, Service};
+use floor::Floor;
 use table::{Row, Unit};
 
 /// For what a removal leaves to the kernel, which works on after the engine has answered.
@@ -89,6 +91,10 @@ fn main() {
     let ten = starts(&mut engines, 10, runs.div_ceil(2));
     let run = in_turn(&mut engines, runs, Engine::run_once);
     let client = in_turn(&mut engines, runs, |engine| engine.docker_cli(&["ps"]));
+    let floor = Floor::new(Path::new(dir));
+    let floor_of = |count| Vec::from_iter((0..runs.div_ceil(2)).map(|_| after_pause(|| floor.start(count))));
+    let floors = [floor_of(1), floor_of(10), floor_of(large), (0..runs).map(|_| floor.run_once()).collect()];
+    let [floor_one, floor_ten, floor_large, floor_run] = floors;
     say("rolling updates");
     let update = in_turn(&mut engines, updates, |engine| engine.rolling_update(10));
 
@@ -121,12 +127,12 @@ fn main() {
     let seconds = idle.as_secs();
     let gone = large * churn.rounds();
     table::print(&[
-        Row::new("1 replica, create to running", Unit::Seconds, one),
-        Row::new("10 replicas, create to running", Unit::Seconds, ten),
-        Row::new(format!("{large} replicas, create to running"), Unit::Seconds, churn.up),
+        Row::new("1 replica, create to running", Unit::Seconds, one).above(floor_one),
+        Row::new("10 replicas, create to running", Unit::Seconds, ten).above(floor_ten),
+        Row::new(format!("{large} replicas, create to running"), Unit::Seconds, churn.up).above(floor_large),
         Row::new(format!("{large} replicas, removed"), Unit::Seconds, churn.removed),
         Row::new(format!("CPU a replica, in a start of {large}"), Unit::Seconds, churn.cpu),
-        Row::new("`docker run --rm`", Unit::Seconds, run),
+        Row::new("`docker run --rm`", Unit::Seconds, run).above(floor_run),
         Row::new("`docker ps`, no containers", Unit::Seconds, client),
         Row::new("rolling update of 10 replicas, one at a time", Unit::Seconds, update),
         Row::new("`POST /services/create`, one client", Unit::Seconds, create),
@@ -170,6 +176,11 @@ fn starts(engines: &mut [Engine; 2], replicas: usize, runs: usize) -> Pair {
         sleep(PAUSE / 4);
         took
     })
+}
+
+fn after_pause(measure: impl FnOnce() -> f64) -> f64 {
+    sleep(PAUSE / 4);
+    measure()
 }
 
 fn memory(engines: &[Engine; 2]) -> Pair {

@@ -12,11 +12,16 @@ pub struct Row {
     name: String,
     unit: Unit,
     values: Pair,
+    floor: Vec<f64>,
 }
 
 impl Row {
     pub fn new(name: impl Into<String>, unit: Unit, values: Pair) -> Self {
-        Self { name: name.into(), unit, values }
+        Self { name: name.into(), unit, values, floor: Vec::new() }
+    }
+
+    pub fn above(self, floor: Vec<f64>) -> Self {
+        Self { floor, ..self }
     }
 }
 
@@ -25,6 +30,8 @@ Each figure is the median of its runs, and less is better; the ratio is Docker's
 
 - Both engines run at the same time and are asked in turn, by the same requests, with the same image, which no
   registry is asked for.
+- crun alone: bare containers, with namespaces, mounts and a cgroup, but without a layer of their own, a link, a
+  seccomp filter, a log or a client.
 - Running: from `POST /services/create` until `GET /tasks` says so of all. Removed: from `DELETE` until
   `GET /containers/json?all=1` is empty.
 - CPU: of the daemon and all processes that it starts, shims and runtimes included, containers not.
@@ -36,11 +43,12 @@ Each figure is the median of its runs, and less is better; the ratio is Docker's
 - Builds: by the same docker CLI with BuildKit. Half of the 20 steps copy a file, the others run a command.";
 
 pub fn print(rows: &[Row]) {
-    println!("| | skep | Docker | ratio | runs |\n|---|---|---|---|---|");
-    for Row { name, unit, values } in rows {
+    println!("| | skep | Docker | ratio | crun alone | runs |\n|---|---|---|---|---|---|");
+    for Row { name, unit, values, floor } in rows {
+        let floor = if floor.is_empty() { String::new() } else { text(median(floor), *unit) };
         let [skep, docker] = values.each_ref().map(|values| median(values));
         let (runs, ratio) = (values[0].len(), docker / skep);
-        println!("| {name} | {} | {} | {ratio:.1} | {runs} |", text(skep, *unit), text(docker, *unit));
+        println!("| {name} | {} | {} | {ratio:.1} | {floor} | {runs} |", text(skep, *unit), text(docker, *unit));
     }
     println!("{NOTES}");
 }
