@@ -1,4 +1,4 @@
-//! The time from `git push` and its webhook until the new version answers, and the requests that are lost meanwhile.
+//! The time from `git push` and its webhook until the new version answers, and the number of failed requests.
 //!
 //! `tests/scripts/bench-push` starts it. Three managers follow a repository by SSH.
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot be set up fails")]

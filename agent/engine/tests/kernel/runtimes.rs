@@ -7,17 +7,23 @@ use skep_test_support::run;
 
 use crate::support::Node;
 
-#[tokio::test]
-#[ignore = "needs root"]
-async fn another_runtime_runs_containers_as_the_built_in_one_does() {
+/// A node that has runc as the runtime `other`.
+async fn node_with_runc() -> Option<Node> {
     // The shim searches only the system's folders.
     let runc = run("command -v runc || true");
     if runc.is_empty() {
-        return left_out("runc");
+        return None;
     }
     let mut node = Node::new().await;
     node.config.runtimes.add("other", vec![runc.trim().into()]).unwrap();
     node.reopen().await;
+    Some(node)
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn another_runtime_runs_containers_as_the_built_in_one_does() {
+    let Some(node) = node_with_runc().await else { return left_out("runc") };
     let config = |words: &[&str]| -> ContainerConfig {
         let mut config = node.config(words);
         config.isolation.runtime = "other".into();
@@ -43,13 +49,7 @@ async fn another_runtime_runs_containers_as_the_built_in_one_does() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn the_built_in_runtime_confines_a_container_as_runc_does() {
-    let runc = run("command -v runc || true");
-    if runc.is_empty() {
-        return left_out("runc");
-    }
-    let mut node = Node::new().await;
-    node.config.runtimes.add("other", vec![runc.trim().into()]).unwrap();
-    node.reopen().await;
+    let Some(node) = node_with_runc().await else { return left_out("runc") };
     let script = "awk '{ for (i = 7; $i != \"-\"; i++); print $5, $(i + 1), $6 }' /proc/self/mountinfo | sort
         grep -E '^(Umask|Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp:|SigBlk)' /proc/self/status
         stat -c '%N %A %u %g %t %T' /dev/*; ls /proc/self/fd; ulimit -a; echo $$; pwd

@@ -13,7 +13,7 @@ use rustix::io::{Errno, Result};
 
 /// As in the kernel (path_resolution(7)).
 const MAX_LINKS: u32 = 40;
-/// The kernel gives up a path with `..` whenever anything on the node is renamed or mounted meanwhile.
+/// openat2(2) fails with EAGAIN for a path with `..` if a rename or a mount on the node races with the lookup.
 const ATTEMPTS: u32 = 1000;
 
 /// Opens a path as if `root` were the root, without access to the file's content.

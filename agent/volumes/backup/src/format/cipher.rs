@@ -19,6 +19,7 @@ pub struct Cipher {
 
 impl Cipher {
     pub fn new(key: &RepositoryKey) -> Result<Self, Error> {
+        // Invalid JSON gets the error below: the parser's message could quote the key.
         let master: serde_json::Value = serde_json::from_str(&key.master.0).unwrap_or_default();
         let part =
             |path, length| STANDARD.decode(master.pointer(path)?.as_str()?).ok().filter(|key| key.len() == length);
