@@ -238,14 +238,14 @@ impl World {
         let allocated = self.allocator.plan_missing(&state);
         assert_eq!(allocated, allocator::Allocator::default().plan_missing(&state), "a new leader plans the same");
         let mut parts = vec![allocated, scheduler::plan(&state, &mut self.schedule, env.now)];
-        parts.push(reaper::plan(&state, reaper::Key::Cluster, &env));
+        parts.push(reaper::Reaper::default().deletions(&state, reaper::Key::Cluster, &env));
         parts.push(crate::volumes::moves::plan(&state, env.now));
         parts.push(crate::volumes::protection::plan(&state, &mut env, &|_| self.lease_wait));
         for handle in services {
             parts.push(cron::plan(&state, handle, env.now));
             parts.push(orchestrator::plan(&state, handle, &mut env));
             parts.push(crate::volumes::recorder::plan(&state, handle, &mut env));
-            parts.push(reaper::plan(&state, reaper::Key::Service(handle), &env));
+            parts.push(reaper::Reaper::default().deletions(&state, reaper::Key::Service(handle), &env));
         }
         for plan in parts {
             all.groups.extend(plan.groups);

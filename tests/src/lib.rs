@@ -18,6 +18,7 @@ pub mod knot;
 pub mod kubernetes;
 pub mod load;
 pub mod pebble;
+pub mod process;
 pub mod registry;
 pub mod s3;
 pub mod session;

@@ -9,7 +9,7 @@ use futures_util::stream::BoxStream;
 use skep_proto::model::status::Rejections;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
-    Service, ServiceId, ServiceSpec, Task, TaskId, Timestamp,
+    Service, ServiceId, ServiceSpec, Task, TaskId, Timestamp, Version,
 };
 
 /// One version of the state: immutable, cheap to keep for a while, read without locks. Objects that are being removed
@@ -43,6 +43,11 @@ pub trait ClusterState: Send + Sync + 'static {
     fn tasks(&self) -> Vec<Task>;
     /// Tasks of a service by slot, those that have ended included.
     fn tasks_of(&self, service: ServiceId) -> Vec<Task>;
+    /// Two versions of the state in which this is the same have the same [`Self::tasks_of`], except for the ids of nodes
+    /// and networks that were removed in between. `None` if that cannot be told.
+    fn tasks_revision(&self, _service: ServiceId) -> Option<TasksRevision> {
+        None
+    }
     /// Tasks in one slot of a service, or of a global service (slot 0) on one node, those that have ended included.
     fn tasks_in_slot(&self, service: ServiceId, slot: u32, node: Option<NodeId>) -> Vec<Task> {
         let is_there = |task: &Task| task.slot == slot && (slot > 0 || task.node == node);
@@ -122,6 +127,15 @@ pub struct TaskCounts {
     pub desired: u64,
     /// Completed tasks of a job's current iteration.
     pub completed: u64,
+}
+
+/// See [`ClusterState::tasks_revision`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TasksRevision {
+    pub service: Version,
+    pub tasks: u32,
+    /// The sum of the tasks' versions.
+    pub versions: u64,
 }
 
 /// A version of the state, and the changes that follow it.

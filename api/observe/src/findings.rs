@@ -83,7 +83,7 @@ fn volume_topic(record: &ClusterVolume, what: &str) -> String {
 
 /// Failed tasks whose output explains a finding.
 pub fn tasks_to_read(overview: &Overview) -> Vec<&skep_proto::model::Task> {
-    overview.services.iter().filter_map(|service| services::failed_to_read(overview, service)).collect()
+    overview.services.iter().filter_map(services::failed_to_read).collect()
 }
 
 /// The cluster in one sentence.
@@ -93,7 +93,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let failing = BTreeSet::from_iter(failing.map(|finding| &finding.subject)).len();
     let absent = || overview.services.iter().filter(|service| outage::is_absent(overview, service));
     let is_unknown =
-        |service: &&ServiceOverview| outage::own_tasks(overview, service).any(|task| outage::may_serve(overview, task));
+        |service: &&ServiceOverview| outage::own_tasks(service).any(|task| outage::may_serve(overview, task));
     let (absent, unknown) = (absent().count(), absent().filter(is_unknown).count());
     let down = overview.nodes.iter().filter(|node| node.is_lost()).count();
     let silent = overview.nodes.iter().filter(|node| node.is_silent()).count();

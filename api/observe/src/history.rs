@@ -136,7 +136,7 @@ fn of_event(overview: &Overview, event: &Event) -> Option<Entry> {
 fn of_tasks(overview: &Overview) -> Vec<Entry> {
     let mut entries = Vec::new();
     for service in &overview.services {
-        for task in overview.tasks_of(service) {
+        for task in service.tasks.iter() {
             let node = task.node.and_then(|id| overview.node_of(id)).map(|node| node.name().to_owned());
             let (text, details, is_problem) = match Condition::of(task.status.state) {
                 Condition::Failing if task.status.state == TaskState::Rejected => {
@@ -174,11 +174,13 @@ fn group(all: Vec<Entry>) -> Vec<Entry> {
                 group.since = entry.at;
                 group.times += 1;
                 group.nodes.extend(entry.nodes);
-                group.nodes.sort();
-                group.nodes.dedup();
             }
             None => groups.push(entry),
         }
+    }
+    for group in &mut groups {
+        group.nodes.sort();
+        group.nodes.dedup();
     }
     groups
 }

@@ -14,7 +14,6 @@ use skep_proto::model::load::LoadReport;
 use skep_proto::model::{NodeId, TaskId, TaskState};
 
 use crate::observer::Snapshot;
-use crate::overview::is_live;
 use skep_backend::counters::{BOUNDS, Durations, RequestDurations, TaskCounters};
 
 pub use protection::of_standbys;
@@ -109,8 +108,8 @@ pub fn of_cluster(snapshot: &Snapshot, own: Option<NodeId>) -> String {
     let help = "Raft index that this manager has applied.";
     text.metric(Kind::Gauge, "skep_raft_applied_index", help, [(Vec::new(), overview.index)]);
     let mut states: BTreeMap<TaskState, u64> = TaskState::ALL.into_iter().map(|state| (state, 0)).collect();
-    for task in overview.tasks.iter().filter(|task| is_live(task)) {
-        *states.entry(task.status.state).or_default() += 1;
+    for (state, count) in overview.services.iter().flat_map(|service| &service.tasks.live) {
+        *states.entry(*state).or_default() += count;
     }
     let of_tasks = states.into_iter().filter(|(state, _)| !state.is_terminal());
     let of_tasks = of_tasks.map(|(state, count)| (vec![("state", state.as_str().to_owned())], count));
@@ -185,22 +184,16 @@ fn service_of(container: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use skep_proto::model::load::{ContainerLoad, LoadPoint};
 
     use super::*;
-    use crate::observer::Loads;
     use crate::overview::testing::{Observed, World};
 
     #[test]
     fn a_manager_reports_nodes_tasks_and_services() {
         let mut world = World::new(&["m1", "w1"]);
         world.add_service("web", 2).task(1, "m1", TaskState::Running).task(2, "", TaskState::Pending);
-        let overview = world.overview();
-        let (findings, history, loads) = (Vec::new(), Vec::new(), Arc::new(Loads::default()));
-        let snapshot =
-            Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads, routes: Vec::new() };
+        let snapshot = Snapshot::of(world.overview());
         let text = of_cluster(&snapshot, Some(world.nodes[0].id));
         for line in [
             "# TYPE skep_nodes gauge",

@@ -28,16 +28,18 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let look = async {
+        let mut earlier = None;
         loop {
             interval.tick().await;
             let Ok(control) = backend.control() else { continue };
             let webhooks = notifications::list(&*control.state());
+            let before = earlier.take();
             if webhooks.is_empty() {
                 continue;
             }
             let (now, managers) = ((backend.clock)(), control.managers().await);
             let leader = managers.iter().find_map(|(id, manager)| manager.leader.then_some(*id));
-            let overview = || Overview::new(&*control.state(), &managers);
+            let overview = || Overview::after(before.as_ref(), &*control.state(), &managers);
             // Without a leader the state is outdated, so that nothing else is known.
             let lost = if leader.is_none() { findings::find_managers(&overview()) } else { None };
             leaderless.report(&webhooks, lost, now).await;
@@ -45,6 +47,7 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
                 let mut overview = overview();
                 overview.routes = crate::observer::routes(&*control).await;
                 leading.report(&*control, &webhooks, &findings::find(&overview, &findings::Outputs::new()), now).await;
+                earlier = Some(overview);
             } else {
                 // What was seen before is outdated when this manager leads again.
                 leading = Leading::default();

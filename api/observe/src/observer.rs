@@ -5,7 +5,7 @@
 mod loads;
 mod outputs;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use skep_proto::model::Timestamp;
@@ -19,6 +19,7 @@ use self::outputs::OutputReader;
 use crate::findings;
 use crate::history::{self, Entry};
 use crate::overview::Overview;
+use skep_backend::events::Event;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::Backend;
 
@@ -37,10 +38,25 @@ pub struct Snapshot {
     pub made_at: Timestamp,
     pub overview: Overview,
     pub findings: Vec<Finding>,
-    pub history: Vec<Entry>,
     pub loads: Arc<Loads>,
     /// By host and path.
     pub routes: Vec<RouteStatus>,
+    events: Vec<Event>,
+    history: OnceLock<Vec<Entry>>,
+}
+
+impl Snapshot {
+    /// Without findings, events and loads.
+    pub fn of(overview: Overview) -> Self {
+        let (findings, loads, events, history) = Default::default();
+        let (made_at, routes) = (overview.now, overview.routes.clone());
+        Self { revision: 1, made_at, overview, findings, loads, routes, events, history }
+    }
+
+    /// The newest entry first. It is made of all tasks, so only for readers that show it.
+    pub fn history(&self) -> &[Entry] {
+        self.history.get_or_init(|| history::history(&self.overview, &self.events))
+    }
 }
 
 /// Makes snapshots. Cheap to clone.
@@ -92,11 +108,9 @@ impl Observer {
         self.inner.outputs.start(&self.backend, &overview);
         self.inner.loads.start(&self.backend, &overview);
         let findings = findings::find(&overview, &self.inner.outputs.known());
-        let history = history::history(&overview, &control.events().past);
         let revision = latest.as_ref().map_or(0, |latest| latest.revision + 1).max(now.0);
-        let loads = self.inner.loads.latest();
-        let routes = overview.routes.clone();
-        let snapshot = Arc::new(Snapshot { revision, made_at: now, overview, findings, history, loads, routes });
+        let (loads, events) = (self.inner.loads.latest(), control.events().past);
+        let snapshot = Arc::new(Snapshot { revision, made_at: now, findings, loads, events, ..Snapshot::of(overview) });
         *latest = Some(snapshot.clone());
         Ok(snapshot)
     }

@@ -4,10 +4,10 @@
 
 mod documents;
 mod slots;
+mod tasks;
 pub mod testing;
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::Range;
 use std::sync::Arc;
 
 use skep_proto::labels::SCHEDULE_LABEL;
@@ -28,6 +28,7 @@ use skep_backend::state::{ClusterState, TaskCounts};
 
 pub use documents::DocumentChecks;
 pub use slots::{Slot, is_live, place_of};
+pub use tasks::Tasks;
 
 const ANNOTATED: [&str; 3] = ["persistentvolumeclaims/", "statefulsets.apps/", "ingresses.networking.k8s.io/"];
 
@@ -86,8 +87,6 @@ pub struct Overview {
     pub nodes: Vec<NodeOverview>,
     /// By stack and name; those without a stack come last.
     pub services: Vec<ServiceOverview>,
-    /// Tasks of services, those that have ended included: by service, slot and age.
-    pub tasks: Vec<Task>,
     /// By name.
     pub networks: Vec<Arc<Network>>,
     /// The records of the current copies, by name.
@@ -119,15 +118,16 @@ pub struct NodeOverview {
     pub manager: Option<ManagerStatus>,
     /// Nano-CPUs and bytes that live tasks reserve.
     pub reserved: (i64, i64),
+    /// The number of slots whose task is on it.
+    pub slots: usize,
 }
 
 #[derive(Debug, Clone)]
 pub struct ServiceOverview {
     pub service: Arc<Service>,
     pub counts: TaskCounts,
-    /// Its tasks in [`Overview::tasks`].
-    pub tasks: Range<usize>,
-    pub slots: Vec<Slot>,
+    pub tasks: Arc<Tasks>,
+    pub slots: Arc<[Slot]>,
     pub condition: Condition,
 }
 
@@ -213,13 +213,18 @@ impl ServiceOverview {
     }
 
     /// Tasks that run with the current spec, during an update.
-    pub fn updated(&self, overview: &Overview) -> usize {
+    pub fn updated(&self) -> usize {
         let is_new = |task: &Task| {
             task.spec_version == self.service.spec_version
                 && task.status.state == TaskState::Running
                 && task.desired <= TaskState::Running
         };
-        overview.tasks[self.tasks.clone()].iter().filter(|task| is_new(task)).count()
+        self.tasks.iter().filter(|task| is_new(task)).count()
+    }
+
+    /// Each slot with its task.
+    pub fn slot_tasks(&self) -> impl Iterator<Item = (Slot, &Task)> {
+        self.slots.iter().map(|slot| (*slot, &self.tasks[slot.task]))
     }
 }
 
@@ -238,33 +243,23 @@ impl Overview {
         Self::after(None, state, managers)
     }
 
-    /// The same, without reading the documents again that `earlier` has read.
+    /// The same, without reading the tasks and documents again that have not changed since `earlier`.
     pub fn after(earlier: Option<&Self>, state: &dyn ClusterState, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
         let now = state.now();
         let mut nodes: Vec<NodeOverview> = state
             .nodes()
             .into_iter()
-            .map(|node| NodeOverview { manager: managers.get(&node.id).copied(), node, reserved: (0, 0) })
+            .map(|node| NodeOverview { manager: managers.get(&node.id).copied(), node, reserved: (0, 0), slots: 0 })
             .collect();
         nodes.sort_by_cached_key(|n| (!n.is_manager(), natural(n.name()), n.node.id));
         let positions: HashMap<NodeId, usize> = nodes.iter().enumerate().map(|(i, n)| (n.node.id, i)).collect();
-        let (mut services, mut tasks) = (Vec::new(), Vec::new());
-        for service in state.services() {
-            let mut own = state.tasks_of(service.id);
-            own.sort_by_key(|task| (slots::place_of(task), task.meta.created_at, task.id));
-            let counts = state.task_counts(service.id);
-            for task in own.iter().filter(|task| slots::is_live(task)) {
-                let node = task.node.and_then(|id| positions.get(&id));
-                if let (Some(node), Some(reserved)) = (node, &task.spec.resources.reservations) {
-                    nodes[*node].reserved.0 += reserved.nano_cpus;
-                    nodes[*node].reserved.1 += reserved.memory;
-                }
+        let mut services = read_services(earlier, state, &positions);
+        for service in &services {
+            service.slots.iter().filter_map(|slot| slot.node).for_each(|node| nodes[node].slots += 1);
+            for (node, nano_cpus, memory) in &service.tasks.reserved {
+                let Some(node) = positions.get(node).map(|position| &mut nodes[*position]) else { continue };
+                node.reserved = (node.reserved.0 + nano_cpus, node.reserved.1 + memory);
             }
-            let first = tasks.len();
-            let slots = slots::of_service(&own, first, &positions, counts.desired > 0, now);
-            tasks.extend(own);
-            let condition = condition(&service, counts, &slots);
-            services.push(ServiceOverview { counts, tasks: first..tasks.len(), slots, condition, service });
         }
         services.sort_by(|a, b| {
             (a.stack().is_empty(), a.stack(), a.name()).cmp(&(b.stack().is_empty(), b.stack(), b.name()))
@@ -287,7 +282,6 @@ impl Overview {
             now,
             nodes,
             services,
-            tasks,
             networks,
             volumes,
             state_backups,
@@ -321,9 +315,9 @@ impl Overview {
         self.positions.get(&id).map(|position| &self.nodes[*position])
     }
 
-    /// All tasks of a service, by slot and age.
-    pub fn tasks_of(&self, service: &ServiceOverview) -> &[Task] {
-        &self.tasks[service.tasks.clone()]
+    /// The tasks of all services.
+    pub fn tasks(&self) -> impl Iterator<Item = &Task> {
+        self.services.iter().flat_map(|service| service.tasks.iter())
     }
 
     /// The name of a network by its id; other texts are names already.
@@ -331,6 +325,28 @@ impl Overview {
         let found = self.networks.iter().find(|network| network.id.to_string() == target);
         found.map_or(target, |network| &network.spec.annotations.name)
     }
+}
+
+fn read_services(
+    earlier: Option<&Overview>,
+    state: &dyn ClusterState,
+    positions: &HashMap<NodeId, usize>,
+) -> Vec<ServiceOverview> {
+    let known = earlier.iter().flat_map(|earlier| &earlier.services);
+    let known: HashMap<_, _> = known.map(|known| (known.service.id, known)).collect();
+    let made_at = earlier.filter(|earlier| earlier.positions == *positions).map(|earlier| earlier.now);
+    let read = |service: Arc<Service>| {
+        let counts = state.task_counts(service.id);
+        let known = known.get(&service.id).filter(|known| known.tasks.is_current(state, service.id));
+        let tasks = known.map_or_else(|| Arc::new(Tasks::read(state, service.id)), |known| known.tasks.clone());
+        let is_settled = made_at.is_some_and(|made_at| slots::is_settled(&tasks, made_at));
+        let slots = match known.filter(|known| is_settled && known.counts == counts) {
+            Some(known) => known.slots.clone(),
+            None => slots::of_service(&tasks, positions, counts.desired > 0, state.now()).into(),
+        };
+        ServiceOverview { counts, tasks, condition: condition(&service, counts, &slots), slots, service }
+    };
+    state.services().into_iter().map(read).collect()
 }
 
 fn condition(service: &Service, counts: TaskCounts, slots: &[Slot]) -> Condition {
@@ -372,6 +388,40 @@ mod tests {
         assert_eq!(world.overview().service("shop_db").unwrap().condition, Condition::Waiting);
         world.add_service("idle", 0);
         assert_eq!(world.overview().service("idle").unwrap().condition, Condition::Off);
+    }
+
+    #[test]
+    fn the_next_overview_reads_only_the_tasks_of_changed_services() {
+        let mut world = World::new(&["m1", "w2"]);
+        world.add_service("db", 1).task(1, "w2", TaskState::Running);
+        world.add_service("mailer", 1).failed(1, "m1", 1, 40).failed(1, "m1", 1, 20).task(1, "m1", TaskState::Running);
+        world.add_service("web", 1).task(1, "m1", TaskState::Starting);
+        let mut earlier = world.overview();
+        // The services whose tasks were read again, and those whose slots were made again.
+        let mut next = |world: &World| {
+            let (next, fresh) = (Overview::after(Some(&earlier), world, &BTreeMap::new()), world.overview());
+            let shown = |overview: &Overview| {
+                let of = |one: &ServiceOverview| (one.tasks.to_vec(), one.slots.clone(), one.condition);
+                overview.services.iter().map(of).collect::<Vec<_>>()
+            };
+            assert_eq!(shown(&next), shown(&fresh));
+            let new = |is_kept: fn(&ServiceOverview, &ServiceOverview) -> bool| {
+                let pairs = next.services.iter().zip(&earlier.services).filter(|(a, b)| !is_kept(a, b));
+                pairs.map(|(service, _)| service.name()).collect::<Vec<_>>().join(" ")
+            };
+            let new = [new(|a, b| Arc::ptr_eq(&a.tasks, &b.tasks)), new(|a, b| Arc::ptr_eq(&a.slots, &b.slots))];
+            earlier = next;
+            new
+        };
+        let started = world.tasks.last_mut().unwrap();
+        (started.status.state, started.meta.version.0) = (TaskState::Running, 9);
+        assert_eq!(next(&world), ["web", "mailer web"]);
+        world.now.0 += 3_600_000;
+        assert_eq!(next(&world), ["", "mailer"]);
+        assert_eq!(next(&world), ["", ""]);
+        world.nodes[1].description.hostname = "a".into();
+        world.nodes[1].spec.role = NodeRole::Manager;
+        assert_eq!(next(&world), ["", "db mailer web"]);
     }
 
     #[test]

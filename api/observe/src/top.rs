@@ -5,7 +5,7 @@ use skep_proto::model::{Availability, ContainerId, NodeState, TaskState};
 
 use crate::findings;
 use crate::observer::Snapshot;
-use crate::overview::{Condition, NodeOverview, Overview, ServiceOverview};
+use crate::overview::{Condition, NodeOverview, ServiceOverview};
 
 pub fn top(snapshot: &Snapshot) -> Top {
     let overview = &snapshot.overview;
@@ -15,20 +15,12 @@ pub fn top(snapshot: &Snapshot) -> Top {
         summary: findings::summary(overview, &snapshot.findings),
         findings: snapshot.findings.clone(),
         services: services.into_iter().map(|service| of_service(snapshot, service)).collect(),
-        nodes: overview.nodes.iter().zip(tasks_by_node(overview)).map(|(node, n)| of_node(snapshot, node, n)).collect(),
+        nodes: overview.nodes.iter().map(|node| of_node(snapshot, node)).collect(),
     }
 }
 
-/// Number of tasks on each node, in the order of [`Overview::nodes`].
-fn tasks_by_node(overview: &Overview) -> Vec<u64> {
-    let mut counts = vec![0; overview.nodes.len()];
-    let slots = overview.services.iter().flat_map(|service| &service.slots);
-    slots.filter_map(|slot| slot.node).for_each(|node| counts[node] += 1);
-    counts
-}
-
 fn of_service(snapshot: &Snapshot, service: &ServiceOverview) -> TopService {
-    let running = snapshot.overview.tasks_of(service).iter().filter(|task| task.status.state == TaskState::Running);
+    let running = service.tasks.iter().filter(|task| task.status.state == TaskState::Running);
     let points = running
         .filter_map(|task| snapshot.loads.containers.get(&ContainerId::of_task(task.id, 0).to_string()).copied());
     let (cpu, memory) = points.fold((0, 0), |(cpu, memory), point| (cpu + u64::from(point.cpu), memory + point.memory));
@@ -44,14 +36,14 @@ fn of_service(snapshot: &Snapshot, service: &ServiceOverview) -> TopService {
     }
 }
 
-fn of_node(snapshot: &Snapshot, node: &NodeOverview, tasks: u64) -> TopNode {
+fn of_node(snapshot: &Snapshot, node: &NodeOverview) -> TopNode {
     let positive = |n: i64| u64::try_from(n).unwrap_or(0);
     let last = snapshot.loads.of_node(node.node.id).last();
     TopNode {
         name: node.name().to_owned(),
         role: role(node).to_owned(),
         state: state(node),
-        tasks,
+        tasks: node.slots as u64,
         cpu: last.map(|point| u64::from(point.cpu)),
         cpus: positive(node.node.description.nano_cpus) / 1_000_000,
         memory_used: last.map(|point| point.memory),

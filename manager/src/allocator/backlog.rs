@@ -5,14 +5,14 @@ use std::net::IpAddr;
 
 use skep_proto::model::{Network, NetworkId, Service};
 
-use crate::store::{State, Table};
+use crate::store::{Matching, State, Table};
 
 /// Follows the state by its differences. A new one finds everything.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    seen: (Table<Network>, Table<Service>),
-    /// Handles of networks without a VXLAN identifier.
-    pub networks: BTreeSet<u32>,
+    seen: Table<Service>,
+    /// Those without a VXLAN identifier.
+    pub networks: Matching<Network>,
     /// Handles of services that have changed since a plan found them complete.
     pub services: BTreeSet<u32>,
     /// By service, for the few that have any.
@@ -21,17 +21,16 @@ pub(super) struct Backlog {
 
 impl Backlog {
     pub(super) fn update(&mut self, state: &State) {
-        let (networks, services) = (state.networks(), state.services());
-        self.networks.extend(networks.changed_since(&self.seen.0));
-        self.networks.retain(|handle| networks.at(*handle).is_some_and(|one| one.vni.is_none() && !one.pending_delete));
-        for handle in services.changed_since(&self.seen.1) {
+        self.networks.update(state.networks(), |network| network.vni.is_none() && !network.pending_delete);
+        let services = state.services();
+        for handle in services.changed_since(&self.seen) {
             self.services.insert(handle);
             match services.at(handle).map(|service| fixed_addresses(service)).filter(|all| !all.is_empty()) {
                 Some(addresses) => self.fixed.insert(handle, addresses),
                 None => self.fixed.remove(&handle),
             };
         }
-        self.seen = (networks.clone(), services.clone());
+        self.seen = services.clone();
     }
 
     pub(super) fn fixed_addresses(&self) -> BTreeSet<(NetworkId, IpAddr)> {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use skep_proto::model::addressing::{self, Family, SUBNET6, first_host, overlap, unique_local};
+use skep_proto::model::addressing::{self, Family, SUBNET6, first_host, unique_local};
 use skep_proto::model::network::LAST_VNI;
 use skep_proto::model::network::Subnet;
 use skep_proto::model::service::{Endpoint, EndpointMode, VirtualIp};
@@ -23,7 +23,8 @@ use skep_proto::model::{Cluster, Network, NetworkId, Service};
 
 use self::backlog::Backlog;
 use crate::reconcile::{Env, Plan, Planner};
-use crate::store::{Change, Group, Kind, NetworkRef, Reference, State, TaskRow, Touched};
+use crate::store::claims::Claims;
+use crate::store::{Change, Group, Kind, Matching, NetworkRef, Reference, State, TaskRow, Touched};
 
 /// VXLAN identifiers are allocated from here on, as by swarmkit. Lower ones are for manual use (RFC 7348: 24 bits).
 const FIRST_VNI: u32 = 4097;
@@ -111,28 +112,21 @@ fn tasks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
     }
 }
 
-fn networks(state: &State, waiting: &BTreeSet<u32>, allocations: &mut Allocations, plan: &mut Plan) {
-    if waiting.is_empty() {
-        return;
-    }
-    let mut vnis = BTreeSet::new();
-    let mut taken: Vec<IpNet> = state.networks().values().flat_map(|n| &n.subnets).map(|s| s.subnet).collect();
-    for network in waiting.iter().filter_map(|handle| state.networks().at(*handle)) {
-        let mut candidates = network.spec.asked_vni().into_iter().chain(FIRST_VNI..=LAST_VNI);
-        let Some(vni) = candidates.find(|vni| !state.is_vni_used(*vni) && !vnis.contains(vni)) else { return };
+fn networks(state: &State, waiting: &Matching<Network>, allocations: &mut Allocations, plan: &mut Plan) {
+    let mut taken = state.claims().clone();
+    for network in waiting.values() {
+        let asked = network.spec.asked_vni().filter(|vni| taken.next_vni(*vni) == Some(*vni));
+        let Some(vni) = asked.or_else(|| taken.next_vni(FIRST_VNI).filter(|vni| *vni <= LAST_VNI)) else { return };
         let Some(subnets) = subnets_for(state, network, &taken) else { continue };
-        vnis.insert(vni);
-        taken.extend(subnets.iter().map(|s| s.subnet));
+        let changed = Network { vni: Some(vni), subnets, ..(**network).clone() };
+        taken.add(&changed);
         allocations.networks.insert(network.id);
-        let mut changed = (**network).clone();
-        changed.vni = Some(vni);
-        changed.subnets = subnets;
         plan.groups.push(Group::of(Change::update(&changed)));
     }
 }
 
 /// The network's subnets, IPv4 first; `None` if one of them is not available.
-fn subnets_for(state: &State, network: &Network, taken: &[IpNet]) -> Option<Vec<Subnet>> {
+fn subnets_for(state: &State, network: &Network, taken: &Claims) -> Option<Vec<Subnet>> {
     let mut subnets = vec![subnet_for(state, network, Family::V4, taken)?];
     if network.spec.ipv6 {
         subnets.push(subnet_for(state, network, Family::V6, taken)?);
@@ -141,12 +135,12 @@ fn subnets_for(state: &State, network: &Network, taken: &[IpNet]) -> Option<Vec<
 }
 
 /// The requested subnet of a family, or the next free one of the pools.
-fn subnet_for(state: &State, network: &Network, family: Family, taken: &[IpNet]) -> Option<Subnet> {
+fn subnet_for(state: &State, network: &Network, family: Family, taken: &Claims) -> Option<Subnet> {
     let mut asked = network.spec.ipam.iter().filter_map(|config| Some((config.subnet?.trunc(), config)));
     let asked = asked.find(|(subnet, _)| Family::of(subnet.addr()) == family);
     let (subnet, range, gateway) = match asked {
         // A subnet that overlaps another network would be refused where it is applied.
-        Some((subnet, _)) if taken.iter().any(|t| overlap(*t, subnet)) => return None,
+        Some((subnet, _)) if taken.overlap(subnet).is_some() => return None,
         Some((subnet, config)) => (subnet, config.range, config.gateway),
         None => {
             let cluster = state.cluster()?;

@@ -4,15 +4,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use skep_proto::model::addressing::{Family, overlap};
+use skep_proto::model::addressing::Family;
 use skep_proto::model::network::Subnet;
 
-fn number(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(v4) => u128::from(u32::from(v4)),
-        IpAddr::V6(v6) => u128::from(v6),
-    }
-}
+use crate::store::claims::{Claims, number};
 
 /// The address with that number; `None` if the family has no such address.
 fn address(family: Family, number: u128) -> Option<IpAddr> {
@@ -31,20 +26,16 @@ fn bits(family: Family) -> u8 {
 
 /// The first subnet with a prefix of `size` bits, in one of the pools of that family, that overlaps none of those in
 /// `taken`.
-pub(super) fn next_free(pools: &[IpNet], family: Family, size: u8, taken: &[IpNet]) -> Option<IpNet> {
+pub(super) fn next_free(pools: &[IpNet], family: Family, size: u8, taken: &Claims) -> Option<IpNet> {
     let width = u32::from(bits(family).checked_sub(size)?);
     let step = 1u128.checked_shl(width)?;
-    let mut taken = Vec::from_iter(taken.iter().copied().filter(|net| Family::of(net.addr()) == family));
-    taken.sort_by_key(IpNet::network);
     for pool in pools.iter().filter(|pool| Family::of(pool.addr()) == family) {
         let (mut at, end) = (number(pool.network()), number(pool.broadcast()));
-        let mut ahead = taken.iter().copied().peekable();
         while at.checked_add(step - 1).is_some_and(|last| last <= end) {
             let net = IpNet::new(address(family, at)?, size).ok()?;
-            while ahead.next_if(|other| number(other.broadcast()) < at).is_some() {}
-            let Some(other) = ahead.peek().filter(|other| overlap(**other, net)) else { return Some(net) };
-            // Continue after the overlapping subnet, at a multiple of the size.
-            let behind = number(other.broadcast()).checked_add(1).zip(at.checked_add(step));
+            let Some(last) = taken.overlap(net) else { return Some(net) };
+            // Continue after the overlapping subnets, at a multiple of the size.
+            let behind = last.checked_add(1).zip(at.checked_add(step));
             match behind.and_then(|(behind, next)| behind.max(next).checked_next_multiple_of(step)) {
                 Some(next) => at = next,
                 None => break,

@@ -112,6 +112,9 @@ fn check(spec: &NetworkSpec) -> Result<(), ControlError> {
 /// Refuses subnets that belong to another network: the allocator would wait for them forever. In Docker's words.
 fn check_free(state: &State, spec: &NetworkSpec) -> Result<(), ControlError> {
     let asked: Vec<_> = spec.ipam.iter().filter_map(|config| config.subnet).collect();
+    if asked.iter().all(|subnet| state.claims().overlap(*subnet).is_none()) && spec.asked_vni().is_none() {
+        return Ok(());
+    }
     for network in state.networks().values() {
         if let Some(vni) = network.vni.filter(|vni| !network.pending_delete && spec.asked_vni() == Some(*vni)) {
             let name = &network.spec.annotations.name;

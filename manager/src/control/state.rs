@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use skep_backend::state::{
     Changed, ClusterState, DocumentChange, Followed, GroupFit, ObjectId, ServiceGroup, StateChange, TaskCounts,
+    TasksRevision,
 };
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
@@ -77,6 +78,10 @@ impl ClusterState for View {
 
     fn tasks_of(&self, service: ServiceId) -> Vec<Task> {
         self.0.tasks_of_service(service)
+    }
+
+    fn tasks_revision(&self, service: ServiceId) -> Option<TasksRevision> {
+        self.0.tasks_revision(service)
     }
 
     fn tasks_in_slot(&self, service: ServiceId, slot: u32, node: Option<NodeId>) -> Vec<Task> {

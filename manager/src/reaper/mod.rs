@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_proto::model::{NodeState, TaskState};
+use skep_proto::model::{Network, Node, NodeState, TaskState};
 
 use crate::reconcile::{Env, Plan, Planner};
-use crate::store::{Change, Group, Kind, Reference, ServiceRef, State, TaskRow, Touched};
+use crate::store::{Change, Group, Kind, Matching, Reference, ServiceRef, State, TaskRow, Touched};
 
 /// How long a node may be away before its tasks count as lost (swarmkit).
 const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
@@ -16,8 +16,9 @@ const ROUND: usize = 2000;
 
 #[derive(Debug, Default)]
 pub struct Reaper {
-    /// Whether the last plan for the cluster saw a removed network. Any change may release its last address.
-    awaits_network: bool,
+    /// As the last plan for the cluster saw them. Any change may release the last address of one.
+    removed: Matching<Network>,
+    away: Matching<Node>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +42,7 @@ impl Planner for Reaper {
         let mut keys: Vec<Key> = touched.tasks.iter().filter_map(|t| t.service).map(Key::Service).collect();
         keys.sort_unstable();
         keys.dedup();
-        let is_cluster = self.awaits_network
+        let is_cluster = self.removed.values().next().is_some()
             || touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Network))
             || state.removable().next().is_some();
         keys.extend(is_cluster.then_some(Key::Cluster));
@@ -49,33 +50,34 @@ impl Planner for Reaper {
     }
 
     fn plan(&mut self, state: &State, key: Key, env: &mut Env<'_>) -> Plan {
-        if key == Key::Cluster {
-            self.awaits_network = state.networks().values().any(|n| n.pending_delete);
-        }
-        plan(state, key, env)
+        self.deletions(state, key, env)
     }
 }
 
-/// The deletions that are possible now.
-pub fn plan(state: &State, key: Key, env: &Env<'_>) -> Plan {
-    let mut plan = Plan::default();
-    match key {
-        Key::Service(handle) => {
-            let service = state.services().at(handle).and_then(|s| state.services().reference(s.id));
-            let old = service.map(|s| history(state, s)).unwrap_or_default();
-            plan.groups.extend(old.into_iter().map(|(handle, row)| delete(handle, row)).take(ROUND));
-        }
-        Key::Cluster => {
-            plan.groups.extend(state.removable().map(|(handle, row)| delete(handle, row)).take(ROUND));
-            for network in state.networks().values().filter(|n| n.pending_delete) {
-                if state.networks().reference(network.id).is_some_and(|r| state.addresses_used(r) == 0) {
-                    plan.groups.push(Group::of(Change::delete(&**network)));
-                }
+impl Reaper {
+    /// The deletions that are possible now.
+    pub fn deletions(&mut self, state: &State, key: Key, env: &Env<'_>) -> Plan {
+        let mut plan = Plan::default();
+        match key {
+            Key::Service(handle) => {
+                let service = state.services().at(handle).and_then(|s| state.services().reference(s.id));
+                let old = service.map(|s| history(state, s)).unwrap_or_default();
+                plan.groups.extend(old.into_iter().map(|(handle, row)| delete(handle, row)).take(ROUND));
             }
-            orphans(state, env, &mut plan);
+            Key::Cluster => {
+                self.removed.update(state.networks(), |network| network.pending_delete);
+                self.away.update(state.nodes(), |node| is_away(node.state));
+                plan.groups.extend(state.removable().map(|(handle, row)| delete(handle, row)).take(ROUND));
+                for network in self.removed.values() {
+                    if state.networks().reference(network.id).is_some_and(|r| state.addresses_used(r) == 0) {
+                        plan.groups.push(Group::of(Change::delete(&**network)));
+                    }
+                }
+                orphans(state, &self.away, env, &mut plan);
+            }
         }
+        plan
     }
-    plan
 }
 
 /// A task's row with its handle.
@@ -115,8 +117,8 @@ fn is_away(state: NodeState) -> bool {
 }
 
 /// Marks the tasks of nodes that have been away too long as orphaned.
-fn orphans(state: &State, env: &Env<'_>, plan: &mut Plan) {
-    for (reference, node) in state.nodes().iter().filter(|(_, n)| is_away(n.state)) {
+fn orphans(state: &State, away: &Matching<Node>, env: &Env<'_>, plan: &mut Plan) {
+    for (reference, node) in away.values().filter_map(|node| Some((state.nodes().reference(node.id)?, node))) {
         let at = node.meta.updated_at.after(ORPHAN_AFTER);
         if at > env.now {
             plan.recheck(at);

@@ -8,9 +8,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use imbl::{OrdMap, OrdSet};
 use skep_proto::model::service::Protocol;
-use skep_proto::model::{NetworkId, Node, TaskState};
+use skep_proto::model::{Network, NetworkId, Node, TaskState};
 
 use super::addresses::Addresses;
+use super::claims::Claims;
 use super::refs::{NetworkRef, Reference};
 use super::row::{TaskExtra, TaskRow};
 use super::spec::SharedSpec;
@@ -37,6 +38,9 @@ pub struct ServiceCount {
     pub running: u32,
     /// Tasks that ended successfully.
     pub completed: u32,
+    /// The sum of the tasks' versions. A write gives a task a version above all others, so two states with the same
+    /// number of tasks and the same sum have the same tasks.
+    pub versions: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -72,6 +76,7 @@ pub(super) struct Derived {
     pub routes: imbl::OrdMap<super::routes::RouteKey, std::sync::Arc<skep_proto::model::route::Route>>,
     /// Networks by VXLAN identifier.
     pub vnis: OrdMap<u32, NetworkId>,
+    pub claims: Claims,
     /// Nodes in the Raft group.
     pub managers: OrdSet<u32>,
     /// The indexes that nodes have.
@@ -157,6 +162,20 @@ impl Derived {
         move_key(&mut self.node_indexes, old.map(|node| node.index), new.map(|node| node.index));
     }
 
+    /// The same for a network.
+    pub(super) fn network(&mut self, old: Option<&Network>, new: Option<&Network>) {
+        if let Some(old) = old {
+            if let Some(vni) = old.vni {
+                self.vnis.remove(&vni);
+            }
+            self.claims.remove(old);
+        }
+        if let Some(new) = new {
+            self.vnis.extend(new.vni.map(|vni| (vni, new.id)));
+            self.claims.add(new);
+        }
+    }
+
     fn row(&mut self, handle: u32, old: Option<&TaskRow>, new: Option<&TaskRow>, spec: Option<&SharedSpec>) {
         let id = |row: &TaskRow| (top_bits(row.id.0), handle);
         move_key(&mut self.ids, old.map(id), new.map(id));
@@ -188,28 +207,23 @@ impl Derived {
             row.service.map(|s| {
                 let one = |is: bool| u32::from(is && !row.is_step());
                 let completed = one(row.state == TaskState::Complete);
-                (s.handle(), [1, one(row.is_live()), one(row.is_running()), completed])
+                (s.handle(), [1, one(row.is_live()), one(row.is_running()), completed], row.version)
             })
         };
         let (old_count, new_count) = (old.and_then(count), new.and_then(count));
-        if old_count != new_count {
-            if let Some((service, minus)) = old_count {
-                self.count(service, |total, at| *total -= minus[at]);
-            }
-            if let Some((service, plus)) = new_count {
-                self.count(service, |total, at| *total += plus[at]);
-            }
+        if old_count == new_count {
+            return;
         }
-    }
-
-    fn count(&mut self, service: u32, change: impl Fn(&mut u32, usize)) {
-        let mut count = self.counts.get(&service).copied().unwrap_or_default();
+        // A task never changes its service.
+        let Some((service, ..)) = old_count.or(new_count) else { return };
+        let [(minus, old_version), (plus, new_version)] =
+            [old_count, new_count].map(|share| share.map_or(([0; 4], 0), |(_, numbers, version)| (numbers, version)));
+        let count = self.counts.entry(service).or_default();
         let fields = [&mut count.tasks, &mut count.live, &mut count.running, &mut count.completed];
-        fields.into_iter().enumerate().for_each(|(at, total)| change(total, at));
-        if count == ServiceCount::default() {
+        fields.into_iter().enumerate().for_each(|(at, total)| *total = *total + plus[at] - minus[at]);
+        count.versions = count.versions.wrapping_add(new_version).wrapping_sub(old_version);
+        if count.tasks == 0 {
             self.counts.remove(&service);
-        } else {
-            self.counts.insert(service, count);
         }
     }
 

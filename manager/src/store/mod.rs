@@ -10,6 +10,7 @@
 mod addresses;
 mod apply;
 mod attach;
+pub mod claims;
 pub mod codec;
 mod derived;
 mod digest;
@@ -48,6 +49,6 @@ pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRo
 pub use spec::{SharedSpec, host_ports, same_tasks};
 pub use state::State;
 pub use status::{Code, Codes, Explanation};
-pub use table::{Object, RawId, Table};
+pub use table::{Matching, Object, RawId, Table};
 pub use touched::{Changes, Touched, TouchedObject, TouchedTask};
 pub use view::{Store, Watch};

@@ -372,7 +372,11 @@ impl State {
 
     fn put_network(&mut self, context: &mut Context<'_>, mut network: Network) -> Result<(), Refusal> {
         let old = self.networks.get(network.id).cloned();
-        for other in self.networks.values().filter(|other| other.id != network.id) {
+        let mut of_others = self.derived.claims.clone();
+        old.iter().for_each(|old| of_others.remove(old));
+        // The others are read only to name the one that is in the way.
+        let others = of_others.conflict(&network).then(|| self.networks.values());
+        for other in others.into_iter().flatten().filter(|other| other.id != network.id) {
             let name = || other.spec.annotations.name.clone();
             if network.vni.is_some() && network.vni == other.vni {
                 return Err(Refusal::VniInUse { vni: network.vni.unwrap_or_default(), network: name() });
@@ -388,12 +392,7 @@ impl State {
             self.check_network_unused(&network)?;
         }
         network.meta = context.meta(old.as_ref().map(|o| &o.meta));
-        if let Some(vni) = old.and_then(|old| old.vni) {
-            self.derived.vnis.remove(&vni);
-        }
-        if let Some(vni) = network.vni {
-            self.derived.vnis.insert(vni, network.id);
-        }
+        self.derived.network(old.as_deref(), Some(&network));
         let id = network.id.0;
         let (reference, xor) = self.networks.put(network, object_hash(Kind::Network));
         self.digest ^= xor;
@@ -533,9 +532,7 @@ impl State {
             let by = self.address_holders(reference, &network);
             self.unused(Kind::Network, name, by)?;
         }
-        if let Some(vni) = network.vni {
-            self.derived.vnis.remove(&vni);
-        }
+        self.derived.network(Some(&network), None);
         self.forget_cursors(reference);
         Ok(remove_plain(&mut self.networks, id, &mut self.digest))
     }

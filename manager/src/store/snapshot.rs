@@ -389,9 +389,7 @@ impl State {
             self.derived.node(reference.handle(), None, Some(node));
         }
         for network in self.networks.values() {
-            if let Some(vni) = network.vni {
-                self.derived.vnis.insert(vni, network.id);
-            }
+            self.derived.network(None, Some(network));
         }
         for (reference, service) in self.services.iter() {
             for vip in &service.endpoint.virtual_ips {

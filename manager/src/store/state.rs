@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
-use skep_backend::state::DocumentChange;
+use skep_backend::state::{DocumentChange, TasksRevision};
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::network::INGRESS_VNI;
 use skep_proto::model::service::Protocol;
@@ -17,6 +17,7 @@ use skep_proto::model::{
 };
 
 use super::addresses::Cursors;
+use super::claims::Claims;
 use super::derived::{Derived, NodeLoad, ServiceCount, top_bits};
 use super::document_log::DocumentLog;
 use super::entry::Outcome;
@@ -115,8 +116,8 @@ impl State {
         &self.networks
     }
 
-    pub fn is_vni_used(&self, vni: u32) -> bool {
-        self.derived.vnis.contains_key(&vni)
+    pub fn claims(&self) -> &Claims {
+        &self.derived.claims
     }
 
     pub fn secrets(&self) -> &Table<Secret> {
@@ -341,6 +342,16 @@ impl State {
     /// Numbers of tasks of a service.
     pub fn count(&self, service: ServiceRef) -> ServiceCount {
         self.derived.counts.get(&service.handle()).copied().unwrap_or_default()
+    }
+
+    /// See [`skep_backend::state::ClusterState::tasks_revision`].
+    pub fn tasks_revision(&self, id: ServiceId) -> Option<TasksRevision> {
+        let service = self.services.reference(id)?;
+        let (handle, count) = (service.handle(), self.count(service));
+        // The explanation of a spec is a part of its tasks, but changes without them.
+        let is_explained = self.blocked.range((handle, 0)..=(handle, u64::MAX)).next().is_some();
+        let service = self.services.lookup(service)?.meta.version;
+        (!is_explained).then_some(TasksRevision { service, tasks: count.tasks, versions: count.versions })
     }
 
     /// The service that has a port of the routing mesh.

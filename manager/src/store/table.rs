@@ -1,6 +1,7 @@
 //! Tables of whole objects (services, nodes, networks, …). Each has at most some ten thousand objects, so they are maps
 //! of `Arc`s.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -129,6 +130,38 @@ impl<T> Clone for Table<T> {
 impl<T> Default for Table<T> {
     fn default() -> Self {
         Self { slots: OrdMap::new(), free: OrdMap::new(), next: 0, ids: OrdMap::new(), names: OrdMap::new() }
+    }
+}
+
+/// The objects of a table that meet a condition. It follows the table by its differences.
+#[derive(Debug)]
+pub struct Matching<T> {
+    seen: Table<T>,
+    handles: BTreeSet<u32>,
+}
+
+impl<T> Default for Matching<T> {
+    fn default() -> Self {
+        Self { seen: Table::default(), handles: BTreeSet::new() }
+    }
+}
+
+impl<T: Object> Matching<T> {
+    /// The condition must be the same in each call.
+    pub fn update(&mut self, table: &Table<T>, matches: fn(&T) -> bool) {
+        for handle in table.changed_since(&self.seen) {
+            if table.at(handle).is_some_and(|object| matches(object)) {
+                self.handles.insert(handle);
+            } else {
+                self.handles.remove(&handle);
+            }
+        }
+        self.seen = table.clone();
+    }
+
+    /// By handle.
+    pub fn values(&self) -> impl Iterator<Item = &Arc<T>> {
+        self.handles.iter().filter_map(|handle| self.seen.at(*handle))
     }
 }
 

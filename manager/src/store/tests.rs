@@ -440,8 +440,16 @@ proptest! {
                 world.add_node("new", |_| {});
             }
             let changes: Vec<Change> = dice.iter().map(|d| any_change(&world, d)).collect();
+            let before = world.view();
             world.propose(vec![changes.into()]);
-            world.view().check().map_err(TestCaseError::fail)?;
+            let after = world.view();
+            after.check().map_err(TestCaseError::fail)?;
+            for id in after.services().values().map(|service| service.id) {
+                let is_same = before.tasks_revision(id).is_some_and(|known| Some(known) == after.tasks_revision(id));
+                if is_same && before.nodes().len() == after.nodes().len() {
+                    prop_assert_eq!(before.tasks_of_service(id), after.tasks_of_service(id));
+                }
+            }
         }
         let (mut replica, store) = Replica::new();
         replay(&mut replica, &world.log);

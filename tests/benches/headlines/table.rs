@@ -67,6 +67,6 @@ pub fn text(value: f64, unit: Unit) -> String {
         Unit::Seconds if value < 1.0 => (value * 1e3, "ms"),
         Unit::Seconds => (value, "s"),
     };
-    let digits = if value < 1.0 { 2 } else { usize::from(value < 10.0) };
+    let digits = if value < 1.0 { 2 } else { usize::from(value < 20.0) };
     format!("{value:.digits$} {unit}")
 }

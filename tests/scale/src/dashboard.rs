@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use skep_tests::chromium::Chromium;
 use skep_tests::dashboard::Visitor;
+use skep_tests::process;
 
 use crate::cluster::Cluster;
 use crate::fleet::Fleet;
-use crate::{Report, UPDATED, mebibytes, process, seconds};
+use crate::{Report, UPDATED, mebibytes, seconds};
 
 /// Open pages, and how many a person may have open.
 const READERS: usize = 100;

@@ -6,7 +6,6 @@ mod dashboard;
 mod fleet;
 mod light;
 mod node;
-mod process;
 mod real_node;
 mod sockets;
 mod stopwatch;
@@ -16,7 +15,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use skep_tests::docker_program;
+use skep_tests::{docker_program, process};
 
 pub use cluster::{Cluster, LIMIT};
 pub use fleet::Fleet;
@@ -143,10 +142,13 @@ fn requests(report: &mut Report, cluster: &Cluster, leader: &str) -> anyhow::Res
             format!("{}, {}", seconds(began.elapsed()), mebibytes(answer.body.len() as u64)),
         );
     }
+    // Without a change, the answer would be that of `skep top`.
+    cluster.create(leader, "changed", 0, None)?;
     let began = Instant::now();
     let metrics = cluster.lab.api(leader, "GET", "/metrics", "")?;
     ensure!(metrics.contains("skep_nodes"), "/metrics: {metrics}");
-    report.row("`GET /metrics`", format!("{}, {}", seconds(began.elapsed()), mebibytes(metrics.len() as u64)));
+    let value = format!("{}, {}", seconds(began.elapsed()), mebibytes(metrics.len() as u64));
+    report.row("`GET /metrics` after a change", value);
     Ok(())
 }
 

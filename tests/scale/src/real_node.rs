@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::json;
+use skep_tests::process;
 
 use crate::cluster::{Cluster, spec, wait};
 use crate::stopwatch::Stopwatch;
-use crate::{Report, mebibytes, process};
+use crate::{Report, mebibytes};
 
 const NODE: &str = "w1";
 const NETWORKS: usize = 10;

@@ -2,8 +2,10 @@
 
 use std::time::Instant;
 
+use skep_tests::process;
+
 use crate::cluster::Cluster;
-use crate::{process, seconds};
+use crate::seconds;
 
 pub struct Stopwatch {
     began: Instant,

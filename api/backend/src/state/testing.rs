@@ -203,6 +203,14 @@ impl ClusterState for World {
     fn service_named(&self, name: &str) -> Option<Arc<Service>> {
         self.services.iter().find(|s| s.spec.annotations.name == name).cloned().map(Arc::new)
     }
+    fn tasks_revision(&self, service: ServiceId) -> Option<super::TasksRevision> {
+        let tasks = self.tasks_of(service);
+        Some(super::TasksRevision {
+            service: self.service(service)?.meta.version,
+            tasks: u32::try_from(tasks.len()).ok()?,
+            versions: tasks.iter().map(|task| task.meta.version.0).sum(),
+        })
+    }
     fn task_counts(&self, service: ServiceId) -> TaskCounts {
         let of = |state| self.tasks.iter().filter(|t| t.service == Some(service) && t.status.state == state).count();
         let desired = match self.service(service).map(|s| s.spec.mode) {

@@ -125,5 +125,5 @@ fn origins(overview: &Overview) -> HashMap<String, Origin> {
         let node = task.node.and_then(|id| overview.node_of(id)).map(|node| node.name().to_owned());
         (task.id.to_string(), (task.slot.to_string(), node.unwrap_or_default()))
     };
-    overview.tasks.iter().map(name).collect()
+    overview.tasks().map(name).collect()
 }

@@ -77,7 +77,7 @@ impl App {
         if let Some((_, loads)) = known.filter(|(at, _)| now.since(*at) < INTERVAL) {
             return loads;
         }
-        let tasks = snapshot.overview.tasks_of(service).iter();
+        let tasks = service.tasks.iter();
         let running = tasks.filter(|task| task.status.state == TaskState::Running);
         let containers: Vec<_> =
             running.filter_map(|task| Some((task.node?, ContainerId::of_task(task.id, 0).to_string()))).collect();

@@ -75,7 +75,7 @@ pub async fn show(
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
-    let found = snapshot.overview.tasks.iter().find(|task| ContainerId::of_task(task.id, 0).to_string() == container);
+    let found = snapshot.overview.tasks().find(|task| ContainerId::of_task(task.id, 0).to_string() == container);
     let Some(task) = found else {
         let text = "The container no longer exists. A replaced task has another one.";
         return html(StatusCode::NOT_FOUND, &messages::error("Not found", text)).into_response();

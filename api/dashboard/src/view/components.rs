@@ -41,17 +41,17 @@ pub fn mark() -> Markup {
 }
 
 /// Slots as hexagons, one for each task.
-pub fn hexagons(overview: &Overview, slots: &[Slot]) -> Markup {
-    let title = |slot: &Slot| {
+pub fn hexagons(overview: &Overview, slots: &[(Slot, &Task)]) -> Markup {
+    let title = |slot: &Slot, task: &Task| {
         let node = slot.node.map_or("no node", |node| overview.nodes[node].name());
-        format!("{} {} on {node}", task_name(&overview.tasks[slot.task]), slot.condition.as_str())
+        format!("{} {} on {node}", task_name(task), slot.condition.as_str())
     };
     html! {
         @if slots.len() <= HEXAGONS {
-            @for slot in slots { i.cell.(class(slot.condition)) title=(title(slot)) {} }
+            @for (slot, task) in slots { i.cell.(class(slot.condition)) title=(title(slot, task)) {} }
         } @else {
             @for condition in Condition::ALL {
-                @let count = slots.iter().filter(|slot| slot.condition == condition).count();
+                @let count = slots.iter().filter(|(slot, _)| slot.condition == condition).count();
                 @if count > 0 { i.cell.(class(condition)) title=(condition.as_str()) {} span.n { (count) } " " }
             }
         }

@@ -142,7 +142,7 @@ fn readable(path: &[String], value: &Value) -> String {
 /// When a service was changed last, and by whom.
 fn author(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
     let subject = Subject::Service(service.name().to_owned());
-    let change = cx.snapshot.history.iter().find(|entry| entry.is_change && entry.subject == subject);
+    let change = cx.snapshot.history().iter().find(|entry| entry.is_change && entry.subject == subject);
     html! {
         @if let Some(change) = change {
             (when(change.at)) @if !change.author.is_empty() { " by " b { (change.author) } }

@@ -24,7 +24,7 @@ pub fn page(cx: &Context<'_>, filter: &str) -> Markup {
 }
 
 pub fn recent(cx: &Context<'_>, id: &str, most: usize) -> Markup {
-    let entries = &cx.snapshot.history;
+    let entries = cx.snapshot.history();
     piece(
         id,
         &html! {

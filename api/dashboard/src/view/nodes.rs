@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use maud::{Markup, html};
-use skep_observe::overview::{NodeOverview, Overview, Slot};
+use skep_observe::overview::{NodeOverview, Overview, ServiceOverview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::doctor::{Diagnosis, Outcome};
 use skep_proto::model::role::Role;
-use skep_proto::model::{Availability, NodeState};
+use skep_proto::model::{Availability, NodeState, Task};
 use skep_proto::quantity::{bytes, cpus, number};
 
 use super::{Context, action, amounts, command, diagram, hexagons, load, when};
@@ -48,12 +48,12 @@ pub fn page(cx: &Context<'_>, only: &str) -> Markup {
 }
 
 /// The slots whose tasks are on each of these nodes.
-fn slots_on(overview: &Overview, nodes: &[usize]) -> Vec<(usize, Vec<Slot>)> {
-    let mut found: Vec<(usize, Vec<Slot>)> = nodes.iter().map(|node| (*node, Vec::new())).collect();
+fn slots_on<'a>(overview: &'a Overview, nodes: &[usize]) -> Vec<(usize, Vec<(Slot, &'a Task)>)> {
+    let mut found: Vec<_> = nodes.iter().map(|node| (*node, Vec::new())).collect();
     let places: HashMap<usize, usize> = nodes.iter().enumerate().map(|(place, node)| (*node, place)).collect();
-    for slot in overview.services.iter().flat_map(|service| &service.slots) {
+    for (slot, task) in overview.services.iter().flat_map(ServiceOverview::slot_tasks) {
         if let Some(place) = slot.node.and_then(|node| places.get(&node)) {
-            found[*place].1.push(*slot);
+            found[*place].1.push((slot, task));
         }
     }
     found
@@ -80,7 +80,7 @@ fn room(cx: &Context<'_>) -> String {
     }
 }
 
-fn row(cx: &Context<'_>, index: usize, here: &[Slot]) -> Markup {
+fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Markup {
     let overview = cx.overview();
     let node = &overview.nodes[index];
     let (name, found) = (node.name(), &node.node);

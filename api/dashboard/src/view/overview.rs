@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use maud::{Markup, html};
 use skep_observe::findings;
-use skep_observe::overview::{Condition, NodeOverview, Overview, ServiceOverview, Slot};
+use skep_observe::overview::{Condition, NodeOverview, Overview, ServiceOverview};
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Finding, Subject};
 use skep_proto::model::role::Role;
@@ -156,8 +156,8 @@ fn head(cx: &Context<'_>, column: &Column) -> Markup {
 }
 
 fn row(overview: &Overview, service: &ServiceOverview, columns: &[Column], has_waiting: bool) -> Markup {
-    let on = |is_wanted: &dyn Fn(Option<usize>) -> bool| -> Vec<Slot> {
-        service.slots.iter().filter(|slot| is_wanted(slot.node)).copied().collect()
+    let on = |is_wanted: &dyn Fn(Option<usize>) -> bool| -> Vec<_> {
+        service.slot_tasks().filter(|(slot, _)| is_wanted(slot.node)).collect()
     };
     let unplaced = on(&|node| node.is_none());
     let id = format!("grid-{}", service.service.id);

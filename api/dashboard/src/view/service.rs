@@ -26,7 +26,7 @@ pub fn page(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
         (piece("state", &html! {
             div #state {
                 h1 { @if !service.stack().is_empty() { span.quiet { (service.stack()) "_" } } (service.short_name()) }
-                p { (state(service)) " " (ports(cx.overview(), service)) (progress(cx.overview(), service)) }
+                p { (state(service)) " " (ports(cx.overview(), service)) (progress(service)) }
                 @if let Some(awaited) = waits_for(cx.overview(), service) { p { "It waits for " (awaited) "." } }
                 @for one in found { (overview::finding(cx, one, true)) }
             }
@@ -68,10 +68,9 @@ fn state(service: &ServiceOverview) -> String {
 
 /// A row for each place: the present task, and those before it.
 fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
-    let all = cx.overview().tasks_of(service);
-    let first = service.tasks.start;
+    let all = &**service.tasks;
     let place = |task: &Task| (task.slot, task.node.filter(|_| task.slot == 0));
-    let places = all.chunk_by(|a, b| place(a) == place(b)).scan(first, |at, tasks| {
+    let places = all.chunk_by(|a, b| place(a) == place(b)).scan(0, |at, tasks| {
         let from = *at;
         *at += tasks.len();
         Some((from, tasks))
@@ -103,10 +102,8 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
     let Some(slot) = service.slots.iter().rfind(|slot| range.contains(&slot.task)) else { return html! {} };
     let (now, overview) = (&tasks[slot.task - from], cx.overview());
     let earlier: Vec<&Task> = tasks.iter().filter(|task| task.id != now.id).collect();
-    let before: Vec<Slot> = (range.start..range.end)
-        .filter(|i| *i != slot.task)
-        .map(|task| Slot { task, node: None, condition: Condition::of(overview.tasks[task].status.state) })
-        .collect();
+    let past = |task: &Task| Slot { node: None, condition: Condition::of(task.status.state), ..*slot };
+    let before: Vec<_> = earlier.iter().map(|task| (past(task), *task)).collect();
     let container = ContainerId::of_task(now.id, 0).to_string();
     let points = cx.loads.get(&container).map_or(&[][..], Vec::as_slice);
     let last = points.last().copied().or_else(|| cx.snapshot.loads.containers.get(&container).copied());

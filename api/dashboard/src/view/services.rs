@@ -66,7 +66,7 @@ fn row(overview: &Overview, service: &ServiceOverview) -> Markup {
         &html! {
             tr #(id) data-look=(if needs_attention(service) { "bad" } else { "" }) {
                 th scope="row" { a href={ "/services/" (service.name()) } { (service.short_name()) } }
-                td { b.count.(class(service.condition)) { (counts(service)) } " " (hexagons(overview, &service.slots)) (progress(overview, service)) }
+                td { b.count.(class(service.condition)) { (counts(service)) } " " (hexagons(overview, &Vec::from_iter(service.slot_tasks()))) (progress(service)) }
                 td { code { (service.image()) } }
                 td { (ports(overview, service)) }
                 td { (when(service.service.meta.updated_at)) }
@@ -114,11 +114,11 @@ pub fn ports(overview: &Overview, service: &ServiceOverview) -> Markup {
 }
 
 /// The progress of an update.
-pub fn progress(overview: &Overview, service: &ServiceOverview) -> Markup {
+pub fn progress(service: &ServiceOverview) -> Markup {
     let all = service.counts.desired.max(1);
     html! {
         @if service.is_updating() {
-            @let updated = service.updated(overview);
+            @let updated = service.updated();
             div.rollout { progress max=(all) value=(updated) {} " " (updated) " of " (all) " updated" }
         }
     }

@@ -1,10 +1,7 @@
 //! Pages of a small cluster whose names and texts look like HTML.
 
-use std::sync::Arc;
-
 use skep_manifest::plan::Wanted;
 use skep_observe::findings::{self, Outputs};
-use skep_observe::observer::Loads;
 use skep_observe::overview::testing::{Observed, World};
 use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::finding::Finding;
@@ -39,10 +36,11 @@ fn snapshot() -> Snapshot {
     let overview = world.overview();
     let outputs: Outputs = [(world.services[0].id, vec![BOLD.to_owned()])].into();
     let findings = findings::find(&overview, &outputs);
-    let history = skep_observe::history::history(&overview, &[]);
     let (certificate, service) = (Some(CertificateStatus { error: BOLD.into(), ..Default::default() }), "web".into());
     let routes = vec![RouteStatus { route: BOLD.into(), service, certificate, ..RouteStatus::default() }];
-    Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads: Arc::new(Loads::default()), routes }
+    let mut snapshot = Snapshot::of(overview);
+    (snapshot.findings, snapshot.routes) = (findings, routes);
+    snapshot
 }
 
 /// Two releases, of which the second crashes three times.
@@ -88,7 +86,7 @@ fn pages(snapshot: &Snapshot, role: Role) -> Vec<String> {
         networks::page(&cx, None),
         routes::page(&cx),
         events::page(&cx, BOLD),
-        terminal::page(&cx, &snapshot.overview.tasks[0], BOLD),
+        terminal::page(&cx, snapshot.overview.tasks().next().unwrap(), BOLD),
         stack::page(&cx, &past(snapshot)),
     ];
     mains.iter().map(|main| without_marks(&shell(&cx, BOLD, true, main).0)).collect()
@@ -147,10 +145,7 @@ fn a_viewer_sees_commands_but_neither_buttons_nor_values_of_variables() {
 
 #[test]
 fn a_cluster_without_services_says_how_to_start_one() {
-    let overview = World::new(&["m1"]).overview();
-    let made_at = overview.now;
-    let (findings, history, loads) = (Vec::new(), Vec::new(), Arc::new(Loads::default()));
-    let empty = Snapshot { revision: 1, made_at, overview, findings, history, loads, routes: Vec::new() };
+    let empty = Snapshot::of(World::new(&["m1"]).overview());
     let loads = ContainerLoads::new();
     let cx = Context { snapshot: &empty, role: Role::Viewer, path: "/", loads: &loads };
     assert!(overview::page(&cx).0.contains("docker service create --name hello"));
@@ -166,10 +161,7 @@ fn pages_of_a_thousand_nodes_stay_small() {
             service = service.task(slot, &format!("w{}", 5 + (i * 20 + slot as usize) % 995), TaskState::Running);
         }
     }
-    let overview = world.overview();
-    let history = skep_observe::history::history(&overview, &[]);
-    let (findings, loads) = (Vec::new(), Arc::new(Loads::default()));
-    let large = Snapshot { revision: 1, made_at: world.now, overview, findings, history, loads, routes: Vec::new() };
+    let large = Snapshot::of(world.overview());
     for page in pages(&large, Role::Admin) {
         let title = page.find("<h1>").map_or("", |at| &page[at..at + 40]);
         assert!(page.len() < 200_000, "{title} has {} bytes", page.len());

@@ -21,7 +21,7 @@ pub fn waits_for(overview: &Overview, service: &ServiceOverview) -> Option<Strin
 pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let first = unmet(overview, service).into_iter().next()?;
     let update = service.service.update_status.as_ref().filter(|_| service.is_updating() || service.is_paused());
-    let prepared = own_tasks(overview, service).filter(|task| is_prepared(task)).map(|task| task.meta.created_at);
+    let prepared = own_tasks(service).filter(|task| is_prepared(task)).map(|task| task.meta.created_at);
     let since = update.map(|update| update.started_at).or(prepared.min()).unwrap_or(service.service.meta.updated_at);
     if overview.now.since(since) < GRACE && !service.is_paused() {
         return None;
@@ -68,17 +68,17 @@ fn unmet(overview: &Overview, service: &ServiceOverview) -> Vec<Dependency> {
         return Vec::new();
     }
     if release.is_none_or(|release| release.is_cleared) {
-        if !own_tasks(overview, service).any(is_prepared) {
+        if !own_tasks(service).any(is_prepared) {
             return Vec::new();
         }
         // A restart does not wait for a job.
         all.retain(|one| release.is_none() || one.condition != dependency::Condition::CompletedSuccessfully);
     }
-    all.retain(|one| overview.service(&one.service).map_or(one.is_required, |other| !is_met(overview, other, one)));
+    all.retain(|one| overview.service(&one.service).map_or(one.is_required, |other| !is_met(other, one)));
     all
 }
 
-fn is_met(overview: &Overview, other: &ServiceOverview, dependency: &Dependency) -> bool {
+fn is_met(other: &ServiceOverview, dependency: &Dependency) -> bool {
     let is_current = |task: &Task| task.spec_version == other.service.iteration();
     let is_done = |task: &Task| is_current(task) && task.status.state == TaskState::Complete;
     let is_up = |task: &Task| {
@@ -86,17 +86,18 @@ fn is_met(overview: &Overview, other: &ServiceOverview, dependency: &Dependency)
     };
     other.service.release.is_some_and(|release| release.has_completed)
         || match dependency.condition {
-            dependency::Condition::Started | dependency::Condition::Healthy => own_tasks(overview, other)
-                .any(|task| is_up(task) || (is_done(task) && task.desired <= TaskState::Running)),
+            dependency::Condition::Started | dependency::Condition::Healthy => {
+                own_tasks(other).any(|task| is_up(task) || (is_done(task) && task.desired <= TaskState::Running))
+            }
             dependency::Condition::CompletedSuccessfully => {
-                other.condition == Condition::Completed && own_tasks(overview, other).any(is_done)
+                other.condition == Condition::Completed && own_tasks(other).any(is_done)
             }
         }
 }
 
 fn why(overview: &Overview, dependency: &Dependency) -> &'static str {
     let Some(other) = overview.service(&dependency.service) else { return "does not exist" };
-    let has_started = own_tasks(overview, other).any(|task| is_live(task) && task.status.state >= TaskState::Starting);
+    let has_started = own_tasks(other).any(|task| is_live(task) && task.status.state >= TaskState::Starting);
     match (other.condition, dependency.condition) {
         _ if is_scaled_to_zero(other) => "is scaled to 0",
         (Condition::Failing, _) => "is failing",

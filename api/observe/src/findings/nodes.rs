@@ -69,7 +69,7 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     if lost.len() > SINGLE {
         found.push(several_down(overview, &lost));
     } else {
-        found.extend(lost.into_iter().map(|node| down(overview, node)));
+        found.extend(lost.into_iter().map(down));
     }
     if silent.len() > SINGLE {
         found.push(several_silent(overview, &silent));
@@ -111,11 +111,9 @@ fn several_silent(overview: &Overview, silent: &[&NodeOverview]) -> Finding {
     }
 }
 
-fn down(overview: &Overview, node: &NodeOverview) -> Finding {
+fn down(node: &NodeOverview) -> Finding {
     let name = node.name();
-    let index = overview.nodes.iter().position(|other| other.node.id == node.node.id);
-    let left = overview.services.iter().flat_map(|s| &s.slots).filter(|slot| slot.node == index).count();
-    let tasks = match left {
+    let tasks = match node.slots {
         _ if node.node.host_answers() => {
             "Its host answers through the tunnel, so only its daemon is away, and its tasks keep their traffic.".into()
         }

@@ -32,7 +32,7 @@ const ATTEMPTS: usize = 3;
 
 /// Whether it should run, and no task is known to serve at this moment.
 pub fn is_absent(overview: &Overview, service: &ServiceOverview) -> bool {
-    !own_tasks(overview, service).any(|task| serves(overview, task)) && should_run(overview, service)
+    !own_tasks(service).any(|task| serves(overview, task)) && should_run(overview, service)
 }
 
 /// Whether it gets traffic on a node that reports.
@@ -50,8 +50,8 @@ pub fn may_serve(overview: &Overview, task: &Task) -> bool {
 }
 
 /// Without those of pre-deploy steps.
-pub fn own_tasks<'a>(overview: &'a Overview, service: &ServiceOverview) -> impl Iterator<Item = &'a Task> + use<'a> {
-    overview.tasks_of(service).iter().filter(|task| !release::is_step(task.spec_version))
+pub fn own_tasks(service: &ServiceOverview) -> impl Iterator<Item = &Task> {
+    service.tasks.iter().filter(|task| !release::is_step(task.spec_version))
 }
 
 pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
@@ -64,7 +64,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     }
     let (name, word) = (service.name(), quote(service.name()));
     let see_tasks = Advice::command("See the state of its tasks", format!("docker service ps --no-trunc {word}"));
-    let unknown = nodes_with(overview, own_tasks(overview, service).filter(|task| may_serve(overview, task)));
+    let unknown = nodes_with(overview, own_tasks(service).filter(|task| may_serve(overview, task)));
     if !unknown.is_empty() {
         return Some(Finding {
             outcome: Outcome::Warning,
@@ -78,7 +78,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
             ..Finding::default()
         });
     }
-    let mut reasons = own_tasks(overview, service).filter(|task| is_live(task)).map(|task| &task.status.reason);
+    let mut reasons = own_tasks(service).filter(|task| is_live(task)).map(|task| &task.status.reason);
     let ends_by_itself = reasons.any(|reason| reason.as_ref().is_some_and(Reason::is_volume_in_transit));
     Some(Finding {
         outcome: if ends_by_itself { Outcome::Warning } else { Outcome::Failed },
@@ -95,9 +95,9 @@ fn replaces_unplaced(overview: &Overview, service: &ServiceOverview) -> bool {
     let update = service.service.update_status.as_ref().map(|status| status.state);
     matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted))
         && overview.now.since(service.service.meta.created_at) >= GRACE
-        && !overview.tasks_of(service).is_empty()
-        && overview.tasks_of(service).iter().all(|task| task.node.is_none() || task.status.state.is_terminal())
-        && own_tasks(overview, service)
+        && !service.tasks.is_empty()
+        && service.tasks.iter().all(|task| task.node.is_none() || task.status.state.is_terminal())
+        && own_tasks(service)
             .filter_map(|task| served_until(overview, service, task))
             .all(|until| overview.now.since(until) >= GRACE)
 }
@@ -119,7 +119,7 @@ fn restart_delay(service: &ServiceOverview) -> Duration {
 fn should_run(overview: &Overview, service: &ServiceOverview) -> bool {
     let spec = &service.service.spec;
     let restart = spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default();
-    let tasks = overview.tasks_of(service);
+    let tasks = &**service.tasks;
     let is_wanted = match spec.mode {
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => return tasks.iter().any(is_live),
         ServiceMode::Replicated { replicas } => replicas > 0,
@@ -134,7 +134,7 @@ fn should_run(overview: &Overview, service: &ServiceOverview) -> bool {
     let is_pause = |task: &Task| is_live(task) && task.desired == TaskState::Ready;
     let is_between_runs = restart_delay(service) >= GRACE
         && tasks.iter().any(is_pause)
-        && last_ended(overview, service).is_some_and(|task| task.status.state == TaskState::Complete);
+        && last_ended(service).is_some_and(|task| task.status.state == TaskState::Complete);
     is_wanted && (!(is_one_off || is_between_runs) || !routes::addresses(service).is_empty())
 }
 
@@ -147,16 +147,16 @@ fn ended_unasked(overview: &Overview, service: &ServiceOverview, task: &Task) ->
     task.spec_version == service.service.spec_version && (has_exited || is_lost)
 }
 
-fn last_ended<'a>(overview: &'a Overview, service: &ServiceOverview) -> Option<&'a Task> {
-    own_tasks(overview, service).filter(|task| task.status.state.is_terminal()).max_by_key(|task| task.status.at)
+fn last_ended(service: &ServiceOverview) -> Option<&Task> {
+    own_tasks(service).filter(|task| task.status.state.is_terminal()).max_by_key(|task| task.status.at)
 }
 
 /// When the outage began, and how many tasks have ended since then.
 fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, usize) {
-    let tasks = overview.tasks_of(service);
+    let tasks = &**service.tasks;
     let oldest_live = tasks.iter().filter(|task| is_live(task)).map(|task| task.meta.created_at).min();
     let last_change = || tasks.iter().map(|task| task.meta.updated_at).fold(service.service.meta.updated_at, Ord::max);
-    let served = own_tasks(overview, service).filter_map(|task| served_until(overview, service, task)).max();
+    let served = own_tasks(service).filter_map(|task| served_until(overview, service, task)).max();
     let served = served.unwrap_or_default();
     let mut ended: Vec<&Task> = tasks.iter().filter(|task| !is_live(task) && task.meta.updated_at > served).collect();
     ended.sort_by_key(|task| std::cmp::Reverse(task.meta.updated_at));
@@ -191,11 +191,11 @@ fn served_until(overview: &Overview, service: &ServiceOverview, task: &Task) -> 
 /// For the end of a sentence.
 fn explain(overview: &Overview, service: &ServiceOverview, attempts: usize) -> String {
     let is_lost = |task: &Task| node_of(overview, task).is_some_and(NodeOverview::is_lost);
-    let live = overview.tasks_of(service).iter().filter(|task| is_live(task) && !is_lost(task));
+    let live = service.tasks.iter().filter(|task| is_live(task) && !is_lost(task));
     let furthest = live.max_by_key(|task| task.status.state);
-    let open = own_tasks(overview, service).filter(|task| !task.status.state.is_terminal() && is_lost(task));
+    let open = own_tasks(service).filter(|task| !task.status.state.is_terminal() && is_lost(task));
     let lost = nodes_with(overview, open);
-    match (furthest, last_ended(overview, service)) {
+    match (furthest, last_ended(service)) {
         (Some(_), Some(last)) if attempts >= ATTEMPTS => format!("its tasks end soon after their start, {}", end(last)),
         (Some(task), _) => progress(overview, task),
         (None, _) if !lost.is_empty() => {

@@ -31,7 +31,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         .or_else(|| stopped_update(overview, service))?;
     let addresses = routes::addresses(service);
     let can_answer = |task| outage::serves(overview, task) || outage::may_serve(overview, task);
-    if !addresses.is_empty() && service.counts.desired > 0 && !outage::own_tasks(overview, service).any(can_answer) {
+    if !addresses.is_empty() && service.counts.desired > 0 && !outage::own_tasks(service).any(can_answer) {
         let cause = format!("{} No task answers the requests for {}.", found.cause, addresses.join(", "));
         found.cause = cause.trim_start().to_owned();
     }
@@ -39,20 +39,18 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
 }
 
 /// The newest failed task of a service that is failing, if it ran at all.
-pub fn failed_to_read<'a>(overview: &'a Overview, service: &ServiceOverview) -> Option<&'a Task> {
+pub fn failed_to_read(service: &ServiceOverview) -> Option<&Task> {
     let is_failing = service.slots.iter().any(|slot| slot.condition == Condition::Failing);
-    let is_stopped = service.condition == Condition::Failing;
-    let last = newest_failure(overview, service).filter(|_| is_failing || is_stopped)?;
+    let last = (is_failing || service.condition == Condition::Failing).then(|| newest_failure(service))??;
     (last.status.state == TaskState::Failed && last.node.is_some()).then_some(last)
 }
 
-fn newest_failure<'a>(overview: &'a Overview, service: &ServiceOverview) -> Option<&'a Task> {
-    failures(overview, service).max_by_key(|task| task.status.at)
+fn newest_failure(service: &ServiceOverview) -> Option<&Task> {
+    failures(service).max_by_key(|task| task.status.at)
 }
 
-fn failures<'a>(overview: &'a Overview, service: &ServiceOverview) -> impl Iterator<Item = &'a Task> {
-    let tasks = &overview.tasks[service.tasks.clone()];
-    tasks.iter().filter(|task| Condition::of(task.status.state) == Condition::Failing)
+fn failures(service: &ServiceOverview) -> impl Iterator<Item = &Task> {
+    service.tasks.iter().filter(|task| Condition::of(task.status.state) == Condition::Failing)
 }
 
 fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
@@ -60,7 +58,7 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         .slots
         .iter()
         .filter(|slot| slot.condition == Condition::Waiting)
-        .map(|slot| &overview.tasks[slot.task])
+        .map(|slot| &service.tasks[slot.task])
         .filter(|task| task.status.reason.as_ref().is_some_and(|reason| !reason.is_volume_in_transit()))
         .collect();
     let first = waiting.first()?;
@@ -71,7 +69,7 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         let is_drained = node.is_some_and(|n| n.is_ready() && n.node.spec.availability == Availability::Drain);
         is_drained && is_live(task) && task.status.state == TaskState::Running
     };
-    let kept: BTreeSet<u32> = overview.tasks_of(service).iter().filter(|task| is_kept(task)).map(|t| t.slot).collect();
+    let kept: BTreeSet<u32> = service.tasks.iter().filter(|task| is_kept(task)).map(|t| t.slot).collect();
     let (outcome, what) = if waiting.iter().all(|task| kept.contains(&task.slot)) {
         (Outcome::Warning, "cannot leave a drained node")
     } else {
@@ -90,7 +88,7 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
 /// A warning: the service is down, but nobody has to act.
 fn recovering(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let waiting = service.slots.iter().filter(|slot| slot.condition == Condition::Waiting);
-    waiting.map(|slot| &overview.tasks[slot.task]).find_map(|task| {
+    waiting.map(|slot| &service.tasks[slot.task]).find_map(|task| {
         let Some(Reason::VolumeRecovering { volume, is_failover }) = &task.status.reason else { return None };
         let placement::Diagnosis { short, cause, advice } = volumes::explain_recovery(overview, volume, *is_failover);
         let (problem, since) = (format!("{} waits, {short}", service.name()), task.meta.created_at);
@@ -100,11 +98,10 @@ fn recovering(overview: &Overview, service: &ServiceOverview) -> Option<Finding>
 
 fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
     let failing = service.slots.iter().filter(|slot| slot.condition == Condition::Failing);
-    let mut failing = failing.map(|slot| &overview.tasks[slot.task]).peekable();
+    let mut failing = failing.map(|slot| &service.tasks[slot.task]).peekable();
     failing.peek()?;
-    let last = failing.find(|task| is_stuck(task)).or_else(|| newest_failure(overview, service))?;
-    let recent: Vec<&Task> =
-        failures(overview, service).filter(|task| last.status.at.since(task.status.at) < COUNTED).collect();
+    let last = failing.find(|task| is_stuck(task)).or_else(|| newest_failure(service))?;
+    let recent: Vec<&Task> = failures(service).filter(|task| last.status.at.since(task.status.at) < COUNTED).collect();
     let first = recent.iter().map(|task| task.status.at).min().unwrap_or(last.status.at);
     let (name, word) = (service.name(), quote(service.name()));
     let mut advice = Vec::new();
@@ -188,7 +185,7 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
         | UpdateState::RollbackStarted
         | UpdateState::RollbackCompleted => return None,
     };
-    let failure = newest_failure(overview, service);
+    let failure = newest_failure(service);
     let failure = failure.map(|task| format!(": {}", summary(task))).unwrap_or_default();
     let (problem, advice) = if outcome == Outcome::Failed {
         (format!("The {what} {name} is paused{failure}"), rollback(name))

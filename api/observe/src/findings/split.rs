@@ -44,7 +44,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
             users.is_written |= !mount.read_only;
             users.is_by_chance |= spec.task.placement.constraints.is_empty();
             users.is_wanted |= is_per_node(service, mount);
-            let running = overview.tasks[one.tasks.clone()].iter();
+            let running = one.tasks.iter();
             for task in running.filter(|task| task.status.state == TaskState::Running) {
                 let node = task.node.and_then(|node| overview.node_of(node)).filter(|node| node.is_ready());
                 let Some(node) = node.filter(|_| task.desired <= TaskState::Running) else { continue };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skep_proto::model::{NodeId, Task, TaskState, Timestamp, release};
 
-use super::Condition;
+use super::{Condition, Tasks};
 use crate::findings::is_stuck;
 
 /// Failures in this time count against the present task of a slot.
@@ -15,7 +15,7 @@ const STABLE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slot {
-    /// Its present or last task, in [`super::Overview::tasks`].
+    /// Its present or last task, in [`super::ServiceOverview::tasks`].
     pub task: usize,
     /// The task's node, in [`super::Overview::nodes`].
     pub node: Option<usize>,
@@ -32,17 +32,15 @@ pub fn is_live(task: &Task) -> bool {
     task.desired <= TaskState::Running && !task.status.state.is_terminal()
 }
 
-/// The slots of a service. `tasks` are sorted by place and age, and begin at `first` in the overview. One slot for each
-/// live task; one for a place whose last task ended without a successor, if tasks are `wanted`.
-pub fn of_service(
-    tasks: &[Task],
-    first: usize,
-    nodes: &HashMap<NodeId, usize>,
-    wanted: bool,
-    now: Timestamp,
-) -> Vec<Slot> {
-    let mut slots = Vec::new();
-    let mut at = first;
+/// Whether the slots of these tasks stay as they are at `now`.
+pub fn is_settled(tasks: &Tasks, now: Timestamp) -> bool {
+    tasks.last_failure.is_none_or(|at| now.since(at) >= RECENT)
+}
+
+/// The slots of a service: one for each live task, and one for a place whose last task ended without a successor, if
+/// tasks are `wanted`.
+pub fn of_service(tasks: &Tasks, nodes: &HashMap<NodeId, usize>, wanted: bool, now: Timestamp) -> Vec<Slot> {
+    let (mut slots, mut at) = (Vec::new(), 0);
     for place in tasks.chunk_by(|a, b| place_of(a) == place_of(b)) {
         // Failures of another version of the service say nothing about this one.
         let failures = |version: u64| {

@@ -10,6 +10,12 @@ fn nets(list: &[&str]) -> Vec<IpNet> {
     list.iter().map(|n| n.parse().unwrap()).collect()
 }
 
+fn next_free(pools: &[IpNet], family: Family, size: u8, taken: &[IpNet]) -> Option<IpNet> {
+    let mut claims = Claims::default();
+    taken.iter().for_each(|subnet| claims.add_subnet(*subnet));
+    super::next_free(pools, family, size, &claims)
+}
+
 fn subnet(net: &str) -> Subnet {
     let net: IpNet = net.parse().unwrap();
     Subnet { subnet: net, range: None, gateway: first_host(net).unwrap() }

@@ -1,0 +1,48 @@
+//! The tasks of one service with their sums, which the next overview takes over unless one of them has changed.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+use skep_backend::state::{ClusterState, TasksRevision};
+use skep_proto::model::{NodeId, ServiceId, Task, TaskState, Timestamp};
+
+use super::{Condition, is_live, place_of};
+
+/// By slot and age, those that have ended included.
+#[derive(Debug, Default)]
+pub struct Tasks {
+    all: Vec<Task>,
+    revision: Option<TasksRevision>,
+    /// The number of live tasks in each state.
+    pub live: BTreeMap<TaskState, u64>,
+    /// Nano-CPUs and bytes that each live task with a reservation has on its node.
+    pub(super) reserved: Vec<(NodeId, i64, i64)>,
+    pub(super) last_failure: Option<Timestamp>,
+}
+
+impl Tasks {
+    pub(super) fn read(state: &dyn ClusterState, service: ServiceId) -> Self {
+        let mut tasks = Self { revision: state.tasks_revision(service), ..Self::default() };
+        let mut all = state.tasks_of(service);
+        all.sort_by_key(|task| (place_of(task), task.meta.created_at, task.id));
+        for task in all.iter().filter(|task| is_live(task)) {
+            *tasks.live.entry(task.status.state).or_default() += 1;
+            let reserved = task.node.zip(task.spec.resources.reservations.as_ref());
+            tasks.reserved.extend(reserved.map(|(node, reserved)| (node, reserved.nano_cpus, reserved.memory)));
+        }
+        let failed = all.iter().filter(|task| Condition::of(task.status.state) == Condition::Failing);
+        Self { last_failure: failed.map(|task| task.status.at).max(), all, ..tasks }
+    }
+
+    pub(super) fn is_current(&self, state: &dyn ClusterState, service: ServiceId) -> bool {
+        self.revision.is_some() && self.revision == state.tasks_revision(service)
+    }
+}
+
+impl Deref for Tasks {
+    type Target = [Task];
+
+    fn deref(&self) -> &[Task] {
+        &self.all
+    }
+}
