@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use skep_proto::model::NetworkId;
 use skep_proto::model::service::Protocol;
-use skep_proto::model::view::NetworkView;
+use skep_proto::model::view::{NetworkView, Peer};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
 
@@ -15,10 +15,12 @@ use super::node::{self, MeshConfig, sysctl};
 use super::sandbox::LiveSandbox;
 use super::state::{Bridge, LastKnownCluster, Record, State};
 use super::{Inner, LiveCell, blocking, lock};
+use crate::config::{NodeIdentity, Underlay};
 use crate::error::{NetworkError, Step};
 use crate::netlink::Rtnl;
 use crate::plan;
 use crate::plan::change::{Backends, Change};
+use crate::plan::peers::PeerChange;
 use crate::plan::released_addresses::TaskAddresses;
 use crate::plan::vip::Changed;
 use crate::spec::SandboxId;
@@ -45,10 +47,11 @@ impl Inner {
             (state.view.clone(), state.identity.clone(), known, state.backends.clone())
         };
         let Some(own) = identity.node.and_then(|node| view.peers.get(&node)) else { return Ok(()) };
-        let change = Change::between(&before, &view);
+        let change = Change::with_paths(&before, &view);
         // The same view again repairs what other programs changed, and a view after a failure completes what was left
         // undone. Both are applied in full.
-        let is_incremental = !change.nodes_or_networks
+        let is_incremental = !change.has_other_networks
+            && change.peers.iter().all(|(old, new)| old.iter().chain(new).all(|peer| is_ordinary(peer, &identity)))
             && !change.is_empty()
             && !self.needs_full_apply.load(Ordering::Relaxed)
             && known == (Some(own.index), identity.underlay());
@@ -60,10 +63,10 @@ impl Inner {
             let last_known = LastKnownCluster {
                 index: Some(own.index),
                 underlay: identity.underlay(),
-                peers: plan::node::peers(&view, identity.node),
+                peers: plan::peers::underlays(&view, identity.node),
                 mesh: plan::encryption::MeshTransport::of(&view, self.config.vxlan_port),
                 ingress: plan::ingress::ingress(&view, &Backends::of(&view), &ingress),
-                ipv4_only: plan::node::ipv4_only(&view),
+                ipv4_only: plan::peers::ipv4_only(&view),
             };
             self.apply_full(last_known, view).await
         };
@@ -71,7 +74,7 @@ impl Inner {
         result
     }
 
-    /// Applies a view in which only tasks and services changed, and touches only what depends on them. The caller holds
+    /// Applies a view in which only tasks, services and ordinary peers changed, and touches only what depends on them. The caller holds
     /// `applying`.
     async fn apply_diff(
         self: &Arc<Self>,
@@ -92,21 +95,29 @@ impl Inner {
         let opened = published.iter().filter(|(_, (before, after))| before.is_none() && after.is_some());
         let opened = udp_ports(opened.map(|(port, _)| port));
         let networks = change.networks(before, view);
+        let mut peers = PeerChange::default();
         self.set_view(|state| {
             state.withdraw(change);
+            if !change.peers.is_empty() {
+                peers = state.last_known.set_peers(view, state.identity.node);
+            }
             (state.view, state.backends, state.vips, state.pods) = (view.clone(), backends, vips, pods);
             state.last_known.ingress = ingress;
         });
         // Concurrently: a name server that does not answer must not delay the rules.
         let withdrawn = self.withdraw_names();
         let (gone, deleted) = self.delete_inherited_connections(change).await;
-        let mut result = match published.is_empty() {
+        let mut result = match published.is_empty() && peers.is_empty() {
             true => Ok(()),
             false => {
                 let inner = self.clone();
-                blocking(move || inner.update_node(&published)).await
+                blocking(move || inner.update_node(&peers, &published)).await
             }
         };
+        let index = self.state().last_known.index;
+        if let Some(index) = index.filter(|_| !change.peers.is_empty()) {
+            result = result.and(self.sync_tunnel(index, view).await);
+        }
         let (inner, views, on) = (self.clone(), (before.clone(), view.clone()), networks.clone());
         result = result.and(blocking(move || inner.update_switches(&views.0, &views.1, &on)).await);
         // A policy may name pods of any namespace.
@@ -194,11 +205,14 @@ impl Inner {
         self.changed.send_modify(|count| *count += 1);
     }
 
-    /// Updates the changed published ports in the node's rules.
-    fn update_node(&self, changed: &plan::ingress::Changed) -> Result<(), NetworkError> {
-        let last_known = self.state().last_known.clone();
+    /// Updates the changed peers and published ports in the node's namespace.
+    fn update_node(&self, peers: &PeerChange, ports: &plan::ingress::Changed) -> Result<(), NetworkError> {
+        let (names, last_known) = (self.config.names(), self.state().last_known.clone());
         last_known.write(&self.config.state_dir.join("node.record"))?;
-        if lock(&self.node).update_rules(&self.config.names(), &self.netns, changed)? {
+        if !peers.is_empty() && !lock(&self.node).update_peers(&names, &self.netns, peers)? {
+            return self.sync_node();
+        }
+        if ports.is_empty() || lock(&self.node).update_rules(&names, &self.netns, ports)? {
             return Ok(());
         }
         self.load_node_rules()
@@ -403,18 +417,26 @@ impl Inner {
         view: &NetworkView,
         networks: &BTreeSet<NetworkId>,
     ) -> Result<(), NetworkError> {
-        let change = Change::between(before, view);
+        let change = Change::with_paths(before, view);
         let mut result = Ok(());
         for network in networks {
             let Some(cell) = self.switches.get(network) else { continue };
             let mut switch = lock(&cell);
             let node = self.state().identity.node;
             if let Some(switch) = switch.as_mut() {
-                result = result.and(switch.update_entries(&change, view, node));
+                result = result.and(switch.update_entries(&change, (before, view), node));
             }
         }
         result
     }
+}
+
+/// Whether only the way to this node depends on it. Managers are behind the address of the Kubernetes API, and a node that
+/// is reached over IPv6 may lower the MTU of all networks.
+fn is_ordinary(peer: &Peer, own: &NodeIdentity) -> bool {
+    let (here, there) = (own.underlay(), Underlay::of(&peer.data_path));
+    let lowers_mtu = here.v4.is_some() && here.reaches(&there).is_some_and(|address| address.is_ipv6());
+    Some(peer.node) != own.node && !peer.serves_api && !lowers_mtu
 }
 
 fn udp_ports<'a>(ports: impl Iterator<Item = &'a plan::ingress::Port>) -> BTreeSet<u16> {

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
-use skep_proto::model::view::{EndpointView, NetworkView};
+use skep_proto::model::view::{EndpointView, NetworkView, Peer};
 use skep_proto::model::{NetworkId, ServiceId, TaskId};
 
 #[derive(Debug, Clone, Default)]
 pub struct Change<'a> {
-    /// Whether nodes or networks differ, on which everything else depends.
-    pub nodes_or_networks: bool,
+    /// Whether networks differ, on which everything else depends.
+    pub has_other_networks: bool,
+    /// Changed nodes, before and after.
+    pub peers: Vec<(Option<&'a Peer>, Option<&'a Peer>)>,
     /// Services that were added, changed or removed, or whose tasks were.
     pub services: BTreeSet<ServiceId>,
     /// Namespaces of Kubernetes that were added, changed or removed.
@@ -23,7 +25,9 @@ impl<'a> Change<'a> {
     /// Compares two views. This is cheap when one was created from a copy of the other.
     pub fn between(before: &'a NetworkView, after: &'a NetworkView) -> Self {
         let mut change = Self {
-            nodes_or_networks: before.peers != after.peers || before.networks != after.networks,
+            has_other_networks: before.networks != after.networks,
+            peers: before.peers.diff(&after.peers).map(sides).collect(),
+            endpoints: before.endpoints.diff(&after.endpoints).map(sides).collect(),
             ..Self::default()
         };
         for item in before.services.diff(&after.services) {
@@ -34,20 +38,33 @@ impl<'a> Change<'a> {
             let (DiffItem::Add(name, _) | DiffItem::Remove(name, _) | DiffItem::Update { new: (name, _), .. }) = item;
             change.namespaces.insert(name.clone());
         }
-        for item in before.endpoints.diff(&after.endpoints) {
-            change.endpoints.push(match item {
-                DiffItem::Add(_, new) => (None, Some(new)),
-                DiffItem::Remove(_, old) => (Some(old), None),
-                DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), Some(new)),
-            });
-        }
         let tasks = change.endpoints.iter().flat_map(|(old, new)| old.iter().chain(new));
         change.services.extend(tasks.filter_map(|task| task.service));
         change
     }
 
+    /// The same, with the unchanged tasks of changed nodes among the changed tasks: the way to them may be another one.
+    pub fn with_paths(before: &'a NetworkView, after: &'a NetworkView) -> Self {
+        let mut change = Self::between(before, after);
+        let nodes = BTreeSet::from_iter(change.peers.iter().filter_map(|(old, new)| Some(old.or(*new)?.node)));
+        if nodes.is_empty() {
+            return change;
+        }
+        for task in after.endpoints.values().filter(|task| nodes.contains(&task.node)) {
+            if before.endpoints.get(&task.task) == Some(task) {
+                change.endpoints.push((Some(task), Some(task)));
+                change.services.extend(task.service);
+            }
+        }
+        change
+    }
+
     pub fn is_empty(&self) -> bool {
-        !self.nodes_or_networks && self.services.is_empty() && self.namespaces.is_empty() && self.endpoints.is_empty()
+        !self.has_other_networks
+            && self.peers.is_empty()
+            && self.services.is_empty()
+            && self.namespaces.is_empty()
+            && self.endpoints.is_empty()
     }
 
     /// `before` without the removed tasks, and with draining tasks marked as such: the effect of all removals without
@@ -76,6 +93,14 @@ impl<'a> Change<'a> {
             service.virtual_ips.iter().map(|vip| vip.network).chain(service.aliases.keys().copied())
         });
         of_tasks.chain(of_services).collect()
+    }
+}
+
+fn sides<'a, K, V>(item: DiffItem<'a, 'a, K, V>) -> (Option<&'a V>, Option<&'a V>) {
+    match item {
+        DiffItem::Add(_, new) => (None, Some(new)),
+        DiffItem::Remove(_, old) => (Some(old), None),
+        DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), Some(new)),
     }
 }
 

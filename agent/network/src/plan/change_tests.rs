@@ -11,9 +11,12 @@ use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId};
 
 use super::change::{Backends, Change};
 use super::ingress::{self, Ingress};
+use super::node::{NodeFacts, node_tables};
 use super::overlay::{self, LocalSwitch};
+use super::peers::{self, PeerChange};
 use super::released_addresses::{self, TaskAddresses};
 use super::vip::{self, Vips};
+use crate::config::LinkNames;
 use crate::nft::table::{Family, Ip, Table, Value};
 use crate::spec::DnsPorts;
 
@@ -30,7 +33,7 @@ struct Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let step = (0u8..12, 0u8..4, 0u8..2, 0u8..8);
+    let step = (0u8..12, 0u8..4, 0u8..2, 0u8..10);
     prop::collection::vec(step.prop_map(|(task, service, network, what)| Step { task, service, network, what }), 1..12)
 }
 
@@ -95,6 +98,12 @@ fn apply(view: &mut NetworkView, step: &Step) {
             view.endpoints.insert(TaskId(u128::from(heir.task)), endpoint(&heir, step.task));
         }
         6 => drop(view.services.remove(&ServiceId(u128::from(step.service)))),
+        // Peers come, go and move. Some share an address.
+        8 => drop(view.peers.remove(&NodeId(u128::from(step.task % 3) + 2))),
+        9 => {
+            let peer = Peer { ipv4_only: step.network == 0, ..peer(step.task % 3 + 2, step.service + 2) };
+            view.peers.insert(peer.node, peer);
+        }
         _ => {
             let mode = if step.task < 8 { EndpointMode::Vip } else { EndpointMode::DnsRoundRobin };
             let service = service(step.service, step.network, mode, step.task.is_multiple_of(2));
@@ -107,21 +116,20 @@ fn apply(view: &mut NetworkView, step: &Step) {
     }
 }
 
-fn base_view() -> NetworkView {
-    let mut view = NetworkView::default();
-    for number in 1..=3 {
-        let data_path = vec![IpAddr::V4(Ipv4Addr::new(192, 0, 2, number))];
-        let peer = Peer {
-            node: NodeId(number.into()),
-            index: number.into(),
-            data_path,
-            wireguard: None,
-            ipv4_only: false,
-            serves_api: false,
-        };
-        view.peers.insert(peer.node, peer);
+fn peer(number: u8, host: u8) -> Peer {
+    Peer {
+        node: NodeId(number.into()),
+        index: number.into(),
+        data_path: vec![IpAddr::V4(Ipv4Addr::new(192, 0, 2, host))],
+        wireguard: None,
+        ipv4_only: false,
+        serves_api: false,
     }
-    view
+}
+
+fn base_view() -> NetworkView {
+    let peers = (1..=3).map(|number| peer(number, number));
+    NetworkView { peers: peers.map(|peer| (peer.node, peer)).collect(), ..NetworkView::default() }
 }
 
 fn tables(view: &NetworkView, networks: &BTreeSet<NetworkId>) -> Vec<Table> {
@@ -167,6 +175,36 @@ fn serving(view: &NetworkView) -> TaskAddresses {
 
 proptest! {
     #[test]
+    fn patches_for_peers_give_the_tables_of_a_full_plan(rounds in prop::collection::vec(steps(), 1..8)) {
+        let facts_of = |view: &NetworkView| NodeFacts {
+            peers: peers::underlays(view, Some(HERE)),
+            ipv4_only: peers::ipv4_only(view),
+            mesh: true,
+            ipv6: true,
+            names: LinkNames::new("sk"),
+            vxlan_ports: BTreeSet::new(),
+            tunnels: None,
+            api: None,
+            bridges: Vec::new(),
+            ports: Vec::new(),
+            tasks: BTreeSet::new(),
+            host_ports: BTreeMap::new(),
+            ingress: Ingress::new(),
+        };
+        let mut view = base_view();
+        let mut loaded = node_tables(&facts_of(&view));
+        for round in rounds {
+            let before = facts_of(&view);
+            round.iter().for_each(|step| apply(&mut view, step));
+            let after = facts_of(&view);
+            for patch in PeerChange::between(before.mesh_peers(), after.mesh_peers()).patches(&after.names.table()) {
+                prop_assert!(patch.apply_to(loaded.iter_mut().find(|table| table.family == patch.family).unwrap()));
+            }
+            prop_assert_eq!(&loaded, &node_tables(&after));
+        }
+    }
+
+    #[test]
     fn incremental_updates_equal_a_full_plan(rounds in prop::collection::vec(steps(), 1..8), on_both in any::<bool>()) {
         let mut networks = BTreeSet::from([network(1)]);
         networks.extend(on_both.then(|| network(0)));
@@ -186,7 +224,7 @@ proptest! {
             for step in &round {
                 apply(&mut after, step);
             }
-            let change = Change::between(&before, &after);
+            let change = Change::with_paths(&before, &after);
             backends.update(&change);
             prop_assert_eq!(&backends, &Backends::of(&after));
             prop_assert_eq!(change.is_empty(), before == after);
@@ -216,7 +254,7 @@ proptest! {
             }
 
             for on in 0..2u8 {
-                let (gone, new) = overlay::changed_entries(&change, &after, &local_switch(on), end);
+                let (gone, new) = overlay::changed_entries(&change, (&before, &after), &local_switch(on), end);
                 let held = &mut entries[usize::from(on)];
                 held.retain(|entry| !gone.contains(entry));
                 held.extend(new);

@@ -11,6 +11,7 @@ pub mod ingress;
 pub mod names;
 pub mod node;
 pub mod overlay;
+pub mod peers;
 pub mod pods;
 pub mod ranges;
 pub mod reachability;

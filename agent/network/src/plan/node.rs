@@ -13,20 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use skep_proto::model::NodeId;
 use skep_proto::model::kube::namespace::API_PORT;
 use skep_proto::model::service::Protocol;
-use skep_proto::model::view::NetworkView;
 
-use super::encryption::{self, Path};
+use super::encryption;
 use super::ingress::{self, Ingress};
+use super::peers::{self, MeshPeers};
 use super::senders::{self, MulticastPolicy};
 use crate::config::{
     BRIDGE_GROUP, LOOPBACK_TWIN, LinkNames, MESH_GROUP, MESH_MARK, MESH_MASK, PORT_GROUP, PUBLISHED_MARK, TASK_GROUP,
-    Underlay, node_addresses, twin, twins,
+    Underlay, twin, twins,
 };
-use crate::mac::Mac;
-use crate::netlink::Neighbour;
 use crate::nft::frame::PortKey;
 use crate::nft::patch::TablePatch;
 use crate::nft::rule::{Rule, SCTP, TCP, UDP, link_name};
@@ -62,8 +59,8 @@ pub struct NodeFacts {
     pub ipv6: bool,
     /// Underlay addresses of the other nodes, by cluster index.
     pub peers: BTreeMap<u16, Underlay>,
-    /// Task link shares of nodes whose tasks have no IPv6.
-    pub ipv4_only: BTreeSet<Ipv4Net>,
+    /// Cluster indexes of nodes whose tasks have no IPv6.
+    pub ipv4_only: BTreeSet<u16>,
     pub bridges: Vec<BridgeFacts>,
     /// Sandboxes' ports on local bridges, by link name, with the addresses behind them. A port with link-local
     /// addresses has several entries.
@@ -75,6 +72,12 @@ pub struct NodeFacts {
     pub host_ports: BTreeMap<(Protocol, Option<IpAddr>, u16), (PublishedTarget, u16)>,
     /// Ports published on every node.
     pub ingress: Ingress,
+}
+
+impl NodeFacts {
+    pub fn mesh_peers(&self) -> MeshPeers<'_> {
+        MeshPeers(&self.peers, &self.ipv4_only)
+    }
 }
 
 /// The share of one sandbox in [`NodeFacts::ports`] and [`NodeFacts::tasks`], if it changes no rules.
@@ -131,36 +134,6 @@ pub fn in_ip(ip: Ip, address: Ipv4Addr) -> IpAddr {
     }
 }
 
-/// Underlay addresses of the other nodes, by cluster index.
-pub fn peers(view: &NetworkView, node: Option<NodeId>) -> BTreeMap<u16, Underlay> {
-    let others = view.peers.values().filter(|peer| Some(peer.node) != node);
-    let others = others.map(|peer| (peer.index, Underlay::of(&peer.data_path)));
-    others.filter(|(_, underlay)| underlay.preferred().is_some()).collect()
-}
-
-/// Cluster indexes of nodes whose tasks have no IPv6, including this node.
-pub fn ipv4_only(view: &NetworkView) -> BTreeSet<u16> {
-    view.peers.values().filter(|peer| peer.ipv4_only).map(|peer| peer.index).collect()
-}
-
-/// Forwarding and neighbour entries of the mesh link for the other nodes. With `ipv6` they include the twin addresses
-/// of nodes with IPv6. Nodes without an address of the path's IP version are unreachable and have no entries.
-pub fn mesh_entries(facts: &NodeFacts, path: &Path, infra: IpNet, ipv6: bool) -> BTreeSet<Neighbour> {
-    let mut entries = BTreeSet::new();
-    for (index, underlay) in &facts.peers {
-        let Some(addresses) = node_addresses(infra, *index) else { continue };
-        let end =
-            if path.is_encrypted() { Some(addresses.wireguard.into()) } else { underlay.of_same_version(path.local) };
-        if let Some(end) = end {
-            let mac = Mac::of_node(*index);
-            entries.extend([Neighbour::Tunnel(mac, end), Neighbour::Address(IpAddr::V4(addresses.mesh), mac)]);
-            let ipv6 = ipv6 && !facts.ipv4_only.contains(&addresses.tasks);
-            entries.extend(ipv6.then(|| Neighbour::Address(IpAddr::V6(twin(addresses.mesh)), mac)));
-        }
-    }
-    entries
-}
-
 /// Protocol number in the IP header.
 pub fn protocol_number(protocol: Protocol) -> u8 {
     match protocol {
@@ -176,16 +149,6 @@ pub fn protocol_name(protocol: Protocol) -> &'static str {
         Protocol::Udp => "udp",
         Protocol::Sctp => "sctp",
     }
-}
-
-/// The connection mark for the entry node `index`.
-fn mark(index: u16) -> [u8; 4] {
-    (MESH_MARK | u32::from(index)).to_ne_bytes()
-}
-
-/// The conntrack zone for the entry node `index`; zone 0 is the default zone.
-fn zone(index: u16) -> [u8; 2] {
-    (index.wrapping_add(1)).to_ne_bytes()
 }
 
 pub fn node_tables(facts: &NodeFacts) -> Vec<Table> {
@@ -231,12 +194,9 @@ fn bridge_table(facts: &NodeFacts) -> Table {
 /// Sets the Ethernet destination of packets that leave the mesh link, according to their mark.
 fn mesh_table(facts: &NodeFacts) -> Table {
     let mut table = Table::new(Family::Netdev, facts.names.table());
-    let mut nodes = Set::map([Field::Mark], MapTo::Fields(vec![Field::Ether]));
-    for index in facts.peers.keys() {
-        nodes.put(mark(*index).to_vec(), Value::Bytes(Mac::of_node(*index).0.to_vec()));
-    }
-    table.sets.insert("nodes".into(), nodes);
-    let rules = vec![Rule::new().ether_destination_by_mark("nodes"), Rule::new().clear_mark()];
+    table.sets.insert(peers::NODES.into(), Set::map([Field::Mark], MapTo::Fields(vec![Field::Ether])));
+    add_peers(&mut table, facts);
+    let rules = vec![Rule::new().ether_destination_by_mark(peers::NODES), Rule::new().clear_mark()];
     table.base("to-entry-node", Kind::Filter, Hook::Egress { device: facts.names.mesh() }, FILTER, rules);
     table
 }
@@ -258,7 +218,7 @@ fn ip_table(ip: Ip, facts: &NodeFacts) -> Table {
         Rule::of(ip).destination(loopback).iif_not("lo").drop(),
         Rule::of(ip).iif_group(TASK_GROUP).spoofed().drop(),
         Rule::of(ip).iif_group(BRIDGE_GROUP).spoofed().drop(),
-        Rule::of(ip).iif_group(MESH_GROUP).zone_by_ether_source("node-zones"),
+        Rule::of(ip).iif_group(MESH_GROUP).zone_by_ether_source(peers::ZONES),
     ]);
     table.base("raw", Kind::Filter, Hook::Prerouting, RAW, raw);
     table.chain(encryption::FROM_TUNNEL, encryption::from_tunnel(ip));
@@ -269,7 +229,7 @@ fn ip_table(ip: Ip, facts: &NodeFacts) -> Table {
         Hook::Prerouting,
         MANGLE,
         vec![
-            Rule::of(ip).original().iif_group(MESH_GROUP).ct_mark_by_ether_source("node-marks"),
+            Rule::of(ip).original().iif_group(MESH_GROUP).ct_mark_by_ether_source(peers::MARKS),
             Rule::of(ip).reply().ct_mark(MESH_MARK, MESH_MASK).iif_group_not(MESH_GROUP).mark_by_ct_mark(),
         ],
     );
@@ -326,7 +286,7 @@ fn loopback(ip: Ip) -> IpNet {
 fn forward_rules(ip: Ip, facts: &NodeFacts, mesh: &str) -> Vec<Rule> {
     let mut rules = encryption::forwarded(ip, facts);
     for port in &facts.vxlan_ports {
-        let vxlan = || Rule::of(ip).destination_port(UDP, *port).destination_in("nodes");
+        let vxlan = || Rule::of(ip).destination_port(UDP, *port).destination_in(peers::NODES);
         // A container must not send VXLAN to another node, which would accept it as coming from this node.
         rules.extend([vxlan().iif_group(TASK_GROUP).drop(), vxlan().iif_group(BRIDGE_GROUP).drop()]);
     }
@@ -373,7 +333,7 @@ fn source_rules(ip: Ip, facts: &NodeFacts, mesh: &str, loopback: IpNet) -> Vec<R
         Rule::of(ip).was_dnat().source_and_destination_in(SELVES).masquerade(),
         // A node as the client: the task's node would receive packets from what it considers its own address.
         Rule::of(ip).oif(mesh).ct_mark(PUBLISHED_MARK, PUBLISHED_MARK).source_is_local().masquerade(),
-        Rule::of(ip).oif(mesh).ct_mark(PUBLISHED_MARK, PUBLISHED_MARK).source_in("nodes").masquerade(),
+        Rule::of(ip).oif(mesh).ct_mark(PUBLISHED_MARK, PUBLISHED_MARK).source_in(peers::NODES).masquerade(),
         // Addresses on bridges are not routable from other nodes.
         Rule::of(ip).oif(mesh).iif_group(BRIDGE_GROUP).masquerade(),
         Rule::of(ip).iif_group(TASK_GROUP).oif_not(mesh).oif_group_not(TASK_GROUP).masquerade(),
@@ -397,21 +357,6 @@ fn to_itself(ip: Ip, task: Ipv4Addr) -> Vec<u8> {
 }
 
 fn add_sets(table: &mut Table, ip: Ip, facts: &NodeFacts) {
-    let mut nodes = Set::of([ip.field()]);
-    let mut marks = Set::map([Field::Ether], MapTo::Fields(vec![Field::Mark]));
-    let mut zones = Set::map([Field::Ether], MapTo::Fields(vec![Field::Zone]));
-    for (index, underlay) in &facts.peers {
-        let mac = Mac::of_node(*index).0.to_vec();
-        let address = match ip {
-            Ip::V4 => underlay.v4.map(IpAddr::V4),
-            Ip::V6 => underlay.v6.map(IpAddr::V6),
-        };
-        if let Some(address) = address {
-            nodes.add(octets(address));
-        }
-        marks.put(mac.clone(), Value::Bytes(mark(*index).to_vec()));
-        zones.put(mac, Value::Bytes(zone(*index).to_vec()));
-    }
     let mut selves = Set::of([ip.field(), ip.field()]);
     for address in &facts.tasks {
         selves.add(to_itself(ip, *address));
@@ -433,12 +378,20 @@ fn add_sets(table: &mut Table, ip: Ip, facts: &NodeFacts) {
         }
     }
     let named = [
-        ("nodes", nodes),
-        ("node-marks", marks),
-        ("node-zones", zones),
+        (peers::NODES, Set::of([ip.field()])),
+        (peers::MARKS, Set::map([Field::Ether], MapTo::Fields(vec![Field::Mark]))),
+        (peers::ZONES, Set::map([Field::Ether], MapTo::Fields(vec![Field::Zone]))),
         (SELVES, selves),
         ("host-ports", ports),
         ("host-ports-bound", bound),
     ];
     table.sets.extend(named.map(|(name, set)| (name.to_owned(), set)));
+    add_peers(table, facts);
+}
+
+fn add_peers(table: &mut Table, facts: &NodeFacts) {
+    let family = table.family;
+    for (set, key, value) in facts.mesh_peers().iter().flat_map(|peer| peer.elements(family)) {
+        table.sets.get_mut(set).expect("the caller has added the set").put(key, value);
+    }
 }

@@ -49,18 +49,18 @@ pub struct LocalSwitch<'a> {
     pub ipv6: bool,
 }
 
-/// Entries to remove and to add for the changed tasks. Nodes and the addresses attached on this node must be unchanged.
+/// Entries to remove and to add for the changed tasks. The addresses attached on this node must be unchanged.
 pub fn changed_entries(
     change: &Change<'_>,
-    view: &NetworkView,
+    (before, after): (&NetworkView, &NetworkView),
     local_switch: &LocalSwitch<'_>,
     end: impl Fn(&Peer) -> Option<IpAddr>,
 ) -> (BTreeSet<Neighbour>, BTreeSet<Neighbour>) {
-    let of = |endpoints: Vec<&EndpointView>| -> BTreeSet<Neighbour> {
+    let of = |view, endpoints: Vec<&EndpointView>| -> BTreeSet<Neighbour> {
         endpoints.into_iter().flat_map(|endpoint| entries_of(endpoint, view, local_switch, &end)).collect()
     };
-    let old = of(change.endpoints.iter().filter_map(|(old, _)| *old).collect());
-    let new = of(change.endpoints.iter().filter_map(|(_, new)| *new).collect());
+    let old = of(before, change.endpoints.iter().filter_map(|(old, _)| *old).collect());
+    let new = of(after, change.endpoints.iter().filter_map(|(_, new)| *new).collect());
     // An address may have moved to another node.
     (old.difference(&new).copied().collect(), new)
 }

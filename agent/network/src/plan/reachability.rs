@@ -52,11 +52,12 @@ struct Exclusions {
 }
 
 impl Reachability {
-    /// Filters a view. If nodes and networks are unchanged, the cost depends only on what changed.
+    /// Filters a view. If the same is to be removed as before, only the changed tasks and services are read.
     pub fn filter(&mut self, full: Arc<NetworkView>, from: LocalNode) -> Arc<NetworkView> {
-        let same = from == self.from && full.peers == self.full.peers && full.networks == self.full.networks;
-        if !same {
-            self.exclusions = Exclusions::of(&full, &from);
+        let mut same = from == self.from && full.networks == self.full.networks;
+        if !same || full.peers != self.full.peers {
+            let before = std::mem::replace(&mut self.exclusions, Exclusions::of(&full, &from));
+            same &= before == self.exclusions;
         }
         self.filtered = match (self.exclusions.is_none(), same) {
             (true, _) => Arc::clone(&full),
@@ -88,7 +89,8 @@ impl Reachability {
     }
 
     fn filter_changes(&self, full: &NetworkView) -> NetworkView {
-        let mut filtered = NetworkView { namespaces: full.namespaces.clone(), ..NetworkView::clone(&self.filtered) };
+        let (peers, namespaces) = (full.peers.clone(), full.namespaces.clone());
+        let mut filtered = NetworkView { peers, namespaces, ..NetworkView::clone(&self.filtered) };
         for item in self.full.services.diff(&full.services) {
             match item {
                 DiffItem::Remove(id, _) => drop(filtered.services.remove(id)),
@@ -116,7 +118,7 @@ impl Exclusions {
         let plain = view.networks.values().filter(|network| !network.encrypted);
         Self {
             no_ipv6: !from.ipv6,
-            ipv4_only: nodes(&|peer| peer.ipv4_only),
+            ipv4_only: nodes(&|peer| from.ipv6 && peer.ipv4_only),
             unreachable: nodes(&|peer| {
                 is_other(peer) && from.underlay.reaches(&Underlay::of(&peer.data_path)).is_none()
             }),

@@ -3,8 +3,10 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
+use std::sync::Arc;
 
 use skep_network::{BridgeAttachment, HostPort, NodeIdentity, SandboxId, SandboxSpec};
+use skep_proto::model::doctor::Outcome;
 use skep_proto::model::service::Protocol;
 
 use crate::world::{self, CLIENT, World, ask_tcp, reaches, run, serve_tcp};
@@ -81,4 +83,46 @@ async fn a_node_that_leaves_removes_cluster_networks_and_keeps_its_bridges() {
     w.nodes[0].network = world::start(&w.nodes[0].netns, &w.nodes[0].config, identity, &w.nodes[0].netd);
     assert_eq!(mesh_link(&w.nodes[0].netns), None);
     assert_eq!(asked(&w, 8081).unwrap(), format!("plain {CLIENT}"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_peer_that_goes_and_returns_leaves_the_same_entries_and_rules() {
+    for is_encrypted in [true, false] {
+        let mut w = World::new(3);
+        let net = if is_encrypted { w.network(1) } else { w.plain_network(1) };
+        w.mesh(is_encrypted);
+        let service = w.service(1, net, "10.0.1.200/24", &[(Protocol::Tcp, 8080, 80)]);
+        w.apply().await;
+        let here = w.task(1, 0, None, net, "10.0.1.10/24").await;
+        let there = w.task(2, 2, Some(service), net, "10.0.1.20/24").await;
+        serve_tcp(&there.netns, 80, "b");
+        w.apply().await;
+        let held = || {
+            let lists = ["nft -s list ruleset", "ip route show dev skep-mesh", "ip neigh show dev skep-mesh"];
+            let text = lists.map(|list| run(&format!("nsenter --net={} {list}", w.nodes[0].netns.display()))).concat();
+            let mut words = Vec::from_iter(text.split([' ', ',', '\n', '\t']).filter(|word| !word.is_empty()));
+            words.sort_unstable();
+            words.join(" ")
+        };
+        let (with_peer, network) = (held(), &w.nodes[0].network);
+
+        // Its task stays in the view.
+        let mut view = w.view.clone();
+        view.peers.remove(&w.nodes[2].id);
+        network.apply(Arc::new(view.clone())).await.unwrap();
+        let without_peer = held();
+        assert!(!without_peer.contains(&w.nodes[2].address.to_string()) && without_peer != with_peer);
+        // The same view again is applied in full.
+        network.apply(Arc::new(view)).await.unwrap();
+        assert_eq!(held(), without_peer);
+
+        network.apply(Arc::new(w.view.clone())).await.unwrap();
+        assert_eq!(held(), with_peer);
+        let mut checks = network.examine_drift().await;
+        checks.retain(|check| ["rules", "links"].contains(&check.name.as_str()));
+        assert!(!checks.is_empty() && checks.iter().all(|check| check.outcome == Outcome::Ok), "{checks:?}");
+        assert!(reaches(&here.netns, "10.0.1.20"));
+        assert_eq!(ask_tcp(&w.hub(), &format!("{}:8080", w.nodes[0].address)).unwrap(), format!("b {CLIENT}"));
+    }
 }

@@ -38,11 +38,11 @@ impl Plans {
         self.vips.iter().any(|((on, _), backends)| *on == network && backends.tasks.contains(&address))
     }
 
-    /// Only the changes are planned, unless nodes or networks differ.
+    /// Only the changes are planned, unless networks differ.
     fn update(&mut self, view: Arc<NetworkView>) {
-        let change = Change::between(&self.view, &view);
+        let change = Change::with_paths(&self.view, &view);
         self.backends.update(&change);
-        if change.nodes_or_networks {
+        if change.has_other_networks {
             self.vips = vip::vips(&view, &self.backends, &self.vips);
             self.ingress = ingress::ingress(&view, &self.backends, &self.ingress);
         } else {

@@ -6,7 +6,7 @@ pub(super) mod ranges;
 pub(super) mod shared;
 pub(super) mod sysctl;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -25,7 +25,8 @@ use crate::nft::patch::TablePatch;
 use crate::nft::table::{Family, Ip};
 use crate::plan::encryption::Path;
 use crate::plan::ingress::{self, Changed};
-use crate::plan::node::{NodeFacts, mesh_entries, node_tables};
+use crate::plan::node::{NodeFacts, node_tables};
+use crate::plan::peers::{MeshPeer, PeerChange};
 use crate::sys::netns::Netns;
 
 /// The main routing table (`RT_TABLE_MAIN`).
@@ -66,13 +67,15 @@ impl MeshConfig {
 /// Routes replies on the mesh back to their entry node.
 const REPLIES: MarkRule = MarkRule { priority: MESH_RULE, mark: MESH_MARK, mask: MESH_MASK, table: MESH_TABLE };
 
+/// The /22 of another node's tasks, and its gateway.
+type Route = (IpNet, IpAddr);
+
 #[derive(Debug)]
 struct MeshLink {
     link: u32,
     entries: BTreeSet<Neighbour>,
-    /// Routes to the tasks of other nodes: their /22 and its gateway.
-    routes: BTreeMap<IpNet, IpAddr>,
-    ipv6: bool,
+    routes: BTreeSet<Route>,
+    config: MeshConfig,
 }
 
 impl Node {
@@ -100,10 +103,9 @@ impl Node {
         });
         let distrusted = std::mem::take(&mut self.distrusted);
         let ipv6 = mesh_config.is_some_and(|mesh_config| mesh_config.carries_ipv6());
-        let known = self
-            .mesh
-            .take()
-            .filter(|mesh| !distrusted && mesh.ipv6 == ipv6 && Some(mesh.link) == usable.map(|link| link.index));
+        let known = self.mesh.take().filter(|mesh| {
+            !distrusted && mesh.config.carries_ipv6() == ipv6 && Some(mesh.link) == usable.map(|link| link.index)
+        });
         if usable.is_none() {
             // The filter is loaded before the link exists, so that the link's port never receives unfiltered packets.
             self.set_tables(netns, NodeFacts { mesh: false, ..facts.clone() })?;
@@ -126,7 +128,8 @@ impl Node {
                 .step("block routes around the WireGuard link")?;
         }
         self.set_tables(netns, facts.clone())?;
-        mesh.sync(&mut rtnl, facts, &mesh_config)?;
+        mesh.config = mesh_config;
+        mesh.sync(&mut rtnl, facts)?;
         self.mesh = Some(mesh);
         Ok(())
     }
@@ -158,6 +161,20 @@ impl Node {
     pub fn update_rules(&mut self, names: &LinkNames, netns: &Netns, changed: &Changed) -> Result<bool, NetworkError> {
         let patches = [Ip::V4, Ip::V6].map(|ip| ingress::patch(&names.table(), ip, changed));
         self.patch(netns, patches.into())
+    }
+
+    /// Adds and removes peers. Returns false when [`Self::sync`] must do that.
+    pub fn update_peers(&mut self, names: &LinkNames, netns: &Netns, peers: &PeerChange) -> Result<bool, NetworkError> {
+        if self.distrusted || self.mesh.is_none() || !self.patch(netns, peers.patches(&names.table()))? {
+            return Ok(false);
+        }
+        let mut rtnl = Rtnl::open(netns).step("open rtnetlink")?;
+        // After a failure its state is read from the kernel.
+        let Some(mut mesh) = self.mesh.take() else { return Ok(false) };
+        let [gone, new] = [&peers.gone, &peers.new].map(|peers| mesh.plan(peers.iter().copied()));
+        mesh.replace(&mut rtnl, gone, new)?;
+        self.mesh = Some(mesh);
+        Ok(true)
     }
 
     /// Applies the patches, that for IPv6 if there is such a table. Returns false as [`Self::update_rules`] does.
@@ -204,7 +221,7 @@ impl MeshLink {
         sysctl::write(netns, &sysctl::of_link(&name, &parameters)).step("set up the mesh link")?;
         let link = index_of(rtnl, &name)?;
         Self::set_up(config, netns, rtnl, mesh_config, link)?;
-        Ok(Self { link, entries: BTreeSet::new(), routes: BTreeMap::new(), ipv6: mesh_config.carries_ipv6() })
+        Ok(Self { link, entries: BTreeSet::new(), routes: BTreeSet::new(), config: mesh_config })
     }
 
     /// Adds address, routes and the rule for replies to the mesh link. Has no effect where they exist.
@@ -271,32 +288,49 @@ impl MeshLink {
             Via::Gateway(gateway, by) if by == link && table == MAIN_TABLE => Some((to, gateway)),
             _ => None,
         });
-        Ok(Self { link, entries: entries.collect(), routes: routes.collect(), ipv6: mesh_config.carries_ipv6() })
+        Ok(Self { link, entries: entries.collect(), routes: routes.collect(), config: mesh_config })
     }
 
-    fn sync(&mut self, rtnl: &mut Rtnl, facts: &NodeFacts, mesh_config: &MeshConfig) -> Result<(), NetworkError> {
-        let entries = mesh_entries(facts, &mesh_config.path, mesh_config.infra, self.ipv6);
-        let shares = || facts.peers.keys().filter_map(|index| node_addresses(mesh_config.infra, *index));
-        let v4 = shares().map(|node| (IpNet::V4(node.tasks), IpAddr::V4(node.mesh)));
-        let v6 = shares().filter(|_| self.ipv6);
-        let v6 = v6.map(|node| (IpNet::V6(twin_net(node.tasks)), IpAddr::V6(twin(node.mesh))));
-        let routes: BTreeMap<IpNet, IpAddr> = v4.chain(v6).collect();
+    fn sync(&mut self, rtnl: &mut Rtnl, facts: &NodeFacts) -> Result<(), NetworkError> {
+        let held = (std::mem::take(&mut self.entries), std::mem::take(&mut self.routes));
+        self.replace(rtnl, held, self.plan(facts.mesh_peers().iter()))
+    }
+
+    fn plan(&self, peers: impl Iterator<Item = MeshPeer>) -> (BTreeSet<Neighbour>, BTreeSet<Route>) {
+        let (MeshConfig { path, infra, .. }, ipv6) = (self.config, self.config.carries_ipv6());
+        let (mut entries, mut routes) = (BTreeSet::new(), BTreeSet::new());
+        for peer in peers {
+            entries.extend(peer.entries(&path, infra, ipv6));
+            routes.extend(peer.routes(infra, ipv6));
+        }
+        (entries, routes)
+    }
+
+    /// Replaces some of the link's entries and routes by others.
+    fn replace(
+        &mut self,
+        rtnl: &mut Rtnl,
+        (old_entries, old_routes): (BTreeSet<Neighbour>, BTreeSet<Route>),
+        (entries, routes): (BTreeSet<Neighbour>, BTreeSet<Route>),
+    ) -> Result<(), NetworkError> {
         let mut requests = Requests::new();
-        for (share, gateway) in self.routes.iter().filter(|(share, _)| !routes.contains_key(share)) {
+        for route @ (share, gateway) in old_routes.difference(&routes) {
+            self.routes.remove(route);
             requests.delete_route(*share, Via::Gateway(*gateway, self.link), MAIN_TABLE);
         }
-        for entry in self.entries.difference(&entries) {
+        for entry in old_entries.difference(&entries) {
+            self.entries.remove(entry);
             requests.delete_neighbour(self.link, *entry);
         }
-        for entry in entries.difference(&self.entries) {
+        for entry in entries.difference(&old_entries) {
             requests.replace_neighbour(self.link, *entry);
         }
-        for (share, gateway) in routes.iter().filter(|(share, gateway)| self.routes.get(share) != Some(*gateway)) {
+        for (share, gateway) in routes.difference(&old_routes) {
             requests.replace_route(*share, Via::Gateway(*gateway, self.link), MAIN_TABLE);
         }
-        rtnl.send(&requests).step("change the entries of the mesh link")?;
-        (self.entries, self.routes) = (entries, routes);
-        Ok(())
+        self.entries.extend(entries);
+        self.routes.extend(routes);
+        rtnl.send(&requests).step("change the entries of the mesh link")
     }
 }
 

@@ -31,7 +31,12 @@ impl Inner {
             let state = self.state();
             let announced = state.identity.node.and_then(|node| state.view.peers.get(&node));
             let announced = announced.map(|peer| Underlay::of(&peer.data_path)).unwrap_or_default();
-            (state.identity.underlay(), plan::node::peers(&state.view, state.identity.node), announced, state.infra)
+            (
+                state.identity.underlay(),
+                plan::peers::underlays(&state.view, state.identity.node),
+                announced,
+                state.infra,
+            )
         };
         let mtu = self.mtu();
         let full = tunnel_mtu(tunnel_underlay(own, &all, mtu));

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
-use skep_proto::model::NetworkId;
 use skep_proto::model::view::NetworkView;
+use skep_proto::model::{NetworkId, NodeId};
 
 use self::pool::Pool;
 use crate::config::{
@@ -28,6 +28,7 @@ use crate::plan::encryption::MeshTransport;
 use crate::plan::ingress::Ingress;
 use crate::plan::names::{LocalName, Sources};
 use crate::plan::node::{BridgeFacts, NodeFacts, PublishedTarget, SandboxFacts};
+use crate::plan::peers::{self, MeshPeers, PeerChange};
 use crate::plan::pods::{self, Pods};
 use crate::plan::reachability::{LocalNode, Reachability};
 use crate::plan::vip::Vips;
@@ -127,6 +128,16 @@ pub struct LastKnownCluster {
     pub ipv4_only: BTreeSet<u16>,
     pub ingress: Ingress,
     pub mesh: MeshTransport,
+}
+
+impl LastKnownCluster {
+    /// Takes the peers of a view, and returns the difference.
+    pub fn set_peers(&mut self, view: &NetworkView, own: Option<NodeId>) -> PeerChange {
+        let (underlays, ipv4_only) = (peers::underlays(view, own), peers::ipv4_only(view));
+        let change = PeerChange::between(MeshPeers(&self.peers, &self.ipv4_only), MeshPeers(&underlays, &ipv4_only));
+        (self.peers, self.ipv4_only) = (underlays, ipv4_only);
+        change
+    }
 }
 
 #[derive(Debug, Default)]
@@ -374,7 +385,6 @@ impl State {
                 }
             }
         }
-        let share = |index: &u16| node_addresses(self.infra, *index).map(|addresses| addresses.tasks);
         let mesh = &self.last_known.mesh;
         let mesh_port = (!mesh.encrypted).then_some(mesh.port);
         NodeFacts {
@@ -387,7 +397,7 @@ impl State {
             mesh: self.last_known.index.is_some(),
             ipv6: self.ipv6,
             peers: self.last_known.peers.clone(),
-            ipv4_only: self.last_known.ipv4_only.iter().filter_map(share).collect(),
+            ipv4_only: self.last_known.ipv4_only.clone(),
             tasks: self.records.values().filter_map(Record::task_address).collect(),
             host_ports,
             ingress: self.last_known.ingress.clone(),
