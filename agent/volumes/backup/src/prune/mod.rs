@@ -50,13 +50,14 @@ pub fn prune(session: &Session, now: Timestamp) -> Result<(), Error> {
     let needed = find_needed(session, &index_of(&packs, sizes.clone()), roots.into_iter().flatten().collect())?;
     let mut fates =
         plan::plan(&Vec::from_iter(packs.iter().zip(&needed).map(|(pack, needed)| usage(pack, needed))), now);
+    let mut failure = keep_last_copies(session, &packs, &needed, &mut fates)?;
 
     // First, because a full store takes no new file.
     let expired = sizes.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Delete);
     session.in_parallel(&Vec::from_iter(expired), |((id, _), _), _| {
         session.store.remove(Name { kind: Kind::Pack, id: *id })
     })?;
-    let (mut entries, mut failure) = (Vec::new(), None);
+    let mut entries = Vec::new();
     let due = sizes.iter().zip(&needed).zip(&mut fates).filter(|(_, fate)| **fate == Fate::Repack);
     let due = due.map(|(((id, _), needed), fate)| (*id, &needed[..], fate));
     if let Err(error) = repack(session, due, &mut entries, &mut failure) {
@@ -157,6 +158,35 @@ fn usage(Pack { entry, is_marked, .. }: &Pack, needed: &[(BlobKind, Location)]) 
     let used = needed.iter().map(|(_, blob)| u64::from(blob.length)).sum();
     let kind = entry.blobs.first().map_or(BlobKind::Data, |blob| blob.kind);
     Usage { kind, used, unused: all - used, blobs: entry.blobs.len(), marked_at: entry.time.filter(|_| *is_marked) }
+}
+
+/// Reads the copies that stay of the blobs in expired packs. If one is damaged, its other copies stay too; returns why.
+fn keep_last_copies(
+    session: &Session,
+    packs: &[Pack],
+    needed: &Needed,
+    fates: &mut [Fate],
+) -> Result<Option<Error>, Error> {
+    let expired = packs.iter().zip(&*fates).filter(|(_, fate)| **fate == Fate::Delete);
+    let leaving: HashSet<Id> = expired.flat_map(|(pack, _)| &pack.entry.blobs).map(|blob| blob.id).collect();
+    let (mut unpacker, mut damaged, mut damage) = (Unpacker::new(session), HashSet::new(), None);
+    for (pack, needed) in packs.iter().zip(needed) {
+        let copies = || needed.iter().map(|(_, blob)| blob).filter(|blob| leaving.contains(&blob.id));
+        let Some(end) = copies().map(Location::end).max() else { continue };
+        let bytes = session.read_pack(pack.entry.id, 0, end)?;
+        for blob in copies() {
+            if let Err(error) = unpacker.unpack(pack.entry.id, 0, &bytes, blob) {
+                damaged.insert(blob.id);
+                damage = Some(error);
+            }
+        }
+    }
+    for (pack, fate) in packs.iter().zip(fates).filter(|(_, fate)| **fate == Fate::Delete) {
+        if pack.entry.blobs.iter().any(|blob| damaged.contains(&blob.id)) {
+            *fate = pack.entry.time.map_or(Fate::Keep, Fate::Marked);
+        }
+    }
+    Ok(damage)
 }
 
 /// Copies these blobs of these packs to new ones, which are added to `written`. A damaged pack is kept as it is.

@@ -136,3 +136,18 @@ fn a_damaged_pack_is_reported_and_kept_while_others_are_deleted() {
     }
     assert_eq!([damaged.exists(), unindexed.exists()], [true, false]);
 }
+
+#[test]
+fn an_expired_pack_stays_while_the_other_copy_of_one_of_its_blobs_is_damaged() {
+    let (world, _) = partly_used();
+    let before = world.files(Kind::Pack);
+    prune(&world.session(), after_days(0)).unwrap();
+    let copy = world.files(Kind::Pack).into_iter().find(|pack| !before.contains(pack)).unwrap();
+    let content = fs::read(&copy).unwrap();
+    fs::write(&copy, vec![0; content.len()]).unwrap();
+    assert!(matches!(prune(&world.session(), after_days(2)), Err(Error::Damaged { .. })));
+    assert!(before[0].exists());
+    fs::write(&copy, content).unwrap();
+    prune(&world.session(), after_days(2)).unwrap();
+    assert!(!before[0].exists());
+}
