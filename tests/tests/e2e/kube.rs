@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use skep_tests::{Lab, eventually, images};
 
+use crate::kubectl::Kubectl;
+
 const POD: &str = r#"
 apiVersion: v1
 kind: ConfigMap
@@ -314,7 +316,7 @@ metadata: {name: site}
 spec:
   selector: {matchLabels: {app: site}}
   template:
-    metadata: {labels: {app: site}}
+    metadata: {labels: {app: site}, annotations: {app: other}}
     spec:
       terminationGracePeriodSeconds: 0
       volumes: [{name: site, configMap: {name: site}}]
@@ -357,6 +359,12 @@ fn pods_of_skep_apply_have_policies_and_tokens_and_their_data_is_rolled_out_and_
     let seen = shell("k_site", &format!("echo $WORD $(cat {account}/namespace) $(ls {account}) $(ls / | grep -c :)"));
     assert_eq!(seen.unwrap(), "sesame k ca.crt namespace token 0\n");
     assert!(!lab.docker("m1", "service inspect k_site").unwrap().contains("sesame"));
+    let fields = "{.metadata.annotations} {.spec.terminationGracePeriodSeconds} {.spec.volumes[*].configMap} \
+                  {.spec.containers[0].envFrom}";
+    let output = format!("jsonpath={{range .items[*]}}{fields}{{end}}");
+    let shown =
+        Kubectl::new(&lab, "m1", "admin").run(&["get", "pods", "-n", "k", "-l", "app=site", "-o", &output]).unwrap();
+    assert_eq!(shown, r#"{"app":"other"} 0 {"name":"site"} [{"secretRef":{"name":"site"}}]"#);
 
     apply(&lab, &file(&lab, "guarded.yml", &GUARDED.replace("index.html: one", "index.html: two")));
     serves("site", "two");

@@ -5,7 +5,7 @@
 //! | `workload.rs`, `status.rs` | Deployments and their like, from their documents and from services of docker |
 //! | `revision.rs` | earlier templates of workloads, for `kubectl rollout undo` |
 //! | `run.rs` | runs of CronJobs as Jobs |
-//! | `pod.rs`, `template.rs`, `record.rs` | tasks as pods, with what clients have written to them |
+//! | `pod.rs`, `template.rs`, `applied.rs`, `record.rs` | tasks as pods, with what clients have written to them |
 //! | `claim.rs` | claims, those of StatefulSets' members included |
 //! | `generation.rs` | which volume a claim has |
 //! | `service.rs`, `endpoints.rs` | Services, and the pods behind them |
@@ -14,6 +14,7 @@
 //! | `node.rs`, `namespace.rs`, `event.rs` | nodes, stacks, and what happened |
 
 mod addresses;
+mod applied;
 pub mod budget;
 pub mod builtin;
 pub mod claim;

@@ -338,7 +338,7 @@ impl World {
             _ => object.pointer("/spec/template").cloned(),
         });
         template.unwrap_or_else(|| {
-            let mut made = template::of_task(&origin.name, &task.service_name, &task.spec);
+            let mut made = self.template_of_spec(origin, &task.service_name, &task.spec);
             if origin.document.is_some()
                 && let Some(labels) = made["metadata"]["labels"].as_object_mut()
             {

@@ -95,9 +95,10 @@ fn container(owner: &str, spec: &ContainerSpec, volumes: &mut Vec<Value>) -> Val
                 .enumerate()
                 .map(|(n, mount)| {
                     let volume = if mount.source.is_empty() { format!("volume-{n}") } else { dns_label(&mount.source) };
+                    let is_scratch = mount.volume.as_ref().is_some_and(|volume| volume.scratch);
                     let source = match mount.kind {
                         MountKind::Bind => json!({"hostPath": {"path": mount.source}}),
-                        MountKind::Volume if !mount.source.is_empty() => {
+                        MountKind::Volume if !mount.source.is_empty() && !is_scratch => {
                             json!({"persistentVolumeClaim": {"claimName": volume}})
                         }
                         MountKind::Volume => json!({"emptyDir": {}}),

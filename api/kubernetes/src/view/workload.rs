@@ -121,7 +121,7 @@ impl World {
         let tasks = self.0.tasks_of(service.id);
         let counts = count(origin.kind, service, &tasks);
         let versions = tasks.iter().map(|task| task.meta.version.0).chain([service.meta.version.0]);
-        let template = template::of_task(&origin.name, &annotations.name, &service.spec.task);
+        let template = self.template_of_spec(origin, &annotations.name, &service.spec.task);
         let labels = json!({SERVICE_LABEL: template["metadata"]["labels"][SERVICE_LABEL]});
         let selector = if origin.kind == "ReplicationController" { labels } else { json!({"matchLabels": labels}) };
         let mut spec = json!({"selector": selector, "template": template});

@@ -61,6 +61,10 @@ pub async fn set(store: &Store<'_>, target: &Target, change: Change, options: Wr
                 patch::merge(&mut scale, body)
             }
         }
+        if let Some(negative) = scale["spec"]["replicas"].as_i64().filter(|replicas| *replicas < 0) {
+            let why = format!("Invalid value: {negative}: must be greater than or equal to 0");
+            return Err(Refusal::invalid(&target.kind, target.name(), &[("spec.replicas".to_owned(), why)]));
+        }
         let WantedScale { metadata: Precondition { resource_version }, spec } = typed("the scale", scale)?;
         let spec = spec.ok_or_else(|| Refusal::bad("spec.replicas is a whole number"))?;
         let path = paths(&target.kind).map_or(REPLICAS, |paths| &paths.spec_replicas_path);
