@@ -146,15 +146,16 @@ impl NodeEngine {
                 return Err(error);
             }
         };
-        match self.runner.start(lock, start).await {
-            Ok(started) => Ok(started),
-            // The engine has removed it already.
-            Err(RunError::Container(error)) => Err(errors::container(error)),
-            Err(error) => {
-                self.remove_unstarted(&container).await?;
-                Err(error.into())
-            }
+        let error = match self.runner.start(lock, start).await {
+            Ok(started) => return Ok(started),
+            Err(RunError::Container(error)) => errors::container(error),
+            Err(error) => error.into(),
+        };
+        // The engine has removed it if its process could not be started.
+        if let Ok(container) = self.inspect(id) {
+            self.remove_unstarted(&container).await?;
         }
+        Err(error)
     }
 
     /// Removes a container that cannot be started if it would also be removed after its end.

@@ -20,6 +20,12 @@ fn containers_share_namespaces_and_volumes_and_have_names_of_their_own() {
     assert_eq!(run(&["--volumes-from", "donor"], "cat /data/note"), "kept\n");
     assert!(run(&["--volumes-from", "donor:ro"], "echo x > /data/note").contains("Read-only file system"));
     assert!(run(&["--pid", "container:none"], "true").contains("No such container: none"));
+    // The client waits for the removal of a container that could not be started.
+    docker(&["create", "--name", "idle", "busybox:test", "true"]);
+    for namespace in ["--pid", "--ipc", "--network"] {
+        let output = lab.docker_output("m1", &["run", "--rm", namespace, "container:idle", "busybox:test", "true"]);
+        assert_eq!(output.status.code(), Some(125), "{namespace}");
+    }
     let id = docker(&["inspect", "-f", "{{.Id}}", "donor"]);
     docker(&[
         "create",
