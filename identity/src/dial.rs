@@ -1,15 +1,18 @@
 //! Outgoing connections to other nodes: transport, TLS and timeouts.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
+use rustls::{AlertDescription, ClientConfig};
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
@@ -79,16 +82,23 @@ pub struct Connector {
     live: LiveIdentity,
     dialer: Arc<dyn Dialer>,
     timing: Timing,
+    is_refused_as_removed: Arc<AtomicBool>,
 }
 
 impl Connector {
     pub fn new(live: LiveIdentity, dialer: Arc<dyn Dialer>) -> Self {
-        Self { live, dialer, timing: Timing::default() }
+        Self { live, dialer, timing: Timing::default(), is_refused_as_removed: Arc::default() }
     }
 
     /// The same connector with other timeouts.
     pub fn with_timing(&self, timing: Timing) -> Self {
         Self { timing, ..self.clone() }
+    }
+
+    /// Whether a node has refused this one as removed from the cluster, since the last call. In TLS 1.3 that arrives
+    /// after the client's handshake, and gRPC reports only a broken connection.
+    pub fn take_removal(&self) -> bool {
+        self.is_refused_as_removed.swap(false, Ordering::Relaxed)
     }
 
     /// The credentials that its connections use.
@@ -130,7 +140,8 @@ impl Connector {
     }
 
     fn tls(&self, address: SocketAddr, expect: Expect) -> TlsDial {
-        TlsDial { address, tls: self.live.client_config(expect), dialer: Arc::clone(&self.dialer) }
+        let (dialer, is_refused_as_removed) = (Arc::clone(&self.dialer), Arc::clone(&self.is_refused_as_removed));
+        TlsDial { address, tls: self.live.client_config(expect), dialer, is_refused_as_removed }
     }
 }
 
@@ -147,7 +158,7 @@ pub(crate) async fn connect_with(
     dialer: Arc<dyn Dialer>,
 ) -> Result<Channel, ConnectError> {
     endpoint(address, Timing::default())
-        .connect_with_connector(TlsDial { address, tls, dialer })
+        .connect_with_connector(TlsDial { address, tls, dialer, is_refused_as_removed: Arc::default() })
         .await
         .map_err(|source| ConnectError { address, source })
 }
@@ -175,26 +186,72 @@ struct TlsDial {
     address: SocketAddr,
     tls: Arc<ClientConfig>,
     dialer: Arc<dyn Dialer>,
+    is_refused_as_removed: Arc<AtomicBool>,
 }
 
-type TlsStream = TokioIo<tokio_rustls::client::TlsStream<Box<dyn Stream>>>;
+type TlsStream = TokioIo<Watched>;
 
 impl tower::Service<http::Uri> for TlsDial {
     type Response = TlsStream;
     type Error = io::Error;
-    type Future = std::pin::Pin<Box<dyn Future<Output = io::Result<TlsStream>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TlsStream>> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<io::Result<()>> {
-        std::task::Poll::Ready(Ok(()))
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, _: http::Uri) -> Self::Future {
-        let Self { address, tls, dialer } = self.clone();
+        let Self { address, tls, dialer, is_refused_as_removed } = self.clone();
         Box::pin(async move {
             let stream = dialer.dial(address).await?;
             // The verifier ignores the name: certificates name nodes, not addresses.
             let name = ServerName::IpAddress(address.ip().into());
-            Ok(TokioIo::new(TlsConnector::from(tls).connect(name, stream).await?))
+            let stream = TlsConnector::from(tls).connect(name, stream).await?;
+            Ok(TokioIo::new(Watched { stream, is_refused_as_removed }))
         })
+    }
+}
+
+/// A connection that notes the alert for a revoked certificate.
+struct Watched {
+    stream: tokio_rustls::client::TlsStream<Box<dyn Stream>>,
+    is_refused_as_removed: Arc<AtomicBool>,
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer).map_err(|error| {
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+            if cause == Some(&rustls::Error::AlertReceived(AlertDescription::CertificateRevoked)) {
+                self.is_refused_as_removed.store(true, Ordering::Relaxed);
+            }
+            error
+        })
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, data)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, data)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{SinkExt, StreamExt, stream};
+use futures_util::{SinkExt, StreamExt, TryFutureExt, stream};
 use skep_backend::BoxDuplex;
 use skep_identity::{Connector, Expect, Timing};
 use skep_proto::model::NodeRole;
@@ -42,6 +42,11 @@ pub trait Dialer: Send + Sync + 'static {
     /// # Errors
     /// When the address cannot be reached, or is not one of a manager of the cluster.
     async fn dial(&self, manager: SocketAddr) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>>;
+
+    /// See [`Connector::take_removal`].
+    fn take_removal(&self) -> bool {
+        false
+    }
 }
 
 /// An unreachable manager is detected within twice this time.
@@ -52,6 +57,10 @@ impl Dialer for Connector {
     async fn dial(&self, manager: SocketAddr) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
         let timing = Timing { keepalive_interval: KEEPALIVE, keepalive_timeout: KEEPALIVE, ..Timing::default() };
         Ok(self.with_timing(timing).connect(manager, Expect::Role(NodeRole::Manager)).await?)
+    }
+
+    fn take_removal(&self) -> bool {
+        Connector::take_removal(self)
     }
 }
 
@@ -72,8 +81,10 @@ impl Grpc {
 #[async_trait]
 impl Transport for Grpc {
     async fn connect(&self, manager: SocketAddr) -> Result<Connection, TransportError> {
-        let channel = self.dial(manager).await?;
-        Ok(Box::new(move |hello| Box::pin(session(manager, channel, hello))))
+        let dialer = Arc::clone(&self.dialer);
+        let explain = move |error| if dialer.take_removal() { TransportError::Removed } else { error };
+        let channel = self.dial(manager).await.map_err(&explain)?;
+        Ok(Box::new(move |hello| Box::pin(session(manager, channel, hello).map_err(explain))))
     }
 
     async fn attach(&self, manager: SocketAddr, nonce: [u8; 16]) -> Result<BoxDuplex, TransportError> {

@@ -95,7 +95,7 @@ pub struct Session {
     deps: Deps,
     rotation: Rotation,
     streams: JoinSet<()>,
-    /// Why the leader has dismissed the node. The other managers only redirect it, which must not hide that.
+    /// Why the leader has dismissed the node. The other managers only redirect it or are down, which must not hide that.
     dismissal: Option<String>,
 }
 
@@ -214,8 +214,8 @@ impl Session {
                 self.rotation.failed();
             }
         }
-        if let Ended::Dismissed(reason) = ended {
-            self.dismissal = Some(reason.clone());
+        if let Ended::Dismissed(_) | Ended::Transport(TransportError::Removed) = ended {
+            self.dismissal = Some(error.clone());
         }
         self.deps.status.send_modify(|status| {
             status.manager = None;

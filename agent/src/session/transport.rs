@@ -42,6 +42,8 @@ pub enum TransportError {
     /// The manager refused the call, or the connection broke.
     #[error("the manager at {manager} answers {code:?}: {message}")]
     Call { manager: SocketAddr, code: tonic::Code, message: String },
+    #[error("this node was removed from the cluster: run `docker swarm leave --force`, and join again")]
+    Removed,
     #[error("the manager sent an invalid message")]
     Invalid(#[from] DecodeError),
 }

@@ -27,6 +27,13 @@ fn a_database_keeps_its_data_through_updates_drains_prunes_and_the_loss_of_its_n
     no_prune_takes_the_volume(&lab);
     an_older_copy_is_used_only_on_request(&lab);
     a_lost_copy_is_given_up_only_on_request(&lab);
+
+    lab.lab("start w1").unwrap();
+    eventually("the node that returns says that it was removed", || {
+        let error = lab.docker("w1", "info -f {{.Swarm.Error}}")?;
+        ensure!(error.starts_with("this node was removed from the cluster"), "{error}");
+        Ok(())
+    });
 }
 
 fn it_keeps_running_on_a_drained_or_silent_node(lab: &Lab) {
