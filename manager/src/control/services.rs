@@ -17,7 +17,7 @@ use crate::cron;
 use crate::orchestrator::rebalance;
 use crate::orchestrator::release::{self, Cause};
 use crate::placement::eviction::{MustMove, must_move};
-use crate::store::{Change, Group, ORDER_VERSION, State, VOLUMES_VERSION};
+use crate::store::{Change, Group, ORDER_VERSION, State, TaskRow, VOLUMES_VERSION};
 
 impl Control {
     pub(super) async fn services(&self, filter: &ObjectFilter) -> Result<Vec<ServiceStatus>, ControlError> {
@@ -340,16 +340,18 @@ pub(super) fn status_of(service: &Arc<Service>, state: &State) -> ServiceStatus 
         let rows = state.rows_of_service(r);
         rows.filter(|(_, row)| row.spec_version == service.iteration() && row.has_completed()).count() as u64
     };
-    // A task on a lost node stays live beside its standby, but whether it runs is unknown.
-    let has_standby = !is_job && u64::from(count.live) > desired;
-    let rows = state.services().reference(service.id).filter(|_| has_standby).into_iter();
-    let rows = rows.flat_map(|service| state.rows_of_service(service));
-    let lost = rows.filter(|(_, row)| row.is_running() && must_move(state, row) == Some(MustMove::Lost)).count();
+    // A task on a lost node stays live in a global service, and beside its standby, but whether it runs is unknown.
+    let is_global = service.spec.mode == ServiceMode::Global;
+    let may_have_lost = is_global || (!is_job && u64::from(count.live) > desired);
+    let rows = state.services().reference(service.id).filter(|_| may_have_lost).into_iter();
+    let rows = rows.flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
+    let is_lost = |row: &&TaskRow| row.is_live() && !row.is_step() && must_move(state, row) == Some(MustMove::Lost);
+    let lost = Vec::from_iter(rows.filter(is_lost));
     let is_restored = service.release.is_some_and(|release| release.has_completed);
     ServiceStatus {
         service: with_next_run(service, state),
-        running: u64::from(count.running) - lost as u64,
-        desired,
+        running: u64::from(count.running) - lost.iter().filter(|row| row.is_running()).count() as u64,
+        desired: if is_global { desired - lost.len() as u64 } else { desired },
         completed: match service.spec.mode {
             ServiceMode::ReplicatedJob { total_completions, .. } if is_restored => total_completions,
             _ => reference.map_or(0, completed),
@@ -427,6 +429,17 @@ mod tests {
             service = changed(&service, update, &world.view())?;
         }
         Ok(service.spec)
+    }
+
+    #[test]
+    fn a_global_service_does_not_count_its_task_on_a_node_that_is_down() {
+        let mut world = crate::world::World::new().nodes(3);
+        let id = world.add_service("agent", ServiceMode::Global, |_| {});
+        world.settle();
+        world.update_node(world.running(id)[0].node.unwrap(), |node| node.state = skep_proto::model::NodeState::Down);
+        world.settle();
+        let status = status_of(world.view().services().get(id).unwrap(), &world.view());
+        assert_eq!((status.running, status.desired), (2, 2));
     }
 
     #[test]
