@@ -31,6 +31,8 @@ pub enum LaunchError {
     Capability(String),
     #[error("{0}")]
     Seccomp(String),
+    #[error("chdir to cwd ({0:?}) failed: {1}")]
+    WorkingDirectory(String, io::Error),
     #[error("{step}: {source}")]
     Step { step: &'static str, source: io::Error },
     #[error("exec: {0:?}: executable file not found in $PATH")]

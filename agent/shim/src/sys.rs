@@ -69,10 +69,12 @@ pub fn exit_now(code: i32) -> ! {
 
 /// Resets all signal actions and unblocks all signals: a container must not inherit those of this process.
 pub fn reset_signals() {
+    // The kernel's `struct sigaction`: SIG_DFL, no flags, an empty mask.
+    let default = [0u64; 4];
     for signal in 1..=64 {
-        // SAFETY: SIG_DFL is a valid disposition. The calls fail without effect for SIGKILL, SIGSTOP and the signals of
-        // the C library.
-        unsafe { libc::signal(signal, libc::SIG_DFL) };
+        // SAFETY: the kernel only reads the action. The calls fail without effect for SIGKILL and SIGSTOP. The C library's
+        // function would refuse the two signals that it uses itself, which `posix_spawn` leaves ignored.
+        unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), 0usize, size_of::<u64>()) };
     }
     set_mask(libc::SIG_SETMASK, &[]);
 }

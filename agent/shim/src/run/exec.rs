@@ -175,7 +175,8 @@ pub fn prepare(exec: &Exec, streams: Streams, report: &OwnedFd) -> Result<(), La
     let all = caps::read(None, caps::CapSet::Permitted).unwrap_or_default();
     caps::set(None, caps::CapSet::Effective, &all)
         .map_err(|e| LaunchError::Step { step: "raising capabilities", source: std::io::Error::other(e) })?;
-    rustix::process::chdir(exec.dir.as_str()).map_err(step("changing to the working directory"))?;
+    rustix::process::chdir(exec.dir.as_str())
+        .map_err(|error| LaunchError::WorkingDirectory(exec.dir.clone(), error.into()))?;
     // With the node's processes in sight, /proc has links to directories outside of the root (getcwd(2)).
     match rustix::process::getcwd(Vec::new()) {
         Ok(dir) if !dir.as_bytes().starts_with(b"/") => {
