@@ -123,7 +123,7 @@ fn storage(root: &Path) -> Vec<Check> {
 fn judge_space(root: &Path, free: u64, whole: u64) -> Check {
     let text = format!("{} of {} are free below {}", quantity::bytes(free), quantity::bytes(whole), root.display());
     let advice = "remove what is not needed (skep image prune, docker system prune), or give the disk more room; a manager \
-                  whose disk is full takes no changes";
+                  whose disk is full soon takes no changes";
     let below = |(share, bytes): (u64, u64)| free < bytes || (free / 100 < whole / 10_000 * share && free < 50 << 30);
     match (below(TOO_LOW), below(LOW)) {
         (true, _) => Check::failed("storage", text, advice),

@@ -80,6 +80,8 @@ impl Lab {
                 dir.display()
             );
         }
+        // Removing a lab needs it too.
+        network::nft(None, "")?;
         let state = LabState::plan(&dir, options)?;
         state.save(&dir)?;
         let mut lab = Self { dir, state };
