@@ -3,6 +3,7 @@
 use skep_proto::model::ContainerId;
 use skep_proto::model::cgroup::ContainerUpdate;
 use skep_proto::model::engine::ContainerConfig;
+use skep_proto::model::task::Limits;
 use skep_shim::protocol::CgroupValue;
 
 use super::{ContainerError, Containers, blocking, run};
@@ -34,6 +35,8 @@ impl Containers {
         &self,
         mut config: ContainerConfig,
     ) -> Result<(ContainerConfig, Vec<String>), ContainerError> {
+        // Docker's CLI sends limits of zero.
+        config.resources.limits.take_if(|limits| *limits == Limits::default());
         if config.resources.limits.is_none() && config.cgroup == Default::default() {
             return Ok((config, Vec::new()));
         }

@@ -78,6 +78,8 @@ struct Inner {
     live: Cells<SandboxId, AsyncMutex<Option<LiveSandbox>>>,
     /// Sandboxes that are being created, changed or removed, with the number of operations that run or wait.
     busy: Mutex<BTreeMap<SandboxId, usize>>,
+    /// When the last of those operations ended.
+    last_busy: Mutex<Option<tokio::time::Instant>>,
     /// Sandboxes that were busy when a view arrived, and that a background task updates afterwards.
     deferred: Mutex<BTreeSet<SandboxId>>,
     /// [`MAX_BUSY_SANDBOXES`] permits.
@@ -114,6 +116,7 @@ impl BusyGuard {
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {
+        *lock(&self.0.last_busy) = Some(tokio::time::Instant::now());
         let mut busy = lock(&self.0.busy);
         if let Some(count) = busy.get_mut(&self.1) {
             *count -= 1;

@@ -72,6 +72,7 @@ pub fn recover(
         live: Cells::new(live),
         permits: Semaphore::new(MAX_BUSY_SANDBOXES),
         busy: Mutex::default(),
+        last_busy: Mutex::default(),
         deferred: Mutex::default(),
         changed: watch::Sender::new(0),
         mtu: AtomicU32::new(0),

@@ -34,6 +34,11 @@ const INTERVAL_PER_SANDBOX: Duration = Duration::from_millis(5);
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(2);
 /// Delay from the first change after a quiet period to the check: changes often come in groups.
 const COLLECTION_TIME: Duration = Duration::from_millis(50);
+/// While sandboxes are created or removed, a check waits for a pause of this length. It takes the locks that they need,
+/// and each of them would cause the next one.
+const PAUSE: Duration = Duration::from_millis(100);
+/// It waits no longer than this.
+const MAX_POSTPONEMENT: Duration = Duration::from_millis(1500);
 
 /// What is to be checked. A sandbox that another task holds is skipped, and stays in here until the next check.
 #[derive(Debug, Default)]
@@ -115,6 +120,7 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
             }
         };
         if was_notified {
+            stop.run_until_cancelled(inner.wait_for_pause()).await;
             last = Instant::now();
             due = None;
             // Before the check: later changes must notify again.
@@ -171,6 +177,17 @@ impl Subscription<'_> {
 }
 
 impl Inner {
+    async fn wait_for_pause(&self) {
+        let limit = Instant::now() + MAX_POSTPONEMENT;
+        loop {
+            let last = if lock(&self.busy).is_empty() { *lock(&self.last_busy) } else { Some(Instant::now()) };
+            let Some(until) = last.map(|last| (last + PAUSE).min(limit)).filter(|until| *until > Instant::now()) else {
+                return;
+            };
+            tokio::time::sleep_until(until).await;
+        }
+    }
+
     fn check_interval(&self) -> Duration {
         let state = self.state();
         let times = |each: Duration, count| each * u32::try_from(count).unwrap_or(u32::MAX);

@@ -221,8 +221,7 @@ async fn create(
     let new = network::read(body)?;
     let taken = || ApiError::conflict(format!("network with name {name} already exists"));
     let local = app.engine().networks().await?;
-    let cluster = cluster_networks(&app).await?;
-    if local.iter().any(|n| n.name == name) || cluster.iter().any(|n| n.spec.annotations.name == name) {
+    if local.iter().any(|n| n.name == name) || is_cluster_name(&app, &name).await? {
         return Err(taken());
     }
     let id = match new {
@@ -233,6 +232,18 @@ async fn create(
         NewNetwork::Local(network) => app.engine().create_network(network).await?.id,
     };
     Ok((StatusCode::CREATED, axum::Json(json::NetworkCreated { id, warning: String::new() })))
+}
+
+async fn is_cluster_name(app: &App, name: &str) -> Result<bool, ApiError> {
+    let Ok(control) = app.backend.swarm.control() else {
+        return Ok(cluster_networks(app).await?.iter().any(|network| network.spec.annotations.name == name));
+    };
+    // The lookup also takes ids and their prefixes.
+    match control.network(name).await {
+        Ok(network) => Ok(network.spec.annotations.name == name),
+        Err(ControlError::NotFound { .. } | ControlError::Ambiguous { .. }) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// `DELETE /networks/{id}` (Engine API, Network, "Remove a network").

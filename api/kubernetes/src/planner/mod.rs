@@ -32,7 +32,7 @@ use skep_backend::state::ClusterState;
 use skep_manifest::plan::version_of;
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
-use skep_proto::model::{Annotations, Document, DocumentId, Timestamp};
+use skep_proto::model::{Annotations, Document, DocumentId, Service, Timestamp};
 
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
@@ -152,12 +152,17 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     for record in world.0.documents(&Kind::Claim.prefix()) {
         add(record.namespace(), record.id.0, record.meta.version.0);
     }
-    for service in world.0.services() {
+    let (services, owned) = (world.0.services(), owned_objects(world));
+    let is_planned = |service: &Arc<Service>| service.spec.annotations.labels.contains_key(DOCUMENT_LABEL);
+    if planned.is_empty() && owned.is_empty() && !services.iter().any(is_planned) {
+        return BTreeMap::new();
+    }
+    for service in services {
         let origin = Origin::of(&service);
         add(&origin.namespace, service.id.0, service.meta.version.0);
         planned.extend(origin.document.map(|_| origin.namespace));
     }
-    for (made, id) in owned_objects(world) {
+    for (made, id) in owned {
         add(&made, id, 0);
         planned.insert(made);
     }
