@@ -351,7 +351,8 @@ pub(super) fn status_of(service: &Arc<Service>, state: &State) -> ServiceStatus 
     ServiceStatus {
         service: with_next_run(service, state),
         running: u64::from(count.running) - lost.iter().filter(|row| row.is_running()).count() as u64,
-        desired: if is_global { desired - lost.len() as u64 } else { desired },
+        // In a total outage, 0 of 0 would look like a service that is off.
+        desired: if is_global && desired > lost.len() as u64 { desired - lost.len() as u64 } else { desired },
         completed: match service.spec.mode {
             ServiceMode::ReplicatedJob { total_completions, .. } if is_restored => total_completions,
             _ => reference.map_or(0, completed),
@@ -436,10 +437,14 @@ mod tests {
         let mut world = crate::world::World::new().nodes(3);
         let id = world.add_service("agent", ServiceMode::Global, |_| {});
         world.settle();
-        world.update_node(world.running(id)[0].node.unwrap(), |node| node.state = skep_proto::model::NodeState::Down);
-        world.settle();
-        let status = status_of(world.view().services().get(id).unwrap(), &world.view());
-        assert_eq!((status.running, status.desired), (2, 2));
+        let nodes = Vec::from_iter(world.running(id).iter().filter_map(|task| task.node));
+        let counts = nodes.into_iter().map(|node| {
+            world.update_node(node, |node| node.state = skep_proto::model::NodeState::Down);
+            world.settle();
+            let status = status_of(world.view().services().get(id).unwrap(), &world.view());
+            (status.running, status.desired)
+        });
+        assert_eq!(Vec::from_iter(counts), [(2, 2), (1, 1), (0, 3)]);
     }
 
     #[test]
