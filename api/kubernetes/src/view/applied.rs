@@ -60,7 +60,9 @@ fn describe(shown: &mut Value, container: &ContainerSpec, volumes: &mut Vec<Valu
     {
         put(shown, key, json!(probe.as_ref().map(show_probe)));
     }
-    for variable in &details.variables {
+    // `docker service update --env-add` replaces a variable of the manifest.
+    let is_replaced = |name: &str| container.env.iter().any(|line| line.split('=').next() == Some(name));
+    for variable in details.variables.iter().filter(|variable| !is_replaced(&variable.name)) {
         let (list, entry) = show_variable(variable);
         push(shown, list, entry);
     }
