@@ -1,10 +1,12 @@
 //! No table grows with history: once all services are removed, nothing of them is left on managers or nodes.
 
-use skep_proto::model::document::Kind;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use skep_io::thread::Workers;
+use skep_proto::model::backup::restored_path;
+use skep_proto::model::document::Kind;
+use skep_proto::model::{Document, NodeState};
 
 use super::own_secrets;
 use crate::machine::Machine;
@@ -27,11 +29,18 @@ pub fn check(world: &World) -> anyhow::Result<()> {
         ("services", state.services().len()),
         ("tasks", state.task_count()),
         ("explanations", state.explanations().count()),
-        ("documents", state.documents().values().filter(|document| !is_kept(&document.path)).count()),
     ];
     for (table, rows) in tables {
         ensure!(rows == 0, "the managers have {rows} {table}");
     }
+    let paths = state.documents().values().map(|document| &document.path);
+    // The mark of a restore stays until a node of the backup is back.
+    let is_back = |mark: &Document| {
+        state.nodes().values().any(|node| node.state == NodeState::Ready && node.meta.created_at < mark.meta.created_at)
+    };
+    let mark = state.documents().named(&restored_path()).filter(|mark| !is_back(mark)).map(|mark| &mark.path);
+    let documents = Vec::from_iter(paths.filter(|path| !is_kept(path) && Some(*path) != mark));
+    ensure!(documents.is_empty(), "the managers have the documents {documents:?}");
     for (machine, _) in world.members() {
         let view = machine.routes.view();
         let tables = [
