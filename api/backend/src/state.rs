@@ -44,7 +44,7 @@ pub trait ClusterState: Send + Sync + 'static {
     /// Tasks of a service by slot, those that have ended included.
     fn tasks_of(&self, service: ServiceId) -> Vec<Task>;
     /// Two versions of the state in which this is the same have the same [`Self::tasks_of`], except for the ids of nodes
-    /// and networks that were removed in between. `None` if that cannot be told.
+    /// and networks that were removed in between. `None` if unknown.
     fn tasks_revision(&self, _service: ServiceId) -> Option<TasksRevision> {
         None
     }
