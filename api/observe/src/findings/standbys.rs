@@ -11,13 +11,35 @@ use super::{volume_topic, volumes};
 use crate::overview::{NodeOverview, Overview};
 
 pub fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
-    // Without its owner, no standby is placed or updated. Other findings name that cause.
+    // Without its owner, no standby is placed or updated. An owner that is down has a finding of its own.
     let is_at_rest = !record.is_busy() && overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
     let failing = || record.standbys.iter().find_map(|standby| failing(overview, record, standby));
     let down = || record.standbys.iter().find_map(|standby| down(overview, record, standby));
-    let standby = is_at_rest.then(|| missing(record).or_else(failing).or_else(down)).flatten();
+    let standby = if is_at_rest { missing(record).or_else(failing).or_else(down) } else { orphaned(overview, record) };
     let all = [("recovery", failed_recovery(overview, record)), ("standby", standby), ("no-backup", no_backup(record))];
     all.into_iter().filter_map(|(what, found)| Some(Finding { topic: volume_topic(record, what), ..found? })).collect()
+}
+
+/// The owner was removed. No other finding says so unless a task waits for the volume.
+fn orphaned(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let is_recovering = record.is_busy() || record.recovery_failure.is_some();
+    if record.protection().standbys == 0 || overview.node_of(record.owner).is_some() || is_recovering {
+        return None;
+    }
+    let (name, node) = (record.name(), &record.owner_name);
+    let mut advice = volumes::recoveries(overview, record);
+    advice.extend([
+        Advice::command("See which nodes have a copy", "skep volume ls --cluster"),
+        Advice::command("If you no longer need it", format!("skep volume forget {}", quote(name))),
+    ]);
+    Some(Finding {
+        outcome: Outcome::Failed,
+        problem: format!("The volume {name} is on node {node}, which was removed from the cluster"),
+        cause: "No task can use it, and no standby is placed or updated.".into(),
+        advice,
+        since: record.meta.updated_at,
+        ..Finding::default()
+    })
 }
 
 fn missing(record: &ClusterVolume) -> Option<Finding> {
@@ -145,6 +167,19 @@ mod tests {
         record.standbys.clear();
         assert_eq!(problems(&world, &record), ["Failed: The volume data has no standby: no suitable node"]);
         world.node("m1").state = NodeState::Down;
+        assert_eq!(problems(&world, &record), [""; 0]);
+    }
+
+    #[test]
+    fn a_removed_owner_is_a_finding_although_no_task_waits() {
+        let (mut world, mut record) = cluster();
+        world.nodes.remove(0);
+        let removed = "Failed: The volume data is on node m1, which was removed from the cluster";
+        assert_eq!(problems(&world, &record), [removed]);
+        assert_eq!(find(&world.overview(), &record)[0].advice[0].command, "skep volume failover data --node-is-off");
+        record.standbys.clear();
+        assert_eq!(problems(&world, &record), [removed]);
+        record.labels.remove("skep.standby");
         assert_eq!(problems(&world, &record), [""; 0]);
     }
 
