@@ -112,6 +112,21 @@ async fn removed_rules_are_restored_and_repairs_are_not_repeated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "needs root"]
+async fn rules_are_restored_while_sandboxes_come_and_go_without_a_pause() {
+    let mut watched = Watched::new().await;
+    let (network, stop) = (watched.w.nodes[0].network.clone(), watched.stop.clone());
+    watched.watching.push(tokio::spawn(async move {
+        while !stop.is_cancelled() {
+            let sandbox = network.create_sandbox(SandboxSpec::new(SandboxId::new("brief").unwrap())).await.unwrap();
+            network.delete_sandbox(&sandbox.id).await.unwrap();
+        }
+    }));
+    watched.survives(&[format!("{} nft flush ruleset", watched.on_node())]);
+    watched.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs root"]
 async fn removed_links_of_the_node_are_restored() {
     let watched = Watched::new().await;
     let node = watched.on_node();
