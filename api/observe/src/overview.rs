@@ -118,8 +118,8 @@ pub struct NodeOverview {
     pub manager: Option<ManagerStatus>,
     /// Nano-CPUs and bytes that live tasks reserve.
     pub reserved: (i64, i64),
-    /// The number of slots whose task is on it.
-    pub slots: usize,
+    /// The number of live tasks on it.
+    pub tasks: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -249,13 +249,14 @@ impl Overview {
         let mut nodes: Vec<NodeOverview> = state
             .nodes()
             .into_iter()
-            .map(|node| NodeOverview { manager: managers.get(&node.id).copied(), node, reserved: (0, 0), slots: 0 })
+            .map(|node| NodeOverview { manager: managers.get(&node.id).copied(), node, reserved: (0, 0), tasks: 0 })
             .collect();
         nodes.sort_by_cached_key(|n| (!n.is_manager(), natural(n.name()), n.node.id));
         let positions: HashMap<NodeId, usize> = nodes.iter().enumerate().map(|(i, n)| (n.node.id, i)).collect();
         let mut services = read_services(earlier, state, &positions);
         for service in &services {
-            service.slots.iter().filter_map(|slot| slot.node).for_each(|node| nodes[node].slots += 1);
+            let live = service.slots.iter().filter(|slot| slot.is_live);
+            live.filter_map(|slot| slot.node).for_each(|node| nodes[node].tasks += 1);
             for (node, nano_cpus, memory) in &service.tasks.reserved {
                 let Some(node) = positions.get(node).map(|position| &mut nodes[*position]) else { continue };
                 node.reserved = (node.reserved.0 + nano_cpus, node.reserved.1 + memory);

@@ -43,7 +43,7 @@ fn of_node(snapshot: &Snapshot, node: &NodeOverview) -> TopNode {
         name: node.name().to_owned(),
         role: role(node).to_owned(),
         state: state(node),
-        tasks: node.slots as u64,
+        tasks: node.tasks as u64,
         cpu: last.map(|point| u64::from(point.cpu)),
         cpus: positive(node.node.description.nano_cpus) / 1_000_000,
         memory_used: last.map(|point| point.memory),

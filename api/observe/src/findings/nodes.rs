@@ -69,7 +69,7 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     if lost.len() > SINGLE {
         found.push(several_down(overview, &lost));
     } else {
-        found.extend(lost.into_iter().map(down));
+        found.extend(lost.into_iter().map(|node| down(overview, node)));
     }
     if silent.len() > SINGLE {
         found.push(several_silent(overview, &silent));
@@ -111,9 +111,12 @@ fn several_silent(overview: &Overview, silent: &[&NodeOverview]) -> Finding {
     }
 }
 
-fn down(node: &NodeOverview) -> Finding {
+fn down(overview: &Overview, node: &NodeOverview) -> Finding {
     let name = node.name();
-    let tasks = match node.slots {
+    // A host that leaves and joins again is a new node.
+    let has_rejoined = overview.nodes.iter().any(|other| other.is_ready() && other.name() == name);
+    let tasks = match node.tasks {
+        _ if has_rejoined => "Another node of that name is ready.".into(),
         _ if node.node.host_answers() => {
             "Its host answers through the tunnel, so only its daemon is away, and its tasks keep their traffic.".into()
         }
@@ -134,11 +137,18 @@ fn down(node: &NodeOverview) -> Finding {
     );
     let mut advice =
         vec![Advice::command("If the host is running, check its clock and read the log of its daemon", log)];
-    if node.node.host_answers() {
+    if has_rejoined {
+        advice.insert(
+            0,
+            Advice::command(
+                "If the host has joined again, remove the old node",
+                removal(node, &node.node.id.to_string()),
+            ),
+        );
+    } else if node.node.host_answers() {
         advice.push(Advice::text("Start its daemon, and check that it reaches the managers' TCP port"));
     } else {
-        let remove = format!("docker node rm --force {}", quote(name));
-        advice.push(Advice::command("If the host is gone for good, remove the node", remove));
+        advice.push(Advice::command("If the host is gone for good, remove the node", removal(node, name)));
     }
     Finding {
         outcome: Outcome::Failed,
@@ -150,6 +160,13 @@ fn down(node: &NodeOverview) -> Finding {
         advice,
         since: node.node.meta.updated_at,
     }
+}
+
+/// The command that removes a node. A manager must be demoted first, also with `--force`.
+fn removal(node: &NodeOverview, reference: &str) -> String {
+    let reference = quote(reference);
+    let demote = if node.is_manager() { format!("docker node demote {reference} && ") } else { String::new() };
+    format!("{demote}docker node rm --force {reference}")
 }
 
 fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
@@ -217,6 +234,23 @@ mod tests {
         let found = find_nodes(&world.overview()).remove(0);
         assert!(found.cause.contains("only its daemon is away"), "{}", found.cause);
         assert!(found.advice.iter().all(|advice| !advice.command.contains("node rm")));
+    }
+
+    #[test]
+    fn the_old_node_of_a_host_that_joined_again_is_removed_by_its_id() {
+        let mut world = World::new(&["m1", "w1", "w1"]);
+        world.nodes[1].state = NodeState::Down;
+        let found = find_nodes(&world.overview()).remove(0);
+        assert_eq!(found.advice[0].command, format!("docker node rm --force {}", world.nodes[1].id));
+        assert!(found.advice.iter().all(|advice| !advice.command.ends_with("w1")), "{:?}", found.advice);
+    }
+
+    #[test]
+    fn a_lost_manager_is_demoted_before_it_is_removed() {
+        let mut world = World::new(&["m1", "m2", "m3"]);
+        world.node("m3").state = NodeState::Down;
+        let found = find_nodes(&world.overview()).remove(0);
+        assert_eq!(found.advice[1].command, "docker node demote m3 && docker node rm --force m3");
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub struct Slot {
     /// The task's node, in [`super::Overview::nodes`].
     pub node: Option<usize>,
     pub condition: Condition,
+    /// Whether the task runs, or is to run.
+    pub is_live: bool,
 }
 
 /// Tasks with the same value follow each other: the slot, and for global services the node.
@@ -51,6 +53,7 @@ pub fn of_service(tasks: &Tasks, nodes: &HashMap<NodeId, usize>, wanted: bool, n
             task: at + i,
             node: place[i].node.and_then(|id| nodes.get(&id).copied()),
             condition,
+            is_live: is_live(&place[i]),
         };
         let live: Vec<usize> = (0..place.len()).filter(|i| is_live(&place[*i])).collect();
         for i in &live {
@@ -113,6 +116,15 @@ mod tests {
         let service = world.add_service("web", 1).failed(1, "m1", 1, 40).failed(1, "m1", 1, 20);
         service.with(|service| service.spec_version = 2).task(1, "m1", TaskState::Running);
         assert_eq!(conditions(&world), [Condition::Running]);
+    }
+
+    #[test]
+    fn a_node_does_not_count_tasks_that_have_ended() {
+        let mut world = World::new(&["m1"]);
+        let service = world.add_service("job", 3).failed(1, "m1", 1, 20).task(2, "m1", TaskState::Complete);
+        service.task(3, "m1", TaskState::Running);
+        assert_eq!(conditions(&world), [Condition::Failing, Condition::Completed, Condition::Running]);
+        assert_eq!(world.overview().nodes[0].tasks, 1);
     }
 
     #[test]
