@@ -141,6 +141,8 @@ pub(crate) struct FakeStore {
     pub(crate) batches: Mutex<Vec<Vec<StatusUpdate>>>,
     pub(crate) node_changes: Mutex<Vec<NodeChange>>,
     pub(crate) refuses: AtomicBool,
+    /// Recording a node as unknown takes three seconds.
+    pub(crate) delays_doubts: AtomicBool,
 }
 
 impl FakeStore {
@@ -152,6 +154,7 @@ impl FakeStore {
             batches: Mutex::default(),
             node_changes: Mutex::default(),
             refuses: AtomicBool::new(false),
+            delays_doubts: AtomicBool::new(false),
         });
         store.state.lock().unwrap().cluster = Some(Arc::new(cluster()));
         store
@@ -282,14 +285,11 @@ impl ClusterStore for FakeStore {
             return Err(ProposeError::NoLeader);
         }
         self.node_changes.lock().unwrap().push(change.clone());
-        let Some(node) = self.read().nodes.get(&change.node).cloned() else { return Ok(()) };
-        let mut node = (*node).clone();
-        (node.state, node.message) = (change.state, change.message);
-        if let Some(description) = change.description {
-            node.description = description;
+        if change.state == NodeState::Unknown && self.delays_doubts.load(Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_secs(3)).await;
         }
-        node.address = change.address.or(node.address);
-        self.put_node(node);
+        let Some(node) = self.read().nodes.get(&change.node).cloned() else { return Ok(()) };
+        self.put_node(change.applied_to(&node));
         Ok(())
     }
 }

@@ -235,7 +235,7 @@ impl ClusterStore for StoreAdapter {
         for _ in 0..TRIES {
             let state = self.store.view();
             let Some(node) = state.nodes().get(change.node).cloned() else { return Ok(()) };
-            let mut changed = changed_node(&node, &change);
+            let mut changed = change.applied_to(&node);
             if state.cluster_version() < VOLUMES_VERSION {
                 (changed.description.health, changed.description.empty_volumes) = (None, Vec::new());
             }
@@ -267,17 +267,6 @@ impl ClusterStore for StoreAdapter {
         }
         Err(ProposeError::Refused("the node's record changes too often".into()))
     }
-}
-
-fn changed_node(node: &Node, change: &NodeChange) -> Node {
-    let mut changed = node.clone();
-    changed.state = change.state;
-    changed.message.clone_from(&change.message);
-    if let Some(description) = &change.description {
-        changed.description = description.clone();
-    }
-    changed.address = change.address.or(changed.address);
-    changed
 }
 
 /// Statuses as changes of the log, in groups that fit an entry. Statuses of tasks that were removed or are assigned to

@@ -167,6 +167,23 @@ pub struct NodeChange {
     pub address: Option<IpAddr>,
 }
 
+impl NodeChange {
+    pub fn applied_to(&self, node: &Node) -> Node {
+        let mut changed = node.clone();
+        // A doubt can be written after the verdict. The node has no deadline then, and would stay unknown.
+        if (node.state, self.state) == (NodeState::Down, NodeState::Unknown) {
+            return changed;
+        }
+        changed.state = self.state;
+        changed.message.clone_from(&self.message);
+        if let Some(description) = &self.description {
+            changed.description = description.clone();
+        }
+        changed.address = self.address.or(changed.address);
+        changed
+    }
+}
+
 /// The store, as the dispatcher uses it.
 #[async_trait]
 pub trait ClusterStore: Send + Sync + 'static {

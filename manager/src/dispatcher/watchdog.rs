@@ -272,7 +272,7 @@ impl Serving {
     async fn doubt_overdue(&self, nodes: impl Iterator<Item = NodeId>) {
         let now = Instant::now();
         let overdue =
-            self.with_silence(|silence| Vec::from_iter(nodes.filter(|id| silence.congestion.is_overdue(*id, now))));
+            self.with_silence(|silence| Vec::from_iter(nodes.filter(|id| silence.is_newly_overdue(*id, now))));
         join_all(overdue.into_iter().flatten().map(|node| self.record_doubt(node))).await;
     }
 

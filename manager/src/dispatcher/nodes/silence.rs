@@ -26,6 +26,8 @@ pub struct Silence {
     reprieved: HashSet<NodeId>,
     /// Since when the leader doubts the silence of each node because of the others'.
     suspected: HashMap<NodeId, Instant>,
+    /// Nodes that [`Self::is_newly_overdue`] has reported.
+    overdue: HashSet<NodeId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,8 +56,8 @@ impl Census {
 impl Silence {
     /// `pause` is that of [`Return`].
     pub fn new(pause: Duration) -> Self {
-        let (deadlines, congestion, reprieved, suspected) = Default::default();
-        Self { deadlines, returning: Return::new(pause), congestion, reprieved, suspected }
+        let (deadlines, congestion, reprieved, suspected, overdue) = Default::default();
+        Self { deadlines, returning: Return::new(pause), congestion, reprieved, suspected, overdue }
     }
 
     pub fn heard(&mut self, node: NodeId, now: Instant, timeout: Duration) {
@@ -64,6 +66,7 @@ impl Silence {
         self.deadlines.set(node, now + timeout);
         self.reprieved.remove(&node);
         self.suspected.remove(&node);
+        self.overdue.remove(&node);
     }
 
     pub fn forget(&mut self, node: NodeId) {
@@ -71,12 +74,18 @@ impl Silence {
         self.congestion.forget(node);
         self.reprieved.remove(&node);
         self.suspected.remove(&node);
+        self.overdue.remove(&node);
     }
 
     /// Sets a new deadline if an election or congestion explains the node's silence.
     pub fn excuse(&mut self, node: NodeId, now: Instant) -> bool {
         let until = self.returning.excuses(node, now).max(self.congestion.excuses(node, now));
         until.inspect(|until| self.deadlines.set(node, *until)).is_some()
+    }
+
+    /// True once for each silence. Otherwise each of many lost nodes would cause a write for all the others.
+    pub fn is_newly_overdue(&mut self, node: NodeId, now: Instant) -> bool {
+        self.congestion.is_overdue(node, now) && self.overdue.insert(node)
     }
 
     pub fn census(&self, nodes: &[NodeId], now: Instant) -> Census {

@@ -1,5 +1,8 @@
 //! Silence that is not the node's death, and what outlives a leader.
 
+use std::sync::atomic::Ordering;
+
+use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::managers::FakeNet;
@@ -102,6 +105,21 @@ async fn a_node_that_fell_silent_just_after_a_lost_one_is_not_ready_for_its_task
     };
     tokio::join!(beat(&agents[0], 20), beat(&agents[1], 21), beat(&agents[2], 40), beat(&agents[3], 40), watch);
     assert_eq!(w.state(2), NodeState::Down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_fail_together_are_doubted_once_and_end_as_down_although_the_doubts_are_written_late() {
+    let (w, _) = cluster(7).await;
+    let agents = join_all((1..=7).map(|id| w.keyed_agent(id))).await;
+    w.store.delays_doubts.store(true, Ordering::SeqCst);
+    let beats = agents.iter().zip(0..).map(async |(agent, i)| {
+        sleep(Duration::from_millis(400 * i)).await;
+        beat(agent, if i < 3 { 20 } else { 60 }).await;
+    });
+    join_all(beats).await;
+    assert_eq!([1, 2, 3].map(|id| w.state(id)), [NodeState::Down; 3]);
+    let doubts = w.node_states().into_iter().filter(|(_, state)| *state == NodeState::Unknown);
+    assert_eq!(Vec::from_iter(doubts.map(|(node, _)| node.0)), [2, 3]);
 }
 
 #[tokio::test(start_paused = true)]
