@@ -10,6 +10,7 @@ mod real_node;
 mod sockets;
 mod stopwatch;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -202,7 +203,11 @@ fn lose_nodes(
     let (before, running) = (cluster.tasks(leader)?, fleet.running());
     let watch = Stopwatch::start(cluster);
     let gone = fleet.vanish(count);
-    fleet.wait_for_tasks(running)?;
+    fleet.wait_for_tasks(running).with_context(|| {
+        let mut states = BTreeMap::<_, usize>::new();
+        cluster.nodes(leader).into_iter().flatten().for_each(|(_, state)| *states.entry(state).or_default() += 1);
+        format!("{count} nodes vanished, and the leader has {states:?}")
+    })?;
     cluster.wait_for_tasks(leader)?;
     report.time(format!("{count} nodes vanish: their tasks run elsewhere"), &watch);
     let nodes = cluster.nodes(leader)?;
