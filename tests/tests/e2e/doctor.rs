@@ -110,6 +110,25 @@ fn a_manager_without_a_leader_checks_itself_and_says_what_to_do() {
 
 #[test]
 #[ignore = "needs root"]
+fn the_advice_for_a_host_that_joined_again_removes_its_old_node() {
+    let lab = Lab::up(1, 1, &[]);
+    let token = lab.docker("m1", "swarm join-token -q worker").unwrap();
+    lab.docker("w1", "swarm leave").unwrap();
+    lab.docker("w1", &format!("swarm join --token {} {}:2377", token.trim(), lab.address("m1"))).unwrap();
+    let mut advice = String::new();
+    eventually("only the old node is a problem", || {
+        let (_, text) = doctor(&lab, "m1", &[]);
+        let command = text.lines().find_map(|line| line.split_once("remove the old node: docker "));
+        ensure!(command.is_some() && !text.contains(" -> "), "{text}");
+        command.unwrap().1.clone_into(&mut advice);
+        Ok(())
+    });
+    lab.docker("m1", &advice).unwrap();
+    eventually("all is well", || is_well(&lab));
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_node_alone_looks_at_itself() {
     let lab = Lab::up(1, 0, &["--no-cluster"]);
     let (code, text) = doctor(&lab, "m1", &["-v"]);

@@ -2,6 +2,7 @@
 
 mod findings;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -46,12 +47,13 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
         return diagnose_alone(backend).await;
     }
     let control = backend.control()?;
-    let nodes = match control.nodes().await {
+    let mut nodes = match control.nodes().await {
         Err(ControlError::NoLeader) if only.is_none() => {
             return Ok(Diagnosis { findings: vec![no_leader(None)], ..diagnose_alone(backend).await? });
         }
         nodes => nodes?,
     };
+    let former = take_former(&mut nodes);
     let total = nodes.len();
     let (members, asked) = match only {
         Some(reference) => (nodes.iter().map(member).collect(), vec![control.node(reference).await?]),
@@ -81,6 +83,7 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
             Err(error) => vec![unreachable(&error.to_string(), own_name)],
             Ok(Answer { asked, report, received }) => {
                 let mut checks = report.checks;
+                checks.retain(|check| !former.contains(&check.peer));
                 if Some(status.node.id) != own {
                     checks.insert(0, compare_clocks(asked, report.began, report.ended, received));
                 }
@@ -98,6 +101,17 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
     }
     merge_checks_of_down_nodes(&mut diagnosis);
     Ok(diagnosis)
+}
+
+/// Removes the old nodes of hosts that have joined again, and returns their ids. Checks name nodes by host name, so they
+/// would blame the new ones. A finding says what to do.
+fn take_former(nodes: &mut Vec<NodeStatus>) -> HashSet<String> {
+    let ready = nodes.iter().filter(|status| status.node.state == NodeState::Ready);
+    let ready = HashSet::<String>::from_iter(ready.map(|status| status.node.description.hostname.clone()));
+    let is_former = |NodeStatus { node, .. }: &mut NodeStatus| {
+        node.state == NodeState::Down && ready.contains(&node.description.hostname)
+    };
+    nodes.extract_if(.., is_former).map(|status| status.node.id.to_string()).collect()
 }
 
 /// All nodes of a small cluster. Of a large one, the managers and a part of the ready workers, which `seed` chooses. The
