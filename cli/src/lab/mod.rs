@@ -152,7 +152,7 @@ impl Lab {
             }
             None => self.state.nodes.iter().filter(|n| !daemons::is_running(n)).map(|n| n.name.clone()).collect(),
         };
-        if !network::has_bridge(&self.state) {
+        if !network::has_bridge(&self.state)? {
             self.state.nodes.iter().try_for_each(|node| teardown::power_off(&self.dir, &self.state, node))?;
             network::build_bridge(&self.dir, &self.state)?;
             faults::restore(&self.dir, &mut self.state)?;

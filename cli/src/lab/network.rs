@@ -62,8 +62,9 @@ pub fn build(dir: &Path, state: &LabState) -> anyhow::Result<()> {
 }
 
 /// Whether the lab has its bridge, which a reboot of the machine removes.
-pub fn has_bridge(state: &LabState) -> bool {
-    Path::new("/sys/class/net").join(host_link(state)).exists()
+pub fn has_bridge(state: &LabState) -> anyhow::Result<bool> {
+    // Not from sysfs, which may show another network namespace.
+    Ok(Links::connect(None)?.exists(&host_link(state)))
 }
 
 /// Creates the bridge, connects it to the host, and allows outbound traffic.
