@@ -109,6 +109,11 @@ impl Ordeal {
         self.hardships.iter().find(|(hardship, _)| hardship.is_death()).map(|(_, machine)| machine)
     }
 
+    /// When the leader died, if it has.
+    pub fn leader_died(&self) -> Option<Duration> {
+        self.death.as_ref().filter(|death| death.machine.name == self.leader.name).map(|death| death.at)
+    }
+
     pub fn is_off(&self, machine: &Machine) -> bool {
         self.death.as_ref().is_some_and(|death| death.is_off && death.machine.name == machine.name)
     }

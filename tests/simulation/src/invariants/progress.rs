@@ -14,7 +14,9 @@ use crate::world::World;
 
 /// The longest time without an acknowledged write, and the flushes that come on top.
 const WRITE: (Duration, u32) = (Duration::from_secs(10), 10);
-/// The same from the death of a node until others do its work. An outage of the only manager may come in between.
+/// What a write may take more when the leader dies. Followers that have seen a pause of 4 s wait up to 10.5 s for it.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// As [`WRITE`], from the death of a node until others do its work. An outage of the only manager may come in between.
 const REPLACEMENT: (Duration, u32) = (Duration::from_secs(45), 40);
 
 pub struct Progress;
@@ -27,8 +29,11 @@ impl Invariant for Progress {
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
         let Some(ordeal) = &world.ordeal else { return Ok(()) };
         let limit = |(time, flushes): (Duration, u32)| time + ordeal.flush * flushes;
-        let pause = sys::elapsed() - lock(&world.ledger).last_write;
-        ensure!(pause < limit(WRITE), "no write has succeeded for {pause:.1?}");
+        let last_write = lock(&world.ledger).last_write;
+        // The answer to a write may still be on its way when the leader dies.
+        let awaits_leader = ordeal.leader_died().is_some_and(|at| last_write < at + Duration::from_secs(1));
+        let pause = sys::elapsed() - last_write;
+        ensure!(pause < limit(WRITE) + PATIENCE * awaits_leader.into(), "no write has succeeded for {pause:.1?}");
         match &ordeal.death {
             Some(death) if sys::elapsed() > death.at + limit(REPLACEMENT) => is_replaced(world, ordeal),
             Some(_) | None => Ok(()),
