@@ -129,6 +129,28 @@ fn the_advice_for_a_host_that_joined_again_removes_its_old_node() {
 
 #[test]
 #[ignore = "needs root"]
+fn only_a_lost_node_is_blamed_for_its_global_task_and_the_advice_removes_it() {
+    let lab = Lab::up(1, 1, &[]);
+    lab.docker("m1", "network create -d overlay inner").unwrap();
+    lab.docker("m1", "service create -d --name all --mode global --network inner skep/whoami:latest").unwrap();
+    lab.wait_for_running("m1", "all", 2);
+    lab.lab("power-off w1").unwrap();
+    let mut advice = String::new();
+    eventually("the node is down", || {
+        let (_, text) = doctor(&lab, "m1", &[]);
+        let command = text.lines().find_map(|line| line.split_once("remove the node: docker "));
+        ensure!(command.is_some(), "{text}");
+        command.unwrap().1.clone_into(&mut advice);
+        Ok(())
+    });
+    let (_, text) = doctor(&lab, "m1", &["--verbose"]);
+    assert!(text.contains("ok      m1: store: routes traffic to 1 task"), "{text}");
+    lab.docker("m1", &advice).unwrap();
+    eventually("all is well", || is_well(&lab));
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_node_alone_looks_at_itself() {
     let lab = Lab::up(1, 0, &["--no-cluster"]);
     let (code, text) = doctor(&lab, "m1", &["-v"]);

@@ -128,13 +128,13 @@ pub(super) fn unreachable(reason: &str, from: &str) -> Check {
     Check::failed("daemon", format!("no answer to {from}: {reason}"), advice)
 }
 
-/// Replaces the failed checks towards a node that no other node reaches by one line.
+/// Replaces the problems towards a node that no other node reaches by one line.
 pub(super) fn merge_checks_of_down_nodes(diagnosis: &mut Diagnosis) {
     let down: Vec<String> =
         diagnosis.nodes.iter().filter(|node| is_unreachable(node)).map(|n| n.name.clone()).collect();
     let others = diagnosis.nodes.len() - down.len();
     for name in down.into_iter().filter(|_| others > 1) {
-        let is_lost = |check: &Check| check.peer == name && check.outcome == Outcome::Failed && check.name == "tunnel";
+        let is_lost = |check: &Check| check.peer == name && check.outcome != Outcome::Ok && check.name == "tunnel";
         let losing = diagnosis.nodes.iter().filter(|node| node.checks.iter().any(is_lost)).count();
         if losing < others {
             continue;
@@ -218,8 +218,10 @@ mod tests {
     fn a_node_that_no_other_reaches_is_one_line_and_a_failed_pair_stays() {
         let lost = || Check::failed("tunnel", "x", "y").with("c");
         let down = || node("c", vec![unreachable("no session", "a")]);
+        // A node that has left has no key.
+        let keyless = Check::warning("tunnel", "x", "y").with("c");
         let mut all = Diagnosis {
-            nodes: vec![node("a", vec![lost()]), node("b", vec![lost()]), down()],
+            nodes: vec![node("a", vec![lost()]), node("b", vec![keyless]), down()],
             whole: true,
             ..Diagnosis::default()
         };

@@ -128,12 +128,12 @@ fn sample(mut nodes: Vec<NodeStatus>, seed: u64) -> Vec<NodeStatus> {
     nodes
 }
 
-/// Whether the checks have just found the same, or name a node that does not answer. They say more than the finding.
-/// A check that passes once does not disprove a fault that comes and goes.
+/// Whether the checks have just found the same. They say more than the finding. A check that passes once does not
+/// disprove a fault that comes and goes.
 fn repeats_checks(finding: &Finding, nodes: &[NodeDiagnosis]) -> bool {
     match &finding.subject {
         Subject::Node(name) => {
-            let topic = if finding.topic.is_empty() { "daemon" } else { &finding.topic };
+            let topic = finding.topic.as_str();
             let mut checks = nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.checks);
             checks.any(|check| check.name == topic && (check.outcome != Outcome::Ok || LEVELS.contains(&topic)))
         }
@@ -192,10 +192,15 @@ async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, Con
     let services = control.state().services();
     let canaries = services.iter().filter_map(|service| Some((service.id, service.canary?.stable)));
     let stable = std::collections::BTreeMap::from_iter(canaries);
+    let down = control.state().nodes().into_iter().filter(|node| node.state == NodeState::Down);
+    let down = HashSet::<NodeId>::from_iter(down.map(|node| node.id));
     let stored = |view: &skep_backend::control::TaskView| {
         // Only the gateway sends requests to a canary.
         let stable = view.task.service.and_then(|id| stable.get(&id));
-        StoredTask::from(view).set_aside(stable.is_some_and(|stable| *stable != view.task.spec_version))
+        let is_canary = stable.is_some_and(|stable| *stable != view.task.spec_version);
+        // A task that stays on a lost node has traffic only while its host answers, or no other task serves.
+        let is_lost = view.task.node.is_some_and(|node| down.contains(&node));
+        StoredTask::from(view).set_aside(is_canary || is_lost)
     };
     Ok(control.tasks(&TaskFilter::default()).await?.iter().map(stored).collect())
 }
@@ -205,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_answers_or_was_not_asked_keeps_its_findings() {
+    fn a_node_keeps_the_findings_that_its_checks_do_not_repeat() {
         let of = |node: &str, topic: &str| Finding {
             subject: Subject::Node(node.into()),
             topic: topic.into(),
@@ -217,7 +222,7 @@ mod tests {
             node("w2", vec![unreachable("no session", "m1")]),
         ];
         let findings = [of("w1", ""), of("w1", "link"), of("w3", ""), of("w1", "storage"), of("w2", "")];
-        assert_eq!(findings.map(|one| repeats_checks(&one, &nodes)), [false, false, false, true, true]);
+        assert_eq!(findings.map(|one| repeats_checks(&one, &nodes)), [false, false, false, true, false]);
     }
 
     #[test]

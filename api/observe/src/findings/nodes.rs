@@ -1,5 +1,7 @@
 //! Findings about nodes and managers.
 
+use std::collections::HashSet;
+
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
@@ -63,14 +65,20 @@ pub fn no_leader(reachable: Option<&str>) -> Finding {
 }
 
 pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
-    let lost: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_lost()).collect();
+    // A host that leaves and joins again is a new node.
+    let ready =
+        HashSet::<&str>::from_iter(overview.nodes.iter().filter(|node| node.is_ready()).map(NodeOverview::name));
+    let (former, lost): (Vec<_>, Vec<_>) =
+        overview.nodes.iter().filter(|node| node.is_lost()).partition(|node| ready.contains(node.name()));
     let silent: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_silent()).collect();
     let mut found = Vec::new();
     if lost.len() > SINGLE {
         found.push(several_down(overview, &lost));
     } else {
-        found.extend(lost.into_iter().map(|node| down(overview, node)));
+        found.extend(lost.into_iter().map(|node| down(node, false)));
     }
+    // Each has a command of its own. The others appear when these are removed.
+    found.extend(former.into_iter().take(NAMES).map(|node| down(node, true)));
     if silent.len() > SINGLE {
         found.push(several_silent(overview, &silent));
     } else {
@@ -111,10 +119,8 @@ fn several_silent(overview: &Overview, silent: &[&NodeOverview]) -> Finding {
     }
 }
 
-fn down(overview: &Overview, node: &NodeOverview) -> Finding {
+fn down(node: &NodeOverview, has_rejoined: bool) -> Finding {
     let name = node.name();
-    // A host that leaves and joins again is a new node.
-    let has_rejoined = overview.nodes.iter().any(|other| other.is_ready() && other.name() == name);
     let tasks = match node.tasks {
         _ if has_rejoined => "Another node of that name is ready.".into(),
         _ if node.node.host_answers() => {
@@ -153,9 +159,10 @@ fn down(overview: &Overview, node: &NodeOverview) -> Finding {
     Finding {
         outcome: Outcome::Failed,
         subject: Subject::Node(name.to_owned()),
-        problem: format!("Node {name} is down"),
+        problem: format!("{} {name} is down", if has_rejoined { "An old node named" } else { "Node" }),
         cause: format!("The managers receive no heartbeats from it. {tasks}{volumes}"),
-        topic: String::new(),
+        // A host can have several old nodes.
+        topic: if has_rejoined { format!("former-{}", node.node.id) } else { String::new() },
         output: Vec::new(),
         advice,
         since: node.node.meta.updated_at,
@@ -181,7 +188,13 @@ fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
         cause: format!("The managers receive no heartbeats from {}.{hosts}", list(lost)),
         topic: "down".into(),
         output: Vec::new(),
-        advice: vec![Advice::command("Check the connections between the nodes", "skep doctor")],
+        advice: vec![
+            Advice::command("Check the connections between the nodes", "skep doctor"),
+            Advice::command(
+                "If a host is gone for good, remove its node; demote a manager first",
+                "docker node rm --force NODE",
+            ),
+        ],
         since: lost.iter().map(|node| node.node.meta.updated_at).max().unwrap_or(Timestamp(0)),
     }
 }
@@ -243,6 +256,16 @@ mod tests {
         let found = find_nodes(&world.overview()).remove(0);
         assert_eq!(found.advice[0].command, format!("docker node rm --force {}", world.nodes[1].id));
         assert!(found.advice.iter().all(|advice| !advice.command.ends_with("w1")), "{:?}", found.advice);
+    }
+
+    #[test]
+    fn old_nodes_are_no_common_outage() {
+        let mut world = World::new(&["m1", "w1", "w1", "w1", "w1", "w2"]);
+        [1, 2, 3, 5].into_iter().for_each(|at| world.nodes[at].state = NodeState::Down);
+        let found = find_nodes(&world.overview());
+        assert_eq!((found.len(), found[0].problem.as_str()), (4, "Node w2 is down"));
+        let commands = HashSet::<&str>::from_iter(found[1..].iter().map(|one| one.advice[0].command.as_str()));
+        assert!(world.nodes[1..4].iter().all(|old| commands.contains(&*format!("docker node rm --force {}", old.id))));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::Args;
 use skep_proto::model::doctor::{Check, Diagnosis, NodeDiagnosis, Outcome};
+use skep_proto::model::finding::{Advice, Finding};
 use skep_proto::text::printable;
 
 use crate::client::{Client, encode};
@@ -52,7 +53,8 @@ pub async fn run(flags: DoctorFlags, client: &Client) -> anyhow::Result<ExitCode
     Ok(if diagnosis.worst() == Outcome::Failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// One line per problem, or per check if `verbose`, and a summary. `one`: the user chose a single node.
+/// A line for each check with a problem, or for all if `verbose`, the findings, and a summary. `one`: the user chose a
+/// single node.
 fn render(diagnosis: &Diagnosis, verbose: bool, one: bool) -> Vec<String> {
     let mut lines = Vec::new();
     let all = || diagnosis.nodes.iter().flat_map(|node| node.checks.iter().map(move |check| (node, check)));
@@ -60,7 +62,7 @@ fn render(diagnosis: &Diagnosis, verbose: bool, one: bool) -> Vec<String> {
     // The worst first; otherwise in the order of nodes and of importance.
     shown.sort_by_key(|(_, check)| std::cmp::Reverse(check.outcome));
     lines.extend(shown.into_iter().map(|(node, check)| printable(&line(node, check)).into_owned()));
-    lines.extend(diagnosis.findings.iter().flat_map(super::top::finding));
+    lines.extend(diagnosis.findings.iter().flat_map(finding));
     let count = |outcome: Outcome| {
         all().filter(|(_, check)| check.outcome == outcome).count()
             + diagnosis.findings.iter().filter(|finding| finding.outcome == outcome).count()
@@ -86,12 +88,29 @@ fn render(diagnosis: &Diagnosis, verbose: bool, one: bool) -> Vec<String> {
     lines
 }
 
-fn line(node: &NodeDiagnosis, check: &Check) -> String {
-    let word = match check.outcome {
+fn word(outcome: Outcome) -> &'static str {
+    match outcome {
         Outcome::Ok => "ok     ",
         Outcome::Warning => "warning",
         Outcome::Failed => "FAILED ",
-    };
+    }
+}
+
+/// A problem with its cause and all its advice, except that which leads here.
+fn finding(finding: &Finding) -> Vec<String> {
+    let advice = finding.advice.iter().filter(|advice| advice.command != "skep doctor");
+    let advice = advice.map(|Advice { text, command, .. }| match command.as_str() {
+        "" => text.clone(),
+        _ => format!("{text}: {command}"),
+    });
+    let details = [&finding.cause].into_iter().chain(finding.output.last()).cloned().chain(advice);
+    let details = details.filter(|line| !line.is_empty()).map(|line| format!("        {line}"));
+    let lines = [format!("{} {}", word(finding.outcome), finding.problem)].into_iter().chain(details);
+    lines.map(|line| printable(&line).into_owned()).collect()
+}
+
+fn line(node: &NodeDiagnosis, check: &Check) -> String {
+    let word = word(check.outcome);
     let place = if check.peer.is_empty() { node.name.clone() } else { format!("{} -> {}", node.name, check.peer) };
     let advice = if check.advice.is_empty() { String::new() } else { format!(". To do: {}", check.advice) };
     format!("{word} {place}: {}: {}{advice}", check.name, check.seen)
@@ -127,6 +146,27 @@ mod tests {
         );
         assert_eq!(render(&diagnosis(checks), true, false)[2], "ok      m1: kernel: Linux 6.12");
         assert_eq!(render(&diagnosis(Vec::new()), false, false), ["1 node, 0 checks: all is well"]);
+    }
+
+    #[test]
+    fn a_finding_has_its_cause_and_all_advice_but_to_run_the_doctor() {
+        let down = Finding {
+            outcome: Outcome::Failed,
+            problem: "3 of 4 nodes are down".into(),
+            cause: "The managers receive no heartbeats from w1, w2, \x1b[2Jw3.".into(),
+            advice: vec![
+                Advice::command("Check the connections", "skep doctor"),
+                Advice::text("Start them"),
+                Advice::command("Read a log", "journalctl"),
+                Advice::command("Remove a node", "docker node rm NODE"),
+            ],
+            ..Finding::default()
+        };
+        let lines = finding(&down);
+        assert_eq!(lines[0], "FAILED  3 of 4 nodes are down");
+        assert!(lines[1].contains("from w1, w2, ") && !lines[1].contains('\x1b'), "{lines:?}");
+        let advice = Vec::from_iter(lines[2..].iter().map(|line| line.trim_start()));
+        assert_eq!(advice, ["Start them", "Read a log: journalctl", "Remove a node: docker node rm NODE"]);
     }
 
     #[test]

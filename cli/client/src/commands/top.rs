@@ -50,9 +50,12 @@ fn render(top: &Top) -> Vec<String> {
     for service in &top.services {
         let TopService { name, condition, running, desired, completed, image, cpu, memory } = service;
         let used = |text: String| if *memory == 0 { "-".to_owned() } else { text };
+        // The desired tasks of a job are those that may run at once.
+        let (tasks, all) =
+            if condition == "completed" { (completed, desired.max(completed)) } else { (running, desired) };
         let cells = [
             name.clone(),
-            format!("{}/{desired}", if condition == "completed" { completed } else { running }),
+            format!("{tasks}/{all}"),
             condition.clone(),
             used(percent(*cpu)),
             used(bytes(*memory)),
@@ -72,7 +75,7 @@ fn render(top: &Top) -> Vec<String> {
 }
 
 /// A problem, its first advice, and the first command that may help.
-pub fn finding(finding: &Finding) -> Vec<String> {
+fn finding(finding: &Finding) -> Vec<String> {
     let word = if finding.outcome == Outcome::Failed { "FAILED " } else { "warning" };
     let mut lines = vec![format!("{word} {}", finding.problem)];
     lines.extend(finding.output.last().map(|line| format!("        {line}")));
@@ -115,6 +118,16 @@ mod tests {
     use skep_proto::model::finding::Advice;
 
     use super::*;
+
+    #[test]
+    fn a_completed_job_counts_all_its_tasks() {
+        // A global job, and a replicated one with two tasks at once.
+        for desired in [0, 2] {
+            let job = TopService { condition: "completed".into(), desired, completed: 4, ..TopService::default() };
+            let top = Top { summary: String::new(), findings: Vec::new(), services: vec![job], nodes: Vec::new() };
+            assert!(render(&top)[3].contains(" 4/4 "), "{:?}", render(&top));
+        }
+    }
 
     #[test]
     fn problems_come_first_with_a_command() {
