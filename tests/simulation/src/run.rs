@@ -190,8 +190,16 @@ impl Run<'_> {
 
     fn stay_quiet(&mut self) -> Result<(), Failed> {
         self.complete(Phase::Rest)?;
-        self.until("idle services come to rest", convergence::is_at_rest)?;
-        self.pass(QUIET)?;
+        let deadline = sys::elapsed() + CONVERGENCE;
+        loop {
+            self.until("idle services come to rest", convergence::is_at_rest)?;
+            // A task may wait for a lost volume, or only for its turn in an update that goes on.
+            let waiting = convergence::waiting(&self.world);
+            self.pass(QUIET)?;
+            if waiting.is_subset(&convergence::waiting(&self.world)) || sys::elapsed() > deadline {
+                break;
+            }
+        }
         let index = |world: &World| world.state.as_ref().map(|state| state.index());
         let settled = index(&self.world);
         self.world.is_settled = true;

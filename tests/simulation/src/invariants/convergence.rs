@@ -45,13 +45,21 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
         let update = service.update_status.as_ref().map(|status| status.state);
         let is_held = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
         let name = &service.spec.annotations.name;
-        let mut tasks = state.tasks_of_service(service.id).into_iter();
-        let waits = tasks.any(|task| task.desired <= TaskState::Running && task.status.state < TaskState::Running);
+        let waits = state.tasks_of_service(service.id).into_iter().any(is_waiting);
         ensure!(!is_held || waits, "the update of {name} is being monitored");
         let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
         ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
     }
     check(world)
+}
+
+/// The tasks that are to run, and do not yet.
+pub fn waiting(world: &World) -> BTreeSet<TaskId> {
+    world.state.iter().flat_map(|state| state.tasks()).filter(|task| is_waiting(task)).map(|task| task.id).collect()
+}
+
+fn is_waiting(task: &Task) -> bool {
+    task.desired <= TaskState::Running && task.status.state < TaskState::Running
 }
 
 /// Every daemon runs without an error.
