@@ -156,9 +156,12 @@ fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, usiz
     let tasks = &**service.tasks;
     let oldest_live = tasks.iter().filter(|task| is_live(task)).map(|task| task.meta.created_at).min();
     let last_change = || tasks.iter().map(|task| task.meta.updated_at).fold(service.service.meta.updated_at, Ord::max);
-    let served = own_tasks(service).filter_map(|task| served_until(overview, service, task)).max();
+    // Those that are about to be deleted are no history: such a task may be a spare that never ran.
+    let stays = |task: &&Task| task.desired != TaskState::Remove || !task.status.state.is_terminal();
+    let served = own_tasks(service).filter(stays).filter_map(|task| served_until(overview, service, task)).max();
     let served = served.unwrap_or_default();
-    let mut ended: Vec<&Task> = tasks.iter().filter(|task| !is_live(task) && task.meta.updated_at > served).collect();
+    let mut ended: Vec<&Task> =
+        tasks.iter().filter(stays).filter(|task| !is_live(task) && task.meta.updated_at > served).collect();
     ended.sort_by_key(|task| std::cmp::Reverse(task.meta.updated_at));
     let (mut since, mut places) = (oldest_live.unwrap_or_else(last_change), Vec::new());
     // The history of a service that was off for a while is not a part of this outage.

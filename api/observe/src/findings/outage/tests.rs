@@ -57,6 +57,16 @@ fn a_failed_attempt_does_not_restart_the_minute_and_an_update_does() {
 }
 
 #[test]
+fn a_spare_task_that_is_withdrawn_does_not_restart_the_minute() {
+    let mut world = web("w1", TaskState::Starting);
+    pass(&mut world, 90);
+    replace(&mut world, TaskState::Failed);
+    replace(&mut world, TaskState::Shutdown);
+    world.tasks[1].desired = TaskState::Remove;
+    assert_eq!(problems(&world).len(), 1);
+}
+
+#[test]
 fn one_crash_after_a_long_life_and_old_failures_are_no_outage() {
     let mut world = web("w1", TaskState::Running);
     pass(&mut world, 3600);
