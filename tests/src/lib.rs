@@ -149,12 +149,22 @@ impl Lab {
     /// # Panics
     /// When a daemon does not stop or start.
     pub fn restart_with(&mut self, programs: &Programs, nodes: &[&str]) {
+        self.stop(nodes);
+        self.start_with(programs, nodes);
+    }
+
+    /// The first half of [`Self::restart_with`].
+    pub fn stop(&mut self, nodes: &[&str]) {
         let pids: Vec<u64> = nodes.iter().map(|node| self.pid(node)).collect();
         pids.iter().for_each(|pid| host::terminate(*pid));
         eventually("the daemons have ended", || {
             ensure!(pids.iter().all(|pid| !Path::new(&format!("/proc/{pid}")).exists()), "a daemon still runs");
             Ok(())
         });
+    }
+
+    /// The second half of [`Self::restart_with`].
+    pub fn start_with(&mut self, programs: &Programs, nodes: &[&str]) {
         self.programs = programs.clone();
         for node in nodes {
             self.lab(&["start", node]).expect("the daemon starts");

@@ -18,8 +18,6 @@ use skep_tests::load::Load;
 use skep_tests::{Lab, Programs, eventually, host};
 
 const IMAGE: &str = "skep/whoami:latest";
-/// Restarts of the other managers until a certain one leads.
-const ELECTIONS: usize = 20;
 
 pub fn earlier_releases() -> Vec<PathBuf> {
     optional("SKEP_RELEASE").map_or_else(Vec::new, |folders| std::env::split_paths(&folders).collect())
@@ -94,6 +92,22 @@ fn change(lab: &mut Lab, programs: &Programs, node: &str) {
     askers.into_iter().for_each(Asker::finish);
 }
 
+/// Makes a manager the leader: the only other one that runs has missed a write, and so cannot win.
+fn elect(lab: &mut Lab, programs: &Programs, manager: &str) {
+    let others: Vec<&str> = ["m1", "m2", "m3"].into_iter().filter(|other| *other != manager).collect();
+    let (behind, absent) = others.split_at(1);
+    lab.stop(behind);
+    eventually("a write succeeds", || lab.docker(manager, "node update --label-add missed=1 w1").map(drop));
+    lab.stop(absent);
+    lab.start_with(programs, behind);
+    eventually("the manager leads", || {
+        ensure!(leader(lab, manager)? == manager, "another one leads");
+        Ok(())
+    });
+    lab.start_with(programs, absent);
+    wait_until_whole(lab, manager);
+}
+
 /// Checks that each manager's writes are visible on all others.
 fn writes_reach_everybody(lab: &Lab, name: &str) {
     let managers: Vec<String> = lab.nodes().into_iter().filter(|n| n.starts_with('m')).collect();
@@ -151,15 +165,7 @@ fn upgrade_from(release: &Path) {
     let first = nodes.iter().find(|n| n.starts_with('m') && **n != leader(&lab, "m1").unwrap()).unwrap().clone();
     change(&mut lab, &new, &first);
     writes_reach_everybody(&lab, "following");
-    for _ in 0..ELECTIONS {
-        if leader(&lab, &first).unwrap() == first {
-            break;
-        }
-        // The one that still runs is the first to call an election.
-        let others: Vec<&str> = ["m1", "m2", "m3"].into_iter().filter(|m| *m != first).collect();
-        lab.restart_with(&old, &others);
-        wait_until_whole(&lab, &first);
-    }
+    elect(&mut lab, &old, &first);
     assert_eq!(leader(&lab, &first).unwrap(), first, "the upgraded manager was never elected");
     writes_reach_everybody(&lab, "leading");
     change(&mut lab, &old, &first);
