@@ -193,7 +193,7 @@ impl Run<'_> {
         let deadline = sys::elapsed() + CONVERGENCE;
         loop {
             self.until("idle services come to rest", convergence::is_at_rest)?;
-            // A task may wait for a lost volume, or only for its turn in an update that goes on.
+            // A task may wait for a lost volume, or only for its turn in a running update.
             let waiting = convergence::waiting(&self.world);
             self.pass(QUIET)?;
             if waiting.is_subset(&convergence::waiting(&self.world)) || sys::elapsed() > deadline {
