@@ -274,7 +274,9 @@ impl ClusterStore for FakeStore {
         for update in batch {
             let handle = self.read().task(update.task).map(|task| task.handle);
             if let Some(handle) = handle {
-                self.change_task(handle, |task| (task.state, task.mesh) = (update.status.state, update.mesh));
+                self.change_task(handle, |task| {
+                    (task.state, task.mesh) = (update.status.state, update.mesh.or(task.mesh))
+                });
             }
         }
         Ok(())

@@ -413,7 +413,9 @@ impl Serving {
                 sleep_until(last + COLLECT_TIME).await;
             }
             last = Instant::now();
-            let batch = lock(&self.queue).take(last);
+            let mut batch = lock(&self.queue).take(last);
+            // A node sends its statuses to its new manager again, and a retry here would overwrite newer ones.
+            batch.retain(|update| !self.has_moved(update.node));
             if let Err(error) = self.store.record_statuses(batch.clone()).await {
                 tracing::warn!(statuses = batch.len(), error = %chain(&error), "statuses not recorded");
                 lock(&self.queue).put_back(batch);

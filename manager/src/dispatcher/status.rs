@@ -41,11 +41,12 @@ pub fn accept(view: &dyn ClusterView, node: NodeId, report: &StatusReport) -> Re
     if !(TaskState::Accepted..=TaskState::Rejected).contains(&state) {
         return Err(Ignored::NotItsState);
     }
-    let mesh = report.mesh.or(task.mesh);
-    let reason = &report.status.reason;
+    let (mesh, reason) = (report.mesh, &report.status.reason);
     // The status of a pod is compared when it is proposed, since another one may be queued.
     let is_new = || {
-        mesh != task.mesh || report.status.pod.is_some() || (reason.is_some() && *reason != view.task_reason(task.id))
+        mesh.or(task.mesh) != task.mesh
+            || report.status.pod.is_some()
+            || (reason.is_some() && *reason != view.task_reason(task.id))
     };
     if state < task.state || task.state.is_terminal() || (state == task.state && !is_new()) {
         return Err(Ignored::Outdated);

@@ -291,7 +291,8 @@ fn into_changes(state: &State, batch: &[StatusUpdate]) -> Vec<Vec<Change>> {
         bytes += text;
         let group = groups.last_mut().expect("one was pushed for the first update");
         group.extend(change);
-        if update.mesh != row.mesh.map(Into::into) {
+        // The node's former manager may be late, and its store behind: so an address is never taken away.
+        if update.mesh.is_some() && update.mesh != row.mesh.map(Into::into) && update.status.state >= row.state {
             group.push(Change::Mesh { task, address: update.mesh });
         }
     }

@@ -151,7 +151,7 @@ pub struct StatusUpdate {
     /// The node that reported it; the store checks again that the task is assigned to it.
     pub node: NodeId,
     pub status: TaskStatus,
-    /// Address of the task's link to its node, which the routing mesh connects to.
+    /// Address of the task's link to its node, which the routing mesh connects to. `None` keeps the recorded one.
     pub mesh: Option<IpAddr>,
 }
 

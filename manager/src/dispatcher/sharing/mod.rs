@@ -64,6 +64,11 @@ impl Serving {
         !self.partners.borrow().is_empty()
     }
 
+    /// Whether the node has a session with another manager, and none here.
+    pub(super) fn has_moved(&self, node: NodeId) -> bool {
+        !self.has_session(node) && lock(&self.router).others.manager_of(node).is_some()
+    }
+
     /// Keeps the facts of all partners up to date.
     pub(super) async fn follow_partners(&self) {
         let mut partners = self.partners.subscribe();

@@ -1,5 +1,7 @@
 //! Three managers that all serve sessions.
 
+use std::sync::atomic::Ordering;
+
 use skep_proto::model::node::{ManagerMembership, WireGuard};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -224,6 +226,21 @@ async fn a_manager_gives_up_a_node_that_has_moved() {
     cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
     sleep(SECOND / 10).await;
     assert!(owner.must_stop_task());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manager_does_not_retry_the_statuses_of_a_node_that_has_moved() {
+    let cluster = Cluster::new().await;
+    let report = |host| {
+        AgentMessage::Statuses(vec![StatusReport { mesh: Some(address(host)), ..status(1, TaskState::Running) }])
+    };
+    cluster.store.refuses.store(true, Ordering::SeqCst);
+    cluster.worker(1, 1).await.send(report(67)).await;
+    cluster.store.refuses.store(false, Ordering::SeqCst);
+    let moved = cluster.worker(1, 2).await;
+    moved.send(report(68)).await;
+    sleep(10 * SECOND).await;
+    assert_eq!(moved.seen.borrow().state.view.endpoints[&TASK].mesh, Some(address(68)));
 }
 
 #[tokio::test(start_paused = true)]

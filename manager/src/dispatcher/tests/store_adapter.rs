@@ -143,6 +143,25 @@ async fn a_task_s_status_and_mesh_address_reach_the_other_nodes() {
     until(&mut one, &mut state_one, |state| state.tasks.is_empty()).await;
 }
 
+/// The node's former manager may still propose what it was sent.
+#[tokio::test(start_paused = true)]
+async fn a_late_status_leaves_the_mesh_address_alone() {
+    let log = Log::new();
+    let _world = world(&log).await;
+    let (task, store) = (log.assigned(1, 1), StoreAdapter::new(log.store.clone(), log.clone()));
+    let statuses = [
+        (TaskState::Running, Some(address(66))),
+        (TaskState::Starting, None),
+        (TaskState::Starting, Some(address(65))),
+        (TaskState::Running, None),
+    ];
+    for (state, mesh) in statuses {
+        let update = store_api::StatusUpdate { task, node: NodeId(1), status: status(1, state).status, mesh };
+        store.record_statuses(vec![update]).await.unwrap();
+        assert_eq!(store.view().task(task).unwrap().mesh, Some(address(66)), "after {state:?} at {mesh:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn many_statuses_need_few_entries() {
     let log = Log::new();
