@@ -356,11 +356,14 @@ fn condition(service: &Service, counts: TaskCounts, slots: &[Slot]) -> Condition
     let is_stuck = matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused));
     let is_updating = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
     let is_job = matches!(service.spec.mode, ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob);
+    let has_all = counts.running >= counts.desired && !is_updating;
     match worst {
         _ if is_stuck => Condition::Failing,
         _ if service.release.is_some_and(|release| release.has_completed) => Condition::Completed,
         _ if !is_job && counts.desired == 0 && worst.is_none_or(|worst| worst > Condition::Waiting) => Condition::Off,
-        Some(Condition::Running) if !is_job && (counts.running < counts.desired || is_updating) => Condition::Starting,
+        Some(Condition::Running) if !is_job && !has_all => Condition::Starting,
+        // The task that does not start is on a node that is down.
+        Some(Condition::Starting) if has_all && service.spec.mode == ServiceMode::Global => Condition::Running,
         Some(worst) => worst,
         // It has not run yet.
         None if is_job && service.spec.annotations.labels.contains_key(SCHEDULE_LABEL) => Condition::Off,
@@ -389,6 +392,16 @@ mod tests {
         assert_eq!(world.overview().service("shop_db").unwrap().condition, Condition::Waiting);
         world.add_service("idle", 0);
         assert_eq!(world.overview().service("idle").unwrap().condition, Condition::Off);
+    }
+
+    #[test]
+    fn a_global_service_runs_without_its_task_on_a_lost_node() {
+        let mut world = World::new(&["m1", "w1"]);
+        let service = world.add_service("agent", 0).with(|service| service.spec.mode = ServiceMode::Global);
+        service.task(0, "m1", TaskState::Running).task(0, "w1", TaskState::Assigned);
+        let ServiceOverview { service, counts, slots, condition: with_both, .. } = &world.overview().services[0];
+        assert_eq!(*with_both, Condition::Starting);
+        assert_eq!(condition(service, TaskCounts { desired: 1, ..*counts }, slots), Condition::Running);
     }
 
     #[test]
