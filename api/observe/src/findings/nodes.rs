@@ -77,8 +77,11 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     } else {
         found.extend(lost.into_iter().map(|node| down(node, false)));
     }
-    // Each has a command of its own. The others appear when these are removed.
-    found.extend(former.into_iter().take(NAMES).map(|node| down(node, true)));
+    // Each has a command of its own.
+    found.extend(former.iter().take(NAMES).map(|node| down(node, true)));
+    if let Some(last) = found.last_mut().filter(|_| former.len() > NAMES) {
+        last.cause += &format!(" Of {} old nodes, the first {NAMES} are listed.", number(former.len()));
+    }
     if silent.len() > SINGLE {
         found.push(several_silent(overview, &silent));
     } else {
@@ -266,6 +269,15 @@ mod tests {
         assert_eq!((found.len(), found[0].problem.as_str()), (4, "Node w2 is down"));
         let commands = HashSet::<&str>::from_iter(found[1..].iter().map(|one| one.advice[0].command.as_str()));
         assert!(world.nodes[1..4].iter().all(|old| commands.contains(&*format!("docker node rm --force {}", old.id))));
+    }
+
+    #[test]
+    fn a_list_of_old_nodes_says_that_it_is_cut_short() {
+        let mut world = World::new(&[&["m1"], &["w1"; 15][..]].concat());
+        world.nodes[2..].iter_mut().for_each(|node| node.state = NodeState::Down);
+        let found = find_nodes(&world.overview());
+        assert_eq!(found.len(), 12);
+        assert!(found[11].cause.ends_with("Of 14 old nodes, the first 12 are listed."), "{}", found[11].cause);
     }
 
     #[test]
