@@ -25,6 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A minute, and the time that managers may need to record a loss. It counts from the end of the last passing fault,
 /// which may have kept them from recording anything.
 const SILENT: Duration = Duration::from_secs(75);
+/// A node that returns is recorded as ready a moment before the ends of its tasks are.
+const RETURN: Duration = Duration::from_secs(2);
 /// A cluster counts as healthy this long after its last fault.
 const HEALED: Duration = Duration::from_secs(20);
 
@@ -99,10 +101,13 @@ impl Trouble {
 /// What is wrong on the machines, whatever the managers think.
 fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     let running = Vec::from_iter(world.machines.iter().flat_map(|machine| machine.containers.running()));
+    let is_returning = world.ordeal.is_none() && !world.is_calm(RETURN);
+    let seems_to_run = |id| state.tasks_of_service(id).iter().any(|task| task.status.state == TaskState::Running);
     let is_missing = |service: &&Arc<Service>| {
         matches!(service.spec.mode, ServiceMode::Replicated { replicas: 1.. })
             && !service.pending_delete
             && running.iter().all(|unit| unit.spec.key.service != service.id)
+            && !(is_returning && seems_to_run(service.id))
     };
     let services = state.services().values().filter(is_missing);
     let is_lost = |node: NodeId| world.members().all(|(_, member)| member != node);
