@@ -239,7 +239,8 @@ async fn a_manager_does_not_retry_the_statuses_of_a_node_that_has_moved() {
     cluster.store.refuses.store(false, Ordering::SeqCst);
     let moved = cluster.worker(1, 2).await;
     moved.send(report(68)).await;
-    sleep(10 * SECOND).await;
+    // Nothing must happen when the retry is due. The clock is paused.
+    sleep(2 * Timing::default().retry).await;
     assert_eq!(moved.seen.borrow().state.view.endpoints[&TASK].mesh, Some(address(68)));
 }
 
