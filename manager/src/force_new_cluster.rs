@@ -7,6 +7,7 @@ use std::sync::Arc;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Stored;
 use skep_proto::model::document::records::ApiSetting;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{
     Annotations, Availability, Cluster, Document, DocumentId, Meta, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
@@ -20,7 +21,7 @@ use crate::raft::keys::DataKeys;
 use crate::raft::machine::Machine;
 use crate::raft::seal::Sealer;
 use crate::raft::types::Peer;
-use crate::store::{Change, Entry, Group, Outcome, PROTECTION_VERSION, Replica, State};
+use crate::store::{Change, Entry, Group, Outcome, Replica, State};
 use crate::volumes::protection::restored;
 
 /// Bits of an index below its epoch. A cluster writes far fewer entries in a second, and indexes stay below 2^53, which
@@ -132,7 +133,7 @@ fn mark(state: &State, config: &Config) -> Vec<Vec<Change>> {
     let (id, path, content) = (DocumentId(config.node.0), restored_path(), ApiSetting {}.content());
     let earlier = restored::mark(state).map(|earlier| Change::delete(&**earlier));
     let new = Change::create(&Document { id, meta: Meta::default(), path, content });
-    let is_known = state.cluster_version() >= PROTECTION_VERSION;
+    let is_known = state.supports(Feature::Protection);
     earlier.into_iter().chain([new]).filter(|_| is_known).map(|change| vec![change]).collect()
 }
 

@@ -20,6 +20,7 @@ use skep_identity::Connector;
 use skep_io::task::erase;
 use skep_io::thread::Workers;
 use skep_proto::model::Clock;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
@@ -47,9 +48,7 @@ use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
 use crate::rpc::tunnel::Tunnel;
 use crate::stacks::StackParts;
-use crate::store::{
-    Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, SILENCE_VERSION, State, Store,
-};
+use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
 use crate::volumes::protection::leases::Grants;
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
@@ -481,7 +480,7 @@ async fn apply_raft_settings(store: Arc<Store>, raft: Raft, stop: CancellationTo
             raft.retention().set(cluster.spec.snapshot_interval, cluster.spec.keep_old_snapshots);
             // Managers of earlier releases expect the default heartbeats.
             let ticks = Ticks { heartbeat: cluster.spec.heartbeat_tick, election: cluster.spec.election_tick };
-            raft.set_ticks(if state.cluster_version() < SILENCE_VERSION { Ticks::default() } else { ticks });
+            raft.set_ticks(if !state.supports(Feature::SilentNodes) { Ticks::default() } else { ticks });
         }
         state = tokio::select! {
             () = stop.cancelled() => return,

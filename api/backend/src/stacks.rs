@@ -19,9 +19,6 @@ use crate::ControlError;
 use crate::control::Resolve;
 use crate::state::ClusterState;
 
-/// Since this cluster version, every manager carries out stored applies while it leads.
-pub const APPLIES_VERSION: u32 = 5;
-
 /// Decides without I/O, a clock or randomness. Nothing that it keeps between calls affects a result.
 pub trait StackPlanner: Send + Sync + 'static {
     /// The stacks that have documents of this planner, each with a number that changes whenever its plan may change.

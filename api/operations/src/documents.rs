@@ -5,7 +5,7 @@ use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::Stored;
-use skep_proto::model::follow;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::{Document, DocumentId, Version};
 
@@ -73,7 +73,7 @@ pub async fn change<T: Stored + Clone + PartialEq>(
 /// [`ControlError::FailedPrecondition`].
 pub fn require_version(state: &dyn ClusterState, what: &str) -> Result<(), ControlError> {
     let nodes = state.nodes();
-    match nodes.iter().find(|node| node.manager.is_some() && node.description.cluster_version < follow::VERSION) {
+    match nodes.iter().find(|node| node.manager.is_some() && !node.supports(Feature::Repositories)) {
         None => Ok(()),
         Some(node) => Err(ControlError::FailedPrecondition(format!(
             "{what} needs a later release on the manager {}: upgrade all managers first",

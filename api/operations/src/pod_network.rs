@@ -4,9 +4,10 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 use skep_backend::state::ClusterState;
+use skep_proto::model::NodeState;
 use skep_proto::model::addressing::overlap;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::{POD_NETWORK, halves};
-use skep_proto::model::{NodeState, kube};
 
 /// 10.42.0.0/16 for pods and 10.43.0.0/16 for Services, as in k3s.
 const PREFERRED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 15);
@@ -23,9 +24,11 @@ pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
         // A user's network of that name may give its containers the addresses of Services.
         return (pool.range == Some(halves(subnet)?.0.into())).then_some(subnet);
     }
-    let present = nodes.iter().filter(|node| node.manager.is_some() || node.state != NodeState::Down);
-    let is_supported = present.map(|node| node.description.cluster_version).min()? >= kube::VERSION;
-    let cluster = state.cluster().filter(|_| is_supported)?;
+    let mut present = nodes.iter().filter(|node| node.manager.is_some() || node.state != NodeState::Down).peekable();
+    if present.peek().is_none() || !present.all(|node| node.supports(Feature::PodDetails)) {
+        return None;
+    }
+    let cluster = state.cluster()?;
     let allocated = networks.iter().flat_map(|network| &network.subnets).map(|subnet| subnet.subnet);
     let asked = networks.iter().flat_map(|network| &network.spec.ipam).filter_map(|pool| pool.subnet);
     let of_nodes = nodes.iter().flat_map(|node| node.description.data_path.iter().chain(&node.address));

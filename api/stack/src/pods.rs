@@ -9,7 +9,8 @@ use skep_manifest::kube::known::{Model, PresentPods, StackContext};
 use skep_manifest::plan::Wanted;
 use skep_proto::labels::{DOCUMENT_LABEL, IMAGE_LABEL};
 use skep_proto::model::document::{Kind, Stored};
-use skep_proto::model::kube::applied::{AppliedPods, VERSION};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
 use skep_proto::model::{ContainerSpec, Document, Service, Timestamp};
@@ -23,7 +24,7 @@ pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
     let own = state.services().into_iter().filter(|service| is_of(&service.spec.annotations, stack));
     let services: BTreeMap<_, _> = own.map(|one| (one.spec.annotations.name.clone(), present(state, &one))).collect();
     // A node of an earlier release that joins later must not turn pods back.
-    let is_supported = state.nodes().iter().all(|node| node.description.cluster_version >= VERSION)
+    let is_supported = state.nodes().iter().all(|node| node.supports(Feature::AppliedPods))
         || seen(state, &Wanted { name: stack.to_owned(), ..Wanted::default() }).values().next().is_some();
     StackContext { subnet: is_supported.then(|| skep_operations::pod_network::subnet(state)).flatten(), services }
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use skep_backend::state::ClusterState;
 use skep_docker_json::requests::read_service_spec;
 use skep_manifest::plan::{Plan, Refusal, Step, Wanted};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::Protocol;
-use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Node, NodeRole, Service, ServiceSpec, TaskState};
 
@@ -74,8 +74,8 @@ fn suits(node: &Arc<Node>, spec: &ServiceSpec) -> bool {
 fn earlier_node(spec: &ServiceSpec, before: Option<&ServiceSpec>, nodes: &[Arc<Node>]) -> Option<String> {
     let feature =
         spec.single_host_feature().filter(|new| before.and_then(ServiceSpec::single_host_feature) != Some(new))?;
-    let mut described = nodes.iter().map(|node| &node.description).filter(|node| !node.hostname.is_empty());
-    let node = &described.find(|node| node.cluster_version < COMPOSE_VERSION)?.hostname;
+    let mut described = nodes.iter().filter(|node| !node.description.hostname.is_empty());
+    let node = &described.find(|node| !node.supports(Feature::Compose))?.description.hostname;
     let name = &spec.annotations.name;
     Some(format!(
         "the service {name} has {feature}, and the node {node} runs a release without that: upgrade all nodes first"
@@ -174,7 +174,7 @@ mod tests {
         let mut world = World::new(&["a", "b"]);
         for (name, role) in [("a", NodeRole::Worker), ("b", NodeRole::Manager)] {
             let node = World::node(&mut world, name);
-            (node.spec.role, node.description.cluster_version) = (role, COMPOSE_VERSION);
+            (node.spec.role, node.description.cluster_version) = (role, Feature::Compose.version());
             node.description.engine_labels.insert(DOCKER_SOCKET_LABEL.into(), "false".into());
         }
         world
@@ -211,7 +211,7 @@ mod tests {
         let (mut world, services) = (world(), "{a: {image: x, ports: ['127.0.0.1:1:1', '203.0.113.9:2:2']}}");
         let plan = checked(&world, services);
         assert!(plan.refusals.is_empty() && plan.notes.len() == 1 && plan.notes[0].contains("203.0.113.9"), "{plan}");
-        World::node(&mut world, "a").description.cluster_version = COMPOSE_VERSION - 1;
+        World::node(&mut world, "a").description.cluster_version = Feature::Compose.version() - 1;
         assert!(checked(&world, services).refusals[0].message.contains("the node a runs a release without that"));
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use skep_backend::control::Resolve;
-use skep_backend::stacks::APPLIES_VERSION;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
 use skep_io::task::boxed;
@@ -17,6 +16,7 @@ use skep_manifest::plan::Wanted;
 use skep_manifest::{compose, kube};
 use skep_operations::Backend;
 use skep_proto::labels::FAILED_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision, Remarks};
@@ -337,8 +337,7 @@ fn next_number(state: &dyn ClusterState, stack: &str, decided_at: u64) -> Result
 fn check_managers(state: &dyn ClusterState, own: Option<NodeId>) -> Result<(), StackError> {
     // Such a leader may also have dropped the version that this node reported.
     let nodes: Vec<_> = state.nodes().into_iter().filter(|node| Some(node.id) != own).collect();
-    let earlier =
-        nodes.iter().filter(|node| node.manager.is_some() && node.description.cluster_version < APPLIES_VERSION);
+    let earlier = nodes.iter().filter(|node| node.manager.is_some() && !node.supports(Feature::StoredApplies));
     let mut names: Vec<String> = earlier.map(|node| node.description.hostname.clone()).collect();
     names.sort();
     if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }

@@ -13,13 +13,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use skep_proto::model::autoscale::{self, Autoscale};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::service::Decision;
 use skep_proto::model::{Service, ServiceId, ServiceMode, TaskState, Timestamp};
 
 use self::measurements::{Measured, Measurements};
 use self::rule::History;
 use crate::reconcile::{Env, Plan, Planner, Wakes};
-use crate::store::{Change, GATEWAY_VERSION, Group, Kind, ServiceRef, State, TaskRow, Touched};
+use crate::store::{Change, Group, Kind, ServiceRef, State, TaskRow, Touched};
 
 /// Between two looks at a service that has tasks.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -82,7 +83,7 @@ impl Planner for Autoscaler {
     }
 
     fn plan(&mut self, state: &State, id: ServiceId, env: &mut Env<'_>) -> Plan {
-        let found = state.services().get(id).filter(|s| is_watched(s) && state.cluster_version() >= GATEWAY_VERSION);
+        let found = state.services().get(id).filter(|s| is_watched(s) && state.supports(Feature::Gateway));
         let Some((service, reference)) = found.zip(state.services().reference(id)) else {
             self.histories.remove(&id);
             return Plan::default();

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use skep_backend::control::ControlError;
 use skep_proto::model::document::DOCUMENT_BYTES;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::{Document, DocumentId, Version};
 
 use super::{Control, from_proposal, refusal};
-use crate::store::{Change, DOCUMENTS_VERSION, Group, Kind, LINEAGE_VERSION, Outcome};
+use crate::store::{Change, Group, Kind, Outcome};
 
 /// Longest path of a document in bytes: three names of Kubernetes, 253 characters each.
 const PATH_BYTES: usize = 768;
@@ -26,7 +27,7 @@ impl Control {
         }
         self.check_documents()?;
         if document.content.0.len() > EARLIER_DOCUMENT_BYTES
-            && self.parts.store.view().cluster_version() < LINEAGE_VERSION
+            && !self.parts.store.view().supports(Feature::LargeDocuments)
         {
             let text =
                 format!("objects of more than {EARLIER_DOCUMENT_BYTES} bytes need release 0.4.0 on all managers");
@@ -54,7 +55,7 @@ impl Control {
 
     /// An earlier release stops when it reads a document in the log.
     fn check_documents(&self) -> Result<(), ControlError> {
-        if self.parts.store.view().cluster_version() >= DOCUMENTS_VERSION {
+        if self.parts.store.view().supports(Feature::Documents) {
             return Ok(());
         }
         let text = "a manager runs a release that cannot store this: upgrade all managers first";

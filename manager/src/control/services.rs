@@ -4,10 +4,10 @@ use std::sync::Arc;
 use skep_backend::control::{ControlError, ObjectFilter, ServiceStatus, ServiceUpdate};
 use skep_proto::labels::{OBJECT_LABEL, REBALANCE_LABEL, RUN_OF_LABEL};
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order;
 use skep_proto::model::release::PreDeployRun;
 use skep_proto::model::service::{Endpoint, UpdateState, UpdateStatus};
-use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::{ContainerSpec, Meta, Service, ServiceId, ServiceMode, ServiceSpec, autoscale};
 use skep_proto::settings::{self, mistakes};
 
@@ -17,7 +17,7 @@ use crate::cron;
 use crate::orchestrator::rebalance;
 use crate::orchestrator::release::{self, Cause};
 use crate::placement::eviction::{MustMove, must_move};
-use crate::store::{Change, Group, ORDER_VERSION, State, TaskRow, VOLUMES_VERSION};
+use crate::store::{Change, Group, State, TaskRow};
 
 impl Control {
     pub(super) async fn services(&self, filter: &ObjectFilter) -> Result<Vec<ServiceStatus>, ControlError> {
@@ -163,7 +163,7 @@ fn read_settings(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result
 
 /// A manager of an earlier release would drop the field.
 fn store_order_for_all(spec: &mut ServiceSpec, state: &State) {
-    if state.cluster_version() < ORDER_VERSION {
+    if !state.supports(Feature::TaskOrder) {
         order::move_to_labels(spec);
     }
 }
@@ -176,16 +176,16 @@ fn check_stored_by_all(spec: &ServiceSpec, state: &State) -> Result<(), ControlE
             || container.swappiness.is_some()
             || container.privileges.as_ref().is_some_and(|privileges| !privileges.selinux.is_empty())
     };
-    if state.cluster_version() < VOLUMES_VERSION && spec.task.containers.iter().any(is_new) {
+    if !state.supports(Feature::Volumes) && spec.task.containers.iter().any(is_new) {
         let text = "a manager runs a release that cannot store OOM scores, swap or SELinux options of services: \
                     upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));
     }
-    if spec.storage.is_some() && state.cluster_version() < COMPOSE_VERSION {
+    if spec.storage.is_some() && !state.supports(Feature::Compose) {
         let text = "a manager runs a release that cannot record the storage of services: upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));
     }
-    if state.cluster_version() < COMPOSE_VERSION && !spec.task.pre_deploy.is_empty() {
+    if !state.supports(Feature::Compose) && !spec.task.pre_deploy.is_empty() {
         let text = "a manager runs a release without pre-deploy steps: upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));
     }
@@ -461,7 +461,7 @@ mod tests {
             spec.annotations.labels.insert("skep.kubernetes".into(), "StatefulSet a/web".into());
             spec.order = Some(wanted);
         };
-        for (version, field, label) in [(9, None, Some("2")), (ORDER_VERSION, Some(wanted), None)] {
+        for (version, field, label) in [(9, None, Some("2")), (Feature::TaskOrder.version(), Some(wanted), None)] {
             let spec = updated(version, &[&plan, &|_| {}]).unwrap();
             let stored = spec.annotations.labels.get("io.skep.partition").map(String::as_str);
             assert_eq!((order::Order::of(&spec), spec.order, stored), (wanted, field, label));
@@ -471,7 +471,10 @@ mod tests {
     #[test]
     fn labels_are_stored_in_their_plain_form_and_mistakes_are_refused() {
         let with = |key: &str, value: &str| {
-            updated(ORDER_VERSION, &[&|spec| drop(spec.annotations.labels.insert(key.into(), value.into()))])
+            updated(
+                Feature::TaskOrder.version(),
+                &[&|spec| drop(spec.annotations.labels.insert(key.into(), value.into()))],
+            )
         };
         assert_eq!(with("skep.backup.timeout", "1d").unwrap().annotations.labels["skep.backup.timeout"], "24h");
         assert!(with("skep.rebalance", "often").unwrap_err().to_string().contains("is auto or once"));

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_backend::control::ControlError;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::service::PortConfig;
-use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::single_host::{IPV4_OPTION, IPV6_OPTION};
 use skep_proto::model::task::NetworkAttachmentSpec;
 use skep_proto::model::{Network, ServiceSpec};
@@ -70,9 +70,8 @@ pub(super) fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State
     // A node that has joined since must not prevent updates; it publishes no port that has an address.
     let is_new = old.and_then(ServiceSpec::single_host_feature) != Some(feature);
     let mut nodes = state.nodes().values().filter(|node| is_new || node.manager.is_some());
-    let is_earlier = |node: &skep_proto::model::Node| {
-        node.description.cluster_version < COMPOSE_VERSION && !node.description.hostname.is_empty()
-    };
+    let is_earlier =
+        |node: &skep_proto::model::Node| !node.supports(Feature::Compose) && !node.description.hostname.is_empty();
     if let Some(node) = nodes.find(|node| is_earlier(node)) {
         let name = &node.description.hostname;
         return Err(ControlError::FailedPrecondition(format!(
@@ -162,16 +161,16 @@ mod tests {
     #[test]
     fn a_port_on_one_address_needs_every_node() {
         let (mut world, spec) = (World::new(), with_ports(&[("127.0.0.1", 5432, 5432)]));
-        let node = world.add_node("old", |node| node.description.cluster_version = COMPOSE_VERSION - 1);
+        let node = world.add_node("old", |node| node.description.cluster_version = Feature::Compose.version() - 1);
         assert!(check(&spec, None, &world.view()).unwrap_err().to_string().contains("the node old runs a release"));
-        world.update_node(node, |node| node.description.cluster_version = COMPOSE_VERSION);
+        world.update_node(node, |node| node.description.cluster_version = Feature::Compose.version());
         check(&spec, None, &world.view()).unwrap();
     }
 
     #[test]
     fn a_fixed_address_is_that_of_each_task_of_its_service_and_of_nothing_else() {
         let mut world = World::new();
-        world.add_node("a", |node| node.description.cluster_version = COMPOSE_VERSION);
+        world.add_node("a", |node| node.description.cluster_version = Feature::Compose.version());
         let network = world.add_network("net");
         world.settle();
         let on = |address: Option<&str>| {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::network::NetworkSpec;
 use skep_proto::model::service::{Endpoint, EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode, VirtualIp};
 use skep_proto::model::session::{
@@ -56,8 +57,8 @@ impl ClusterView for FakeView {
     fn cluster(&self) -> Option<Arc<Cluster>> {
         self.cluster.clone()
     }
-    fn cluster_version(&self) -> u32 {
-        crate::store::CLUSTER_VERSION
+    fn supports(&self, _: Feature) -> bool {
+        true
     }
     fn node(&self, id: NodeId) -> Option<Arc<Node>> {
         self.counted(self.nodes.get(&id).cloned())

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_proto::model::document::Kind as DocumentKind;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::kube::data;
 use skep_proto::model::registry_auth::Logins;
@@ -20,8 +21,8 @@ use super::store_api::{
 };
 use crate::placement::mounts;
 use crate::store::{
-    self, Change, GATEWAY_VERSION, Group, Kind, MOVES_VERSION, NodeRef, Outcome, PROTECTION_VERSION, Propose,
-    ProposeError, Reference, Refusal, SILENCE_VERSION, ServiceRef, State, Store, TaskRow, VOLUMES_VERSION,
+    self, Change, Group, Kind, NodeRef, Outcome, Propose, ProposeError, Reference, Refusal, ServiceRef, State, Store,
+    TaskRow,
 };
 use crate::volumes::orders;
 
@@ -39,8 +40,8 @@ impl ClusterView for State {
         Self::cluster(self).cloned()
     }
 
-    fn cluster_version(&self) -> u32 {
-        Self::cluster_version(self)
+    fn supports(&self, feature: Feature) -> bool {
+        Self::supports(self, feature)
     }
 
     fn node(&self, id: NodeId) -> Option<Arc<Node>> {
@@ -236,23 +237,22 @@ impl ClusterStore for StoreAdapter {
             let state = self.store.view();
             let Some(node) = state.nodes().get(change.node).cloned() else { return Ok(()) };
             let mut changed = change.applied_to(&node);
-            if state.cluster_version() < VOLUMES_VERSION {
+            if !state.supports(Feature::Volumes) {
                 (changed.description.health, changed.description.empty_volumes) = (None, Vec::new());
             }
-            if state.cluster_version() < MOVES_VERSION {
+            if !state.supports(Feature::Moves) {
                 changed.description.transfers.clear();
             }
-            if state.cluster_version() < PROTECTION_VERSION {
+            if !state.supports(Feature::Protection) {
                 changed.description.volume_epochs.clear();
             }
-            if state.cluster_version() < GATEWAY_VERSION {
+            if !state.supports(Feature::Gateway) {
                 changed.description.gateway_error.clear();
             }
-            if state.cluster_version() < store::LINEAGE_VERSION {
+            if !state.supports(Feature::Lineages) {
                 changed.description.volume_labels.clear();
             }
-            if let Some(health) =
-                changed.description.health.as_mut().filter(|_| state.cluster_version() < SILENCE_VERSION)
+            if let Some(health) = changed.description.health.as_mut().filter(|_| !state.supports(Feature::SilentNodes))
             {
                 (health.unready, health.host_answers) = (Vec::new(), false);
             }

@@ -1,8 +1,8 @@
 //! Checks the settings for DNS-01.
 
 use skep_proto::model::dns_provider::{DnsProvider, is_name};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::DnsSettings;
-use skep_proto::model::route::FILTERS_VERSION;
 
 use super::secrets;
 use crate::store::State;
@@ -13,7 +13,7 @@ const MAX_WAIT_SECONDS: u32 = 3600;
 /// # Errors
 /// A text that names the setting.
 pub fn check(dns: &DnsSettings, state: &State) -> Result<(), String> {
-    if state.cluster_version() < FILTERS_VERSION {
+    if !state.supports(Feature::RouteFilters) {
         return Err("a manager runs a release without DNS-01: upgrade all managers first".into());
     }
     let provider = DnsProvider::parse(&dns.provider)?;

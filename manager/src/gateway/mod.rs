@@ -13,13 +13,14 @@ mod tests;
 use std::sync::Arc;
 
 use skep_proto::labels::DOCUMENT_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
-use skep_proto::model::route::{self, FILTERS_VERSION, Route, Tls};
+use skep_proto::model::route::{self, Route, Tls};
 use skep_proto::model::{Node, ServiceSpec, autoscale, canary::CanaryRules};
 
 use self::secrets::{MAX_SECRET, Secrets};
 use crate::placement::constraint;
-use crate::store::{GATEWAY_VERSION, State};
+use crate::store::State;
 
 /// Checks what the routes, the autoscaling and the canary of a service need from the cluster.
 ///
@@ -97,7 +98,7 @@ fn check_filters_version(spec: &ServiceSpec, routes: &[Route], state: &State) ->
     if stored.is_some_and(|stored| stored == routes) {
         return Ok(());
     }
-    let is_earlier = |node: &&Arc<Node>| node.description.cluster_version < FILTERS_VERSION;
+    let is_earlier = |node: &&Arc<Node>| !node.supports(Feature::RouteFilters);
     let serving = state.nodes().values().filter(is_earlier).filter(|node| orders::is_chosen(state, node));
     let serving = serving.filter(|_| !orders::needs_filters_version(state));
     state.managers().filter(is_earlier).chain(serving).next().map_or(Ok(()), |node| {
@@ -112,5 +113,5 @@ fn check_filters_version(spec: &ServiceSpec, routes: &[Route], state: &State) ->
 
 fn check_managers(state: &State) -> Result<(), String> {
     let text = "a manager runs a release without routes, autoscaling and canaries: upgrade all managers first";
-    if state.cluster_version() < GATEWAY_VERSION { Err(text.into()) } else { Ok(()) }
+    if !state.supports(Feature::Gateway) { Err(text.into()) } else { Ok(()) }
 }

@@ -6,6 +6,7 @@ use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::certificate::CertificateRecord;
 use skep_proto::model::document::Unreadable;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::route::ingress::IngressRoutes;
@@ -13,12 +14,12 @@ use skep_proto::model::service::{UpdateState, UpdateStatus};
 use skep_proto::model::{Availability, Document, Node, Service, ServiceId, ServiceSpec, canary, route};
 
 use crate::placement::constraint;
-use crate::store::{GATEWAY_VERSION, State};
+use crate::store::State;
 
 /// `None` if the node runs no gateway.
 pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
     // An earlier gateway would take options for further routes, or let a broader route have the requests.
-    let would_misread = || node.description.cluster_version < route::FILTERS_VERSION && needs_filters_version(state);
+    let would_misread = || !node.supports(Feature::RouteFilters) && needs_filters_version(state);
     if !state.needs_gateway() || would_misread() {
         return None;
     }
@@ -35,7 +36,7 @@ pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
 
 /// Whether the node's release has a gateway, and the settings select the node.
 pub(super) fn is_chosen(state: &State, node: &Node) -> bool {
-    node.description.cluster_version >= GATEWAY_VERSION
+    node.supports(Feature::Gateway)
         && state.gateway().nodes.iter().all(|text| constraint::parse(text).is_ok_and(|one| one.matches(node)))
 }
 

@@ -3,6 +3,7 @@ use std::time::Duration;
 use skep_backend::authority::AuthorityError;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
 use skep_proto::model::document::Stored;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::DnsSettings;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
@@ -156,7 +157,7 @@ fn only_chosen_nodes_of_this_release_get_routes_and_keys() {
         let running = state.nodes().values().filter(|node| orders::settings(&state, node).is_some());
         Vec::from_iter(running.map(|node| node.description.hostname.clone()))
     };
-    world.add_node("old", |node| node.description.cluster_version = GATEWAY_VERSION - 1);
+    world.add_node("old", |node| node.description.cluster_version = Feature::Gateway.version() - 1);
     assert!(runs(&world).is_empty(), "there is no route");
     world.add_site("shop", HOST);
     assert!(runs(&world).len() > 1 && !runs(&world).contains(&"old".into()));
@@ -200,7 +201,7 @@ fn no_gateway_of_an_earlier_release_gets_a_route_that_it_would_misread() {
     let id = world.add_site("shop", HOST);
     let guarded = with_label(&world, id, key, url);
     assert_eq!(check(&guarded, &world.view()), Ok(()));
-    world.add_node("old", |node| node.description.cluster_version = FILTERS_VERSION - 1);
+    world.add_node("old", |node| node.description.cluster_version = Feature::RouteFilters.version() - 1);
     assert!(check(&guarded, &world.view()).unwrap_err().contains("the release on node old lacks"));
 
     let runs = |world: &World, name: &str| {

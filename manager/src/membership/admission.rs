@@ -4,9 +4,10 @@
 //! earlier release cannot read, and stored applies and the records of volumes would no longer be acted on.
 
 use skep_proto::model::Node;
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::ManagerMembership;
 
-use crate::store::{CLUSTER_VERSION, Change, Group, State};
+use crate::store::{Change, Group, State};
 
 /// The latest cluster version of releases up to 0.2.0, which join as managers before they describe themselves.
 const UNDESCRIBED_VERSION: u32 = 3;

@@ -15,9 +15,9 @@ mod tests;
 use std::time::Duration;
 
 use skep_proto::labels::DEPENDS_ON_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::release::{self, PreDeployRun, Release};
 use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
-use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
 
 use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, takes_tasks, update};
@@ -41,7 +41,7 @@ pub enum Cause {
 /// The record of a service that gets `spec`. `old` is `None` for a new one.
 pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: &State) -> Option<Release> {
     let is_needed = |spec: &ServiceSpec| has_dependencies(spec) || !spec.task.pre_deploy.is_empty();
-    if state.cluster_version() < COMPOSE_VERSION {
+    if !state.supports(Feature::Compose) {
         return None;
     }
     if let Cause::Rollback { has_completed } = cause {
@@ -92,7 +92,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
     let Input { state, service, .. } = *input;
     let mut plan = Plan::default();
     let is_recorded = service.release.is_some_and(|release| release.is_cleared);
-    if !is_held && !is_recorded && has_dependencies(&service.spec) && state.cluster_version() >= COMPOSE_VERSION {
+    if !is_held && !is_recorded && has_dependencies(&service.spec) && state.supports(Feature::Compose) {
         plan.groups.push(Group::of(Change::update(&cleared(service))));
     }
     let has_others = stop_other_steps(input, &mut plan);

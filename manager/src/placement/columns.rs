@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::placement::Toleration;
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::Protocol;
-use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::status::{FilterCount, MissingDriver, Reason, Rejections};
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
@@ -371,8 +371,7 @@ impl Columns {
         if let Some(storage) = state.services().get(spec.service.id).and_then(|service| service.spec.storage.as_ref()) {
             let node = |handle| state.nodes().at(handle);
             if super::mounts::needs_current_agent(&spec.task, storage) {
-                let is_current =
-                    |handle| node(handle).is_some_and(|n| n.description.cluster_version >= COMPOSE_VERSION);
+                let is_current = |handle| node(handle).is_some_and(|n| n.supports(Feature::Compose));
                 refused.add(Filter::Platform, alive.retain(is_current));
             }
             if !storage.nodes.is_empty() {

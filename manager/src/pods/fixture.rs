@@ -2,6 +2,7 @@
 
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::{DOCUMENT_LABEL, Stored};
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::budget::{Amount, Budget};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, Workload};
@@ -10,7 +11,7 @@ use skep_proto::model::pod::PodContainer;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Labels, Meta, NodeId, ServiceId, ServiceMode, ServiceSpec};
 
-use crate::store::{CLUSTER_VERSION, Change};
+use crate::store::Change;
 use crate::world::World;
 
 pub fn app(name: &str) -> Labels {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_proto::model::kube;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::status::legacy;
 use skep_proto::model::{Availability, NodeState, TaskId, TaskState, Timestamp};
 use skep_wire::convert;
@@ -394,7 +394,7 @@ impl State {
     fn update_error(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, observed: &Observed<'_>) {
         let mut extra = self.extra_of(task.handle());
         let is_known = observed.error == extra.error && observed.codes.reason == extra.codes.reason;
-        if observed.error.is_empty() || is_known || self.cluster_version() < 1 {
+        if observed.error.is_empty() || is_known || !self.supports(Feature::LateErrors) {
             return;
         }
         (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
@@ -414,7 +414,7 @@ impl State {
         let is_known = observed.message == extra.message && observed.codes.pod == extra.codes.pod;
         // An entry without codes must have the effect that it has on a manager of 0.3.0.
         let is_of_pod = || !observed.codes.pod.is_empty() || legacy::pod_status(observed.message).is_some();
-        if self.cluster_version() < kube::VERSION || is_known || !is_of_pod() {
+        if !self.supports(Feature::PodDetails) || is_known || !is_of_pod() {
             return;
         }
         (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());

@@ -20,63 +20,6 @@ use super::table::{Object, RawId};
 /// The latest entry format that this build can read.
 pub const FORMAT: u8 = 1;
 
-/// Version of the rules by which this build applies entries that earlier builds apply differently. All managers must
-/// agree on the state, so a version takes effect when all of them support it ([`super::State::cluster_version`]).
-///
-/// | version | change |
-/// | 0 | the first release |
-/// | 1 | a status may add an error text to a state that is already recorded |
-/// | 2 | documents |
-/// | 3 | a restarted task continues its pod |
-/// | 4 | records of volumes; the health of nodes; OOM score, swap and SELinux options of services; a first published port replaces tasks |
-/// | 5 | the leader carries out stored applies ([`skep_backend::stacks::APPLIES_VERSION`]) |
-/// | 6 | moves of volumes; after a failed one, a node that is not active may be assigned tasks |
-/// | 7 | backups, standbys, failover and restore of volumes; a change of their labels replaces no task |
-/// | 8 | routes: each has one owner, keeps its secrets and the gateway's ports, and the first may replace tasks; autoscaling; canaries |
-/// | 9 | sessions on followers; indexes of nodes are reused; details of pods; a status may change the message of a pod's state ([`skep_proto::model::kube::VERSION`]) |
-/// | 10 | statuses and explanations have codes; the order of a workload is a field of its service's spec |
-/// | 11 | the fields for Compose files that were written for one host ([`skep_proto::model::service_storage::COMPOSE_VERSION`]) |
-/// | 12 | a node's record has its unready tasks, and whether its host answers; Raft's ticks take effect |
-/// | 13 | lineages of backups; a volume's own labels, and its last failover; documents of more than 1,000 KiB |
-/// | 14 | the life cycle of Kubernetes' objects, custom resources, records of pods, termination messages ([`skep_proto::model::kube::LIFE_CYCLE_VERSION`]) |
-/// | 15 | one kind of pod ([`skep_proto::model::kube::applied::VERSION`]); repositories, encrypted secrets and stored logins ([`skep_proto::model::follow::VERSION`]); filters of routes ([`skep_proto::model::route::FILTERS_VERSION`]) |
-pub const CLUSTER_VERSION: u32 = 15;
-
-/// Since this version managers keep the lineage of a volume's backups, its own labels and its last failover, and nodes
-/// expire backups within a lineage. Documents may be larger than configs.
-pub const LINEAGE_VERSION: u32 = 13;
-
-/// Since this version managers keep what they have observed of a node in its health.
-pub const SILENCE_VERSION: u32 = 12;
-
-/// Since this version managers can read changes with [`Codes`]. Nothing may propose one before.
-pub(super) const CODES_VERSION: u32 = 10;
-
-/// Since this version managers keep [`skep_proto::model::ServiceSpec::order`].
-pub const ORDER_VERSION: u32 = 10;
-
-/// Since this version all managers of a large cluster serve sessions.
-pub const SHARED_SESSIONS_VERSION: u32 = 9;
-
-/// Since this version managers interpret the labels of routes, autoscaling and canaries, and nodes run the gateway.
-pub const GATEWAY_VERSION: u32 = 8;
-
-/// Since this version managers keep the fields for backups and standbys, and nodes take such orders.
-pub const PROTECTION_VERSION: u32 = 7;
-
-/// Since this version managers keep the fields for moves of volumes, and nodes take part in them.
-pub const MOVES_VERSION: u32 = 6;
-
-/// Since this version managers can read records of volumes, and keep the fields of objects that came with it. An earlier
-/// one drops fields that it does not know, and then takes the others' snapshots for damaged.
-pub const VOLUMES_VERSION: u32 = 4;
-
-/// Since this version managers can read documents. Nothing may propose one before.
-pub const DOCUMENTS_VERSION: u32 = 2;
-
-/// Since this version the state records the pods of restarted tasks.
-pub(super) const PODS_VERSION: u32 = 3;
-
 /// An encoded entry should have fewer bytes than this: beyond it, a proposer begins the next entry.
 pub const MAX_ENTRY_BYTES: usize = 256 * 1024;
 
@@ -126,9 +69,9 @@ pub enum Kind {
     Network,
     Secret,
     Config,
-    /// See [`DOCUMENTS_VERSION`].
+    /// See `Feature::Documents`.
     Document,
-    /// See [`VOLUMES_VERSION`].
+    /// See `Feature::Volumes`.
     ClusterVolume,
 }
 

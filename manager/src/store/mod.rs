@@ -38,9 +38,8 @@ mod view;
 
 pub use derived::{NodeLoad, ServiceCount};
 pub use entry::{
-    CLUSTER_VERSION, Change, DOCUMENTS_VERSION, DecodeError, Entry, FORMAT, GATEWAY_VERSION, Group, INGRESS, Kind,
-    LINEAGE_VERSION, MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, MOVES_VERSION, NodeReason, ORDER_VERSION, Outcome,
-    PROTECTION_VERSION, Refusal, SHARED_SESSIONS_VERSION, SILENCE_VERSION, VOLUMES_VERSION,
+    Change, DecodeError, Entry, FORMAT, Group, INGRESS, Kind, MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, NodeReason, Outcome,
+    Refusal,
 };
 pub use propose::{Codec, Proposals, Propose, ProposeError};
 pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};

@@ -1,13 +1,11 @@
 //! Chooses the index of a new node, from which its addresses are derived.
 
 use ipnet::IpNet;
-use skep_proto::model::kube;
+use skep_proto::model::feature::Feature;
 
 use super::entry::Refusal;
 use super::state::State;
 
-/// Since this cluster version, indexes that have addresses are reused before others are assigned.
-const REUSE_VERSION: u32 = kube::VERSION;
 /// Prefix length of the default infrastructure range.
 const DEFAULT_PREFIX: u8 = 10;
 
@@ -15,7 +13,7 @@ impl State {
     /// The next free index after the one assigned last, so that a released index is not reused at once. The first is 1.
     pub(super) fn free_node_index(&self) -> Result<u16, Refusal> {
         let infra = self.cluster().and_then(|cluster| cluster.infra);
-        let highest = if self.cluster_version() >= REUSE_VERSION { highest_index(infra) } else { u16::MAX };
+        let highest = if self.supports(Feature::IndexReuse) { highest_index(infra) } else { u16::MAX };
         let after = (self.node_index..highest).map(|index| index + 1);
         let mut all = after.chain(1..=self.node_index.min(highest)).chain((highest..u16::MAX).map(|index| index + 1));
         let free = all.find(|index| !self.derived.node_indexes.contains(index));
@@ -31,8 +29,10 @@ fn highest_index(infra: Option<IpNet>) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::model::feature::CLUSTER_VERSION;
+
     use super::*;
-    use crate::store::{CLUSTER_VERSION, Change};
+    use crate::store::Change;
     use crate::world::World;
 
     #[test]

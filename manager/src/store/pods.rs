@@ -12,12 +12,12 @@ mod tests;
 
 use std::cmp::Reverse;
 
+use skep_proto::model::feature::Feature;
 use skep_proto::model::task::PodRestart;
 use skep_proto::model::{Availability, NodeState, TaskId, TaskState, Timestamp};
 
 use super::apply::NewTask;
 use super::digest::{self, Domain};
-use super::entry::PODS_VERSION;
 use super::refs::{Reference, ServiceRef};
 use super::row::TaskRow;
 use super::state::State;
@@ -49,7 +49,7 @@ impl State {
 
     /// The record of a new task's pod; `None` if the task is not a restart, so that it begins a pod.
     pub(super) fn pod_of(&self, new: &NewTask<'_>, now: Timestamp) -> Option<PodRestart> {
-        if new.restarts.is_empty() || self.is_job(new.service) || self.cluster_version() < PODS_VERSION {
+        if new.restarts.is_empty() || self.is_job(new.service) || !self.supports(Feature::PodRestarts) {
             return None;
         }
         let continued = || {
@@ -84,7 +84,7 @@ impl State {
         self.services.lookup(service).is_some_and(|service| service.spec.mode.is_job())
     }
 
-    /// Restarts before a task that was created before [`PODS_VERSION`] took effect, as far as their tasks still exist.
+    /// Restarts before a task that was created before `Feature::PodRestarts` took effect, as far as their tasks still exist.
     fn restarts_in_history(&self, handle: u32, row: &TaskRow) -> Option<u32> {
         let is_restart = |handle: u32| self.extras.get(&handle).is_some_and(|extra| !extra.restarts.is_empty());
         let service = row.service.filter(|service| is_restart(handle) && !self.is_job(*service))?;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use skep_backend::state::DocumentChange;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
@@ -15,12 +16,9 @@ use skep_proto::model::{release, route};
 
 use super::apply::Context;
 use super::digest::{self, Domain};
-use super::entry::DOCUMENTS_VERSION;
 use super::entry::{INGRESS, Kind, Refusal};
 use super::refs::{NetworkRef, Reference};
-use super::spec::{
-    MESH_LINK_VERSION, SharedSpec, host_ports, same_tasks, same_tasks_apart_from_names, uses_mesh_alone,
-};
+use super::spec::{SharedSpec, host_ports, same_tasks, same_tasks_apart_from_names, uses_mesh_alone};
 use super::state::State;
 use super::table::{Object, RawId, Table};
 use super::touched::TouchedObject;
@@ -210,18 +208,15 @@ impl State {
         }
         service.meta = context.meta(old.as_ref().map(|o| &o.meta));
         let previous = old.as_ref().and_then(|old| old.previous.as_deref());
-        let same_tasks =
-            if self.cluster_version() >= DOCUMENTS_VERSION { same_tasks_apart_from_names } else { same_tasks };
+        let same_tasks = if self.supports(Feature::Documents) { same_tasks_apart_from_names } else { same_tasks };
         let is_open = |id| self.networks.get(id).is_some_and(|network| !network.spec.internal);
         let needs_link = |spec: &skep_proto::model::ServiceSpec| {
-            let is_routed =
-                self.cluster_version() >= super::GATEWAY_VERSION && route::has_any(&spec.annotations.labels);
+            let is_routed = self.supports(Feature::Gateway) && route::has_any(&spec.annotations.labels);
             uses_mesh_alone(spec, is_routed, is_open)
         };
-        let same_links = |old, new| self.cluster_version() < MESH_LINK_VERSION || needs_link(old) == needs_link(new);
+        let same_links = |old, new| !self.supports(Feature::MeshLink) || needs_link(old) == needs_link(new);
         let same_unprotected = |old, new| {
-            self.cluster_version() >= super::PROTECTION_VERSION
-                && super::spec::same_tasks_apart_from_protection(old, new, same_tasks)
+            self.supports(Feature::Protection) && super::spec::same_tasks_apart_from_protection(old, new, same_tasks)
         };
         let same_tasks = |old, new| (same_tasks(old, new) || same_unprotected(old, new)) && same_links(old, new);
         service.spec_version = match (&old, previous) {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::document::Kind;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::{self, Route};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{Document, Service};
 
 use super::put::mesh_ports;
-use super::{GATEWAY_VERSION, Refusal, State, host_ports};
+use super::{Refusal, State, host_ports};
 
 /// Host and address of a route, and the handle of its service.
 pub(super) type RouteKey = (String, String, u32);
@@ -28,7 +29,7 @@ impl State {
     }
 
     pub fn has_routes(&self) -> bool {
-        !self.derived.routes.is_empty() && self.cluster_version() >= GATEWAY_VERSION
+        !self.derived.routes.is_empty() && self.supports(Feature::Gateway)
     }
 
     /// Whether a service or an Ingress has a route.
@@ -59,7 +60,7 @@ impl State {
     }
 
     pub(super) fn check_routes(&self, old: Option<&Service>, service: &Service) -> Result<(), Refusal> {
-        if service.pending_delete || self.cluster_version() < GATEWAY_VERSION {
+        if service.pending_delete || !self.supports(Feature::Gateway) {
             return Ok(());
         }
         let labels = &service.spec.annotations.labels;
@@ -81,7 +82,7 @@ impl State {
         check_ports(settings, self.services.values().filter(|_| self.has_routes()).map(|service| &**service))
     }
 
-    /// Only clusters of [`route::FILTERS_VERSION`] have these settings.
+    /// Only clusters of `Feature::RouteFilters` have these settings.
     pub(super) fn check_dns_secret_unused(&self, name: &str) -> Result<(), Refusal> {
         if self.gateway().dns.as_ref().is_none_or(|dns| dns.secret != name) {
             return Ok(());

@@ -65,9 +65,6 @@ pub fn same_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     old.task == new.task && host_ports(old).eq(host_ports(new))
 }
 
-/// From this cluster version on, tasks are replaced when [`uses_mesh_alone`] changes.
-pub const MESH_LINK_VERSION: u32 = 4;
-
 /// Whether only the service's published ports or routes give its tasks the link of the routing mesh, which a task gets at its
 /// start. Tasks on a network of the cluster that `is_open` have that link anyway.
 pub fn uses_mesh_alone(spec: &ServiceSpec, is_routed: bool, is_open: impl Fn(NetworkId) -> bool) -> bool {
@@ -76,7 +73,7 @@ pub fn uses_mesh_alone(spec: &ServiceSpec, is_routed: bool, is_open: impl Fn(Net
     (is_published || is_routed) && !spec.task.networks.iter().any(|network| decides(&network.target))
 }
 
-/// The same from [`super::DOCUMENTS_VERSION`] on. Names on networks are those of the service, so tasks stay when it gets
+/// The same from `Feature::Documents` on. Names on networks are those of the service, so tasks stay when it gets
 /// another one, as from a Kubernetes Service that selects running pods.
 pub fn same_tasks_apart_from_names(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     if same_tasks(old, new) {
@@ -107,7 +104,7 @@ fn without_protection(spec: &ServiceSpec) -> Cow<'_, ServiceSpec> {
     Cow::Owned(spec)
 }
 
-/// From [`super::PROTECTION_VERSION`] on, tasks also stay if they are the `same` without the labels for the protection
+/// From `Feature::Protection` on, tasks also stay if they are the `same` without the labels for the protection
 /// of volumes. A mount has no options before it gets its first label.
 pub fn same_tasks_apart_from_protection(
     old: &ServiceSpec,

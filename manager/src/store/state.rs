@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
 use skep_backend::state::{DocumentChange, TasksRevision};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::network::INGRESS_VNI;
 use skep_proto::model::service::Protocol;
@@ -189,6 +190,11 @@ impl State {
     /// The version of the rules by which entries are applied: the lowest one that all managers support.
     pub fn cluster_version(&self) -> u32 {
         self.managers().map(|node| node.description.cluster_version).min().unwrap_or_default()
+    }
+
+    /// Whether all managers do.
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.cluster_version())
     }
 
     /// The nodes in the Raft group.

@@ -1,18 +1,19 @@
 //! A task's status in the store: the changes that record it, and how it is read.
 //!
-//! Sentences are always stored. Codes are stored beside them once all managers can read them ([`CODES_VERSION`]), and a
+//! Sentences are always stored. Codes are stored beside them once all managers can read them (`Feature::StatusCodes`), and a
 //! status without codes is decoded from its sentences.
 
 use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::status::{PodStatus, Reason};
 use skep_proto::model::{TaskState, TaskStatus, Timestamp};
 use skep_proto::text::clip;
 use skep_wire::convert::{self, WireForm};
 
-use super::entry::{CODES_VERSION, Change};
+use super::entry::Change;
 use super::refs::{Reference, ServiceRef, TaskRef};
 use super::row::{HostPort, TaskExtra, TaskRow, usual_message};
 use super::state::State;
@@ -175,6 +176,6 @@ impl State {
     }
 
     fn code<T: WireForm>(&self, value: Option<&T>) -> Code {
-        Code(convert::encode_code(value.filter(|_| self.cluster_version() >= CODES_VERSION)))
+        Code(convert::encode_code(value.filter(|_| self.supports(Feature::StatusCodes))))
     }
 }

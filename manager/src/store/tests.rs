@@ -2,6 +2,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{EndpointSpec, PortConfig, Protocol, PublishMode};
 use skep_proto::model::task::NetworkAttachmentSpec;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::RngCore;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{ClusterVolume, Node, NodeState, ServiceMode, VolumeId};
 use skep_proto::template::task::{TaskContext, expand_text, is_template};
@@ -11,7 +12,7 @@ use skep_proto::template::task::{TaskContext, expand_text, is_template};
 use super::epochs::Epochs;
 use super::recorder::new_record;
 use crate::placement::{location, mounts};
-use crate::store::{Change, MOVES_VERSION, State, VOLUMES_VERSION};
+use crate::store::{Change, State};
 
 /// Why a choice is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +56,7 @@ pub fn choose(
     choice: &VolumeChoice,
     rng: &mut dyn RngCore,
 ) -> Result<Vec<Change>, ChoiceError> {
-    if state.cluster_version() < VOLUMES_VERSION {
+    if !state.supports(Feature::Volumes) {
         return Err(ChoiceError::OldManagers);
     }
     let VolumeChoice { node: _, empty, instead_of } = choice;
@@ -89,7 +90,7 @@ pub fn choose(
     }
     // The backups of an empty volume must not expire those of the lost data.
     chosen.backups.iter_mut().filter(|_| *empty).for_each(|history| history.lineage.clear());
-    if state.cluster_version() >= MOVES_VERSION {
+    if state.supports(Feature::Moves) {
         // This opens a copy that was sealed for a move of which the managers know nothing.
         chosen.epoch = Epochs::of(state).next();
         chosen.leftovers.extend(given_up.iter().flat_map(|record| record.leftovers.iter().cloned()));
@@ -175,7 +176,7 @@ pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
 /// Records for the volumes of a node that is being removed, where services need them and no task has run on any copy.
 /// Without the node's report nothing else would say that they exist.
 pub fn before_removal(state: &State, node: &Node, rng: &mut dyn RngCore) -> Vec<Change> {
-    if state.cluster_version() < VOLUMES_VERSION {
+    if !state.supports(Feature::Volumes) {
         return Vec::new();
     }
     let (description, mounted) = (&node.description, mounted(state, node));

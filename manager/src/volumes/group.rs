@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{MovePhase, TaskImage, VolumeMove};
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
@@ -12,7 +13,7 @@ use crate::placement::budget;
 use crate::placement::filter::allows_staying;
 use crate::placement::targets::Targets;
 use crate::placement::{location, mounts};
-use crate::store::{Change, Group, MOVES_VERSION, ServiceRef, State, TaskRow};
+use crate::store::{Change, Group, ServiceRef, State, TaskRow};
 
 /// The volumes of a task, the tasks of those volumes, and so on, on one node.
 pub(super) struct VolumeGroup<'a> {
@@ -263,7 +264,7 @@ pub(super) fn is_lost(node: &Node) -> bool {
 fn check_node(node: &Node) -> Result<(), MoveError> {
     let name = node.description.hostname.clone();
     match node.state {
-        NodeState::Ready if node.description.cluster_version < MOVES_VERSION => Err(MoveError::OldNode(name)),
+        NodeState::Ready if !node.supports(Feature::Moves) => Err(MoveError::OldNode(name)),
         NodeState::Ready => Ok(()),
         NodeState::Unknown | NodeState::Down | NodeState::Disconnected => Err(MoveError::NotReady(name)),
     }

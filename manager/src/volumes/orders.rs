@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{AssignedVolume, MovePhase, TransferPeer, VolumeOrders, VolumeRole};
 use skep_proto::model::{ClusterVolume, NodeId};
 
 use super::group::VolumeGroup;
 use super::protection;
 use crate::placement::eviction::is_stopping;
-use crate::store::{MOVES_VERSION, PROTECTION_VERSION, State};
+use crate::store::State;
 
 /// Only what the node's release can read.
 pub fn of_node(state: &State, node: NodeId) -> VolumeOrders {
-    let version = state.nodes().get(node).map_or(0, |node| node.description.cluster_version);
+    let supports = |feature| state.nodes().get(node).is_some_and(|node| node.supports(feature));
     let mut orders = VolumeOrders::default();
-    if version >= MOVES_VERSION {
+    if supports(Feature::Moves) {
         orders.volumes = roles(state, node);
     }
-    if version >= PROTECTION_VERSION {
+    if supports(Feature::Protection) {
         protection::orders::add(state, node, &mut orders);
     } else {
         orders.volumes.retain(|volume| volume.role != VolumeRole::SetAside);

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::model::feature::Feature;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Labels, Meta, Node, NodeState, Service, TaskState, Timestamp, VolumeId};
 
 use crate::placement::location::REPORTED_WITHIN;
 use crate::placement::mounts::{self, TaskVolume};
 use crate::reconcile::{Env, Plan, Planner};
-use crate::store::{Change, Kind, Reference, ServiceRef, State, TaskRow, Touched, VOLUMES_VERSION};
+use crate::store::{Change, Kind, Reference, ServiceRef, State, TaskRow, Touched};
 
 /// Slots in one record at most. Further ones find the copy as those of another service do.
 const MAX_USERS: usize = 1024;
@@ -67,7 +68,7 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         changed.add_waiting(service, reference);
     }
     let changes = changed.into_changes();
-    let is_due = !changes.is_empty() && state.cluster_version() >= VOLUMES_VERSION;
+    let is_due = !changes.is_empty() && state.supports(Feature::Volumes);
     Plan { groups: Vec::from_iter(is_due.then(|| changes.into())), recheck_at: None }
 }
 

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Driver, Mount, MountKind, VolumeOptions};
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::volume::{MANY, MOVE, STAY, VolumeChoice};
@@ -10,7 +11,7 @@ use skep_proto::model::{Availability, NodeId, NodeState, ServiceId, ServiceMode,
 
 use super::choice::{self, ChoiceError};
 use crate::placement::mounts;
-use crate::store::{CLUSTER_VERSION, Change};
+use crate::store::Change;
 use crate::world::World;
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -6,8 +6,6 @@ use super::Timestamp;
 use super::document::{Kind, Stored};
 use super::repository::Confidential;
 
-/// Since this cluster version every leader follows repositories, opens encrypted secrets and sends stored logins.
-pub const VERSION: u32 = 15;
 /// The name of the document in its stack's namespace.
 pub const NAME: &str = "source";
 

@@ -15,6 +15,7 @@ pub mod dns_provider;
 pub mod doctor;
 pub mod document;
 pub mod engine;
+pub mod feature;
 pub mod files;
 pub mod finding;
 pub mod follow;

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 
 use super::doctor::{Check, Outcome};
+use super::feature::Feature;
 use super::task::Platform;
 use super::transfer::TransferReport;
 use super::volume::MAX_REPORTED;
@@ -196,6 +197,10 @@ impl NodeProblem {
 }
 
 impl Node {
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.description.cluster_version)
+    }
+
     /// See [`NodeHealth::host_answers`].
     pub fn host_answers(&self) -> bool {
         self.state == NodeState::Down && self.description.health.as_ref().is_some_and(|health| health.host_answers)

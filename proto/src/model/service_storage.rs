@@ -10,10 +10,6 @@ use super::{NodeId, ServiceMode, ServiceSpec};
 use crate::labels::PER_NODE_LABEL;
 use crate::settings::{self, Value};
 
-/// Since this cluster version managers store [`ServiceStorage`] and the other fields for files that were written for
-/// one host, and nodes act on them.
-pub const COMPOSE_VERSION: u32 = 11;
-
 /// The storage of a service, with the meaning that it has on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -7,7 +7,8 @@ use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use skep_manager::store::CLUSTER_VERSION;
+
+use skep_proto::model::feature::CLUSTER_VERSION;
 
 use crate::faults::Fault;
 use crate::faults::accidents::Accident;

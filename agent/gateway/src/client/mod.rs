@@ -22,7 +22,7 @@ use tokio::net::UnixStream;
 use self::process::Process;
 
 const SUFFIX: &str = ".sock";
-/// Ends the names of the processes that read the options of [`route::FILTERS_VERSION`].
+/// Ends the names of the processes that read the options of `Feature::RouteFilters`.
 const FILTERS_SUFFIX: &str = ".15.sock";
 /// The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use skep_manifest::kube::known::{ClusterContext, Model};
 use skep_proto::labels::{ROUTE_LABEL, family};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 
@@ -92,7 +93,7 @@ pub fn gateway(world: &World) -> (Vec<u16>, bool) {
 /// A worker of an earlier release that joins later runs no gateway while a route has filters, and takes none away.
 pub fn lacks_filters(world: &World) -> bool {
     let nodes = world.0.nodes();
-    let mut earlier = nodes.iter().filter(|node| node.description.cluster_version < route::FILTERS_VERSION);
+    let mut earlier = nodes.iter().filter(|node| !node.supports(Feature::RouteFilters));
     let has_some =
         |service: &Service| route::of(&service.spec.annotations.labels).iter().any(route::Route::needs_filters_version);
     earlier.clone().any(|node| node.manager.is_some())

@@ -13,17 +13,15 @@ use skep_manifest::kube::{claim_generation, claim_volume};
 use skep_proto::model::Document;
 use skep_proto::model::document::records::ClaimRecord;
 use skep_proto::model::document::{Kind, Stored, Unreadable};
+use skep_proto::model::feature::Feature;
 
 use super::World;
 use crate::kinds::known;
 
-/// Since this cluster version, every manager reads the records while it leads.
-const RECORDS_VERSION: u32 = 7;
-
 impl World {
     pub fn records_claims(&self) -> bool {
         let nodes = self.0.nodes();
-        nodes.iter().all(|node| node.manager.is_none() || node.description.cluster_version >= RECORDS_VERSION)
+        nodes.iter().all(|node| node.manager.is_none() || node.supports(Feature::GenerationRecords))
     }
 
     /// The volume of the claim with this name, or of the next one.

@@ -44,7 +44,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skep_backend::state::ClusterState;
-use skep_proto::model::kube::LIFE_CYCLE_VERSION;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::{Document, NodeState, Service, Task};
 
 use crate::kinds::{self, Class, Kind};
@@ -93,10 +93,7 @@ impl World {
 
     /// Whether every manager that may lead finishes deletions, and knows custom resources and the records of pods.
     pub fn has_life_cycle(&self) -> bool {
-        self.0
-            .nodes()
-            .iter()
-            .all(|node| node.manager.is_none() || node.description.cluster_version >= LIFE_CYCLE_VERSION)
+        self.0.nodes().iter().all(|node| node.manager.is_none() || node.supports(Feature::ObjectLifeCycle))
     }
 
     /// The object of a document, which need not be this version's.

@@ -8,8 +8,8 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::sent_files::{Ask, Listing, VolumeAnswer, VolumeQuestion};
-use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::{Node, NodeId, NodeState};
 use tokio::time::timeout;
 
@@ -95,9 +95,7 @@ impl Nodes for ClusterNodes<'_> {
     async fn replicate(&self, image: &str) -> Result<(), String> {
         // An earlier release would let containers run on the image.
         let can_keep = |node: &Arc<Node>| {
-            Some(node.id) != self.backend.node()
-                && node.state == NodeState::Ready
-                && node.description.cluster_version >= COMPOSE_VERSION
+            Some(node.id) != self.backend.node() && node.state == NodeState::Ready && node.supports(Feature::Compose)
         };
         let mut nodes: Vec<Arc<Node>> = self.state.nodes().into_iter().filter(can_keep).collect();
         // In a large cluster, images are looked for on managers.

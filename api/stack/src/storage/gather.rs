@@ -11,7 +11,7 @@ use skep_manifest::plan::checkout::FileIdentity;
 use skep_manifest::plan::{Field, Refusal, Step, is_protection, plan};
 use skep_operations::Backend;
 use skep_proto::model::NodeState;
-use skep_proto::model::service_storage::COMPOSE_VERSION;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::survey::SurveyQuery;
 
 use super::{Facts, Resolved, resolve};
@@ -74,7 +74,7 @@ impl Resolver<'_> {
 
     fn has_earlier_managers(&self) -> bool {
         let nodes = self.state.nodes();
-        nodes.iter().any(|node| node.manager.is_some() && node.description.cluster_version < COMPOSE_VERSION)
+        nodes.iter().any(|node| node.manager.is_some() && !node.supports(Feature::Compose))
     }
 
     /// Sets the checkout's node if this one sees the client's directory.

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_proto::model::service_storage::{COMPOSE_VERSION, is_spread, is_system_path};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::service_storage::{is_spread, is_system_path};
 use skep_proto::model::survey::FoundPath;
 use skep_proto::model::{Node, NodeId, ServiceMode, ServiceSpec};
 use skep_proto::path::clean_absolute;
@@ -123,9 +124,8 @@ impl Project<'_> {
         let nodes = nodes.or_else(|| suitable(having));
         if recorded.or(own).is_none() {
             // A node of an earlier release never answers.
-            let is_silent = |node: &&Arc<Node>| {
-                node.description.cluster_version >= COMPOSE_VERSION && !self.facts.surveys.contains_key(&node.id)
-            };
+            let is_silent =
+                |node: &&Arc<Node>| node.supports(Feature::Compose) && !self.facts.surveys.contains_key(&node.id);
             let silent = self.nodes.iter().filter(is_silent).map(|node| &node.id);
             let silent = Vec::from_iter(silent.filter(|node| self.suits(&one.users, **node)));
             if filled.is_empty() && !silent.is_empty() && !force {

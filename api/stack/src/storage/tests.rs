@@ -5,6 +5,7 @@ use skep_manifest::plan::checkout::PathKind;
 use skep_manifest::plan::{How, Prune};
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::survey::{FoundPath, FoundVolume};
 use skep_proto::model::{NodeId, ServiceSpec, TaskState};
 
@@ -37,8 +38,7 @@ impl Site {
         let mut fake = Fake::default();
         let mut world = World::new(&NODES);
         for name in NODES {
-            World::node(&mut world, name).description.cluster_version =
-                skep_proto::model::service_storage::COMPOSE_VERSION;
+            World::node(&mut world, name).description.cluster_version = Feature::Compose.version();
         }
         fake.nodes = world.nodes;
         let surveys = NODES.iter().map(|node| (id(node), Default::default())).collect();

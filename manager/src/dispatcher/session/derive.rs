@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_proto::model::kube;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::release::{self, AwaitedPorts};
 use skep_proto::model::service::{EndpointSpec, PublishMode};
 use skep_proto::model::session::{AssignedTask, SpecKey};
@@ -238,8 +238,7 @@ pub fn overlay(network: &Network, data_path_port: u16) -> Option<OverlayNetwork>
 pub fn peer(node: &Node) -> Option<Peer> {
     let data_path = node.description.data_path.clone();
     let (wireguard, ipv4_only) = (node.description.wireguard.clone(), node.description.ipv4_only);
-    let serves_api =
-        node.manager.is_some() && node.state != NodeState::Down && node.description.cluster_version >= kube::VERSION;
+    let serves_api = node.manager.is_some() && node.state != NodeState::Down && node.supports(Feature::PodDetails);
     let peer = Peer { node: node.id, index: node.index, data_path, wireguard, ipv4_only, serves_api };
     (!peer.data_path.is_empty()).then_some(peer)
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use prost::Message as _;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::Kind;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{GatewayChange, NodeGateway};
 use skep_proto::model::{DocumentId, NodeId, Service, ServiceId};
 use skep_wire::gateway as wire;
@@ -15,7 +16,6 @@ use super::dirty::DirtyKeys;
 use crate::dispatcher::directory::Directory;
 use crate::dispatcher::store_api::ClusterView;
 use crate::gateway::orders;
-use crate::store::GATEWAY_VERSION;
 
 #[derive(Debug, Default)]
 pub struct SentGateway {
@@ -34,7 +34,7 @@ impl SentGateway {
         let view = &*directory.view;
         // With the upgrade of the last manager, routes that were stored earlier take effect.
         let may_differ = dirty.all || dirty.cluster || !(dirty.nodes.is_empty() && dirty.services.is_empty());
-        let is_able = || view.node(node).is_some_and(|node| node.description.cluster_version >= GATEWAY_VERSION);
+        let is_able = || view.node(node).is_some_and(|node| node.supports(Feature::Gateway));
         if (!may_differ && dirty.gateway_documents.is_empty()) || !is_able() {
             return Vec::new();
         }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::labels::NETWORK_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::AssignmentChange;
-use skep_proto::model::{NetworkId, NodeId, Version, kube};
+use skep_proto::model::{NetworkId, NodeId, Version};
 
 use crate::dispatcher::store_api::ClusterView;
 
@@ -32,7 +33,7 @@ impl SentNamespaces {
     ) {
         let mut networks = networks.iter().filter_map(|id| view.network(*id));
         let has_pods = networks.any(|network| network.spec.annotations.labels.contains_key(NETWORK_LABEL));
-        let is_able = || view.node(node).is_some_and(|node| node.description.cluster_version >= kube::VERSION);
+        let is_able = || view.node(node).is_some_and(|node| node.supports(Feature::PodDetails));
         let mut before = std::mem::take(&mut self.0);
         for document in if has_pods && is_able() { view.namespaces() } else { Vec::new() } {
             let (name, version) = (document.namespace(), document.meta.version);

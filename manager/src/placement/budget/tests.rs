@@ -1,5 +1,6 @@
 //! Expected values are those of Kubernetes' "Disruptions" and "Specifying a Disruption Budget for your Application".
 
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::budget::{Amount, Budget};
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::status::PodPhase;
@@ -7,7 +8,6 @@ use skep_proto::model::{Availability, NodeId, ServiceId, ServiceSpec, Task, Task
 
 use crate::orchestrator::irreplaceable::why_kept;
 use crate::pods::fixture::at_most_one_missing;
-use crate::store::CLUSTER_VERSION;
 use crate::world::World;
 
 /// Two workloads of two pods each under one budget, all on the only node, which is then drained.

@@ -1,3 +1,4 @@
+use skep_proto::model::feature::Feature;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::status::{Filter, FilterCount, PodContainerState, PodContainerStatus, PodPhase, Rejections};
 use skep_proto::model::{ServiceId, ServiceMode};
@@ -49,7 +50,7 @@ fn is_ready(world: &World, id: ServiceId) -> bool {
 
 #[test]
 fn beside_an_earlier_manager_only_sentences_are_proposed_and_readers_get_codes() {
-    let (mut world, id) = world(CODES_VERSION - 1);
+    let (mut world, id) = world(Feature::StatusCodes.version() - 1);
     assert!(world.view().explanations().map(|(.., why)| why.code.is_empty()).eq([true]));
     let reason = Some(Reason::BindSourceMissing { path: "/srv/images".into() });
     let status = TaskStatus { reason: reason.clone(), ..running(PodPhase::Unready, 5) };
@@ -64,7 +65,7 @@ fn beside_an_earlier_manager_only_sentences_are_proposed_and_readers_get_codes()
 
 #[test]
 fn codes_are_stored_and_are_in_snapshots() {
-    let (mut world, id) = world(CODES_VERSION);
+    let (mut world, id) = world(Feature::StatusCodes.version());
     let reason = Reason::ImageUnavailable { image: "web:2".into(), detail: "the line is busy".into() };
     let status = TaskStatus { reason: Some(reason), ..running(PodPhase::Unready, 5) };
     assert!(report(&mut world, id, &status).is_some());
@@ -87,7 +88,7 @@ fn codes_are_stored_and_are_in_snapshots() {
 #[test]
 fn a_pod_whose_status_is_absent_or_unreadable_is_not_ready() {
     for message in ["", "ready; restarts: many"] {
-        let (mut world, id) = world(CODES_VERSION);
+        let (mut world, id) = world(Feature::StatusCodes.version());
         let status = TaskStatus { message: message.into(), ..TaskStatus::new(TaskState::Running, Timestamp(1)) };
         report(&mut world, id, &status);
         assert!(!is_ready(&world, id), "{message:?}");

@@ -20,6 +20,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{MoveFailure, MovePhase, TransferStage};
 use skep_proto::model::{Availability, ClusterVolume, NodeId, Timestamp};
 
@@ -31,7 +32,7 @@ use crate::placement::location::REPORTED_WITHIN;
 use crate::placement::targets::Targets;
 use crate::pods;
 use crate::reconcile::{Env, Plan, Planner};
-use crate::store::{Change, Group, Kind, MOVES_VERSION, State, Touched};
+use crate::store::{Change, Group, Kind, State, Touched};
 
 /// Moves that a node sends or receives at a time. More would only make each of them, and its downtime, longer.
 const PARALLEL: usize = 2;
@@ -76,7 +77,7 @@ impl Planner for Moves {
 
 /// Advances the moves in progress, and begins those that are due.
 pub fn plan(state: &State, now: Timestamp) -> Plan {
-    if state.cluster_version() < MOVES_VERSION {
+    if !state.supports(Feature::Moves) {
         return Plan::default();
     }
     let attempts = Attempt::all(state);
@@ -108,7 +109,7 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
 /// Whether the volume has to leave its node, and the planner has yet to begin its move or to say why not.
 pub fn is_due(state: &State, record: &ClusterVolume) -> bool {
     record.failure.as_ref().is_none_or(|failure| failure.requested)
-        && state.cluster_version() >= MOVES_VERSION
+        && state.supports(Feature::Moves)
         && VolumeGroup::leaving(state, record).is_some()
 }
 

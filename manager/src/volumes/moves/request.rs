@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rand::RngCore;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::MoveRoute;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Node, VolumeId};
@@ -10,7 +11,7 @@ use skep_proto::model::{ClusterVolume, Node, VolumeId};
 use super::attempt::{Attempt, Step};
 use crate::placement::mounts;
 use crate::placement::targets::Targets;
-use crate::store::{Group, MOVES_VERSION, State};
+use crate::store::{Group, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::VolumeGroup;
 use crate::volumes::recorder::new_record;
@@ -76,7 +77,7 @@ pub fn begin(
     to: &Node,
     rng: &mut dyn RngCore,
 ) -> Result<Accepted, MoveError> {
-    if state.cluster_version() < MOVES_VERSION {
+    if !state.supports(Feature::Moves) {
         return Err(MoveError::OldManagers);
     }
     let record = find(state, name, from, rng)?;

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use skep_proto::labels::{LEAVE_VOLUMES_LABEL, VOLUME_POLICY_LABEL};
+use skep_proto::model::feature::{CLUSTER_VERSION, Feature};
 use skep_proto::model::kube::placement::PodTerm;
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::task::Reservations;
@@ -11,7 +12,6 @@ use skep_proto::model::{Availability, ClusterVolume, NodeState, ServiceId, Servi
 use super::request::{self, MoveError};
 use crate::placement::mounts;
 use crate::pods::fixture::{app, at_most_one_missing, details};
-use crate::store::{CLUSTER_VERSION, MOVES_VERSION};
 use crate::volumes::orders;
 use crate::volumes::tests::{claim, mount};
 use crate::world::World;
@@ -349,7 +349,7 @@ fn requests_that_cannot_work_are_refused_with_the_reason() {
     assert_eq!((world.ask("data", "n1"), world.phase()), (Ok(()), None));
     let unfit = MoveError::Unfit("no suitable node (1 node not available for new tasks)".into());
     assert_eq!(world.ask("data", "manager"), Err(unfit));
-    world.update_node(world.named("n2"), |node| node.description.cluster_version = MOVES_VERSION - 1);
+    world.update_node(world.named("n2"), |node| node.description.cluster_version = Feature::Moves.version() - 1);
     assert_eq!(world.ask("data", "n2"), Err(MoveError::OldNode("n2".into())));
     world.create_volume(world.named("n3"), "data");
     assert_eq!(world.ask("data", "n3"), Err(MoveError::Taken { volume: "data".into(), node: "n3".into() }));
@@ -357,7 +357,7 @@ fn requests_that_cannot_work_are_refused_with_the_reason() {
     world.settle();
     assert_eq!(world.ask("data", "n3"), Err(MoveError::Global("agent".into())));
     world.update_service(agent, |service| service.pending_delete = true);
-    world.update_node(world.named("manager"), |node| node.description.cluster_version = MOVES_VERSION - 1);
+    world.update_node(world.named("manager"), |node| node.description.cluster_version = Feature::Moves.version() - 1);
     assert_eq!(world.ask("data", "n3"), Err(MoveError::OldManagers));
     world.set_availability("n1", Availability::Drain);
     assert_eq!((world.record().epoch, world.record().failure, world.homes(id)), (0, None, vec!["n1".into()]));

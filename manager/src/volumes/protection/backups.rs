@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rand::RngCore;
 use skep_proto::model::backup::{BackupHistory, BackupRequest, BackupRun, SavedBackup, VERIFIED_PARTS, Verification};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::Hooks;
 use skep_proto::model::schedule::{Concurrency, Schedule};
 use skep_proto::model::transfer::{MoveFailure, TransferReport, TransferStage};
@@ -14,7 +15,7 @@ use super::{ProtectionError, Round, check_node, labels, restored, targets};
 use crate::cron::Calendar;
 use crate::placement::eviction::is_stopping;
 use crate::placement::location;
-use crate::store::{Group, LINEAGE_VERSION, State};
+use crate::store::{Group, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
 use crate::volumes::moves::request::MoveError;
@@ -71,7 +72,7 @@ pub fn target_of(state: &State, record: &ClusterVolume) -> String {
 
 /// Remembers the target of a backup or a restore. One that is by hand does not redirect a schedule.
 pub(super) fn remember_target(state: &State, record: &mut ClusterVolume, used: &str) {
-    if state.cluster_version() >= LINEAGE_VERSION {
+    if state.supports(Feature::Lineages) {
         let scheduled = targets::find(state, &target_of(state, record)).ok();
         let scheduled = scheduled.filter(|_| !record.protection().schedule.is_empty());
         scheduled.map_or(used, |target| &target.name).clone_into(&mut record.backups.get_or_insert_default().target);
@@ -171,7 +172,7 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
             decide(record);
             remember_target(state, record, &run.target);
             let lineage = &mut record.backups.get_or_insert_default().lineage;
-            if lineage.is_empty() && state.cluster_version() >= LINEAGE_VERSION {
+            if lineage.is_empty() && state.supports(Feature::Lineages) {
                 *lineage = format!("{}.{}", record.id, run.sequence);
             }
             record.backup_run = Some(run.clone());

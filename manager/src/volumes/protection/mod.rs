@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use rand::RngCore;
 use skep_backend::protection::LocatedVolumes;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::{ClusterVolume, Node, NodeState, Timestamp, VolumeId};
 
 use self::leases::Grants;
@@ -33,7 +34,7 @@ use super::moves::request::{self, MoveError};
 use crate::placement::location;
 use crate::placement::targets::Targets;
 use crate::reconcile::{Env, Plan, Planner};
-use crate::store::{Kind, PROTECTION_VERSION, State, Touched};
+use crate::store::{Kind, State, Touched};
 
 /// Records that one plan changes, so that they fit into an entry.
 const ROUND: usize = 64;
@@ -152,7 +153,7 @@ impl Planner for Protector {
 
 /// `lease_wait` returns how long this leader's grants for a volume may still be in use.
 pub fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Duration) -> Plan {
-    if state.cluster_version() < PROTECTION_VERSION {
+    if !state.supports(Feature::Protection) {
         return Plan::default();
     }
     let (epochs, plan, changed) = (Epochs::of(state), Plan::default(), BTreeSet::new());
@@ -217,7 +218,7 @@ fn working_owner<'a>(state: &'a State, record: &ClusterVolume) -> Option<&'a Nod
 /// # Errors
 /// [`ProtectionError::OldManagers`].
 pub fn check_managers(state: &State) -> Result<(), ProtectionError> {
-    if state.cluster_version() < PROTECTION_VERSION { Err(ProtectionError::OldManagers) } else { Ok(()) }
+    if !state.supports(Feature::Protection) { Err(ProtectionError::OldManagers) } else { Ok(()) }
 }
 
 /// Refuses a node that cannot take an order now.
@@ -229,7 +230,7 @@ pub fn check_node(node: &Node) -> Result<(), ProtectionError> {
     if node.state != NodeState::Ready {
         return Err(MoveError::NotReady(name).into());
     }
-    if node.description.cluster_version < PROTECTION_VERSION { Err(ProtectionError::OldNode(name)) } else { Ok(()) }
+    if !node.supports(Feature::Protection) { Err(ProtectionError::OldNode(name)) } else { Ok(()) }
 }
 
 /// The state of one planning round. Each step returns `Some` if it has planned a change.

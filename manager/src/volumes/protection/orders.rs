@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::backup::{BackupOrder, FolderClient, OrderedBackup, Place, ServedFolder, repository_of};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::RestoreOrder;
 use skep_proto::model::repository::Retention;
 use skep_proto::model::standby::{PrimaryOrder, Standby, StandbyOrder, StandbyPeer};
@@ -10,7 +11,7 @@ use skep_proto::model::transfer::{TransferPeer, VolumeOrders};
 use skep_proto::model::{ClusterVolume, NodeId};
 
 use super::{backups, restore, standbys, targets};
-use crate::store::{LINEAGE_VERSION, State};
+use crate::store::State;
 use crate::volumes::group::VolumeGroup;
 
 pub fn add(state: &State, node: NodeId, orders: &mut VolumeOrders) {
@@ -80,7 +81,7 @@ fn standby_order(state: &State, records: Vec<&ClusterVolume>, standby: Standby) 
 fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Option<BackupOrder> {
     let run = records[0].backup_run.as_ref()?;
     // A node of an earlier release would expire the backups of all lineages.
-    let expires = !run.requested && state.nodes().get(node)?.description.cluster_version >= LINEAGE_VERSION;
+    let expires = !run.requested && state.nodes().get(node)?.supports(Feature::Lineages);
     let volume = |record: &&ClusterVolume| {
         let repository = targets::access(state, &run.target, &repository_of(record.name())).ok()?;
         let lineage = record.backups.as_ref().filter(|_| expires).map(|history| history.lineage.clone());

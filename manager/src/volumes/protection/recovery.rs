@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::transfer::{Leftover, MoveFailure, TransferStage};
 use skep_proto::model::volume::Failover;
@@ -18,7 +19,7 @@ use skep_proto::text::clip;
 
 use super::{ProtectionError, Round, check_managers, failover, labels, restore, targets, working_owner};
 use crate::reconcile::Env;
-use crate::store::{Change, Group, LINEAGE_VERSION, State};
+use crate::store::{Change, Group, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
 
@@ -155,7 +156,7 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
         Step::Commit(to) => {
             record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, true)));
             record.interrupted = true;
-            if !recovery.requested && state.cluster_version() >= LINEAGE_VERSION {
+            if !recovery.requested && state.supports(Feature::Lineages) {
                 record.failover = Some(Failover { at: now, from: record.owner_name.clone() });
             }
             if let Some(origin) =

@@ -7,10 +7,6 @@ use super::namespace::{KubeService, Policy, Workload};
 use crate::model::Labels;
 use crate::model::document::{Kind, Stored};
 
-/// Since this cluster version the pods of `skep apply` are those of kubectl, and nodes read
-/// [attached data](super::details::DataRef::is_attached).
-pub const VERSION: u32 = 15;
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedPods {
     pub stack: String,

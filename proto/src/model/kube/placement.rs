@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::details::PodDetails;
 use super::selector::Selector;
+use crate::model::feature::Feature;
 use crate::model::{Labels, Node, NodeRole};
 use crate::platform::go_architecture;
 
@@ -77,7 +78,7 @@ impl PodDetails {
             let labels = labels(node);
             self.affinity.iter().any(|term| term.matches(&labels))
         };
-        node.description.cluster_version >= super::VERSION
+        node.supports(Feature::PodDetails)
             && (self.affinity.is_empty() || has_affinity())
             && !self.is_repelled(node, &[NO_SCHEDULE, NO_EXECUTE])
     }

@@ -27,9 +27,6 @@ pub use read::{parse_network, read};
 /// Routes of one service at most.
 pub const MAX_ROUTES: usize = 1000;
 
-/// Since this cluster version routes have [`filters`], and certificates are ordered by DNS-01.
-pub const FILTERS_VERSION: u32 = 15;
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     /// In lower case. It may begin with `*.`, for one label of a name, and is empty for all hosts.
@@ -142,7 +139,7 @@ impl Route {
         self.tls == Tls::Acme && self.host.starts_with('*')
     }
 
-    /// Whether a release before [`FILTERS_VERSION`] misreads its labels: as further routes, or as none at all.
+    /// Whether a release before `Feature::RouteFilters` misreads its labels: as further routes, or as none at all.
     pub fn needs_filters_version(&self) -> bool {
         self.filters.is_some() || self.needs_dns()
     }

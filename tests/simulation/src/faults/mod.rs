@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use skep_manager::store::CLUSTER_VERSION;
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::standby::LEASE_WAIT;
 use turmoil::Sim;
 

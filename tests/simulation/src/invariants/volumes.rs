@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use skep_manager::store::VOLUMES_VERSION;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::{TaskId, TaskState};
 
 use super::Invariant;
@@ -40,7 +40,7 @@ impl Invariant for Volumes {
             let epoch = state.volumes().get(old.id).map_or(old.epoch, |new| new.epoch);
             ensure!(epoch >= old.epoch, "the epoch of {} fell", old.name());
         }
-        if state.cluster_version() < VOLUMES_VERSION {
+        if !state.supports(Feature::Volumes) {
             self.homes.clear();
             self.unprotected.extend(state.tasks().map(|task| task.id));
             return Ok(());

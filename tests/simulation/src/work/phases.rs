@@ -8,8 +8,8 @@ use rand::rngs::StdRng;
 use skep_backend::{ControlError, Swarm};
 use skep_proto::model::container::{Driver, SecretReference};
 use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{UpdateConfig, UpdateState};
-use skep_proto::model::service_storage::COMPOSE_VERSION;
 use skep_proto::model::{
     Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceMode, ServiceSpec, Version,
 };
@@ -79,7 +79,7 @@ impl Client {
             let spec = NetworkSpec { annotations: named(name), driver, ..NetworkSpec::default() };
             is_done(self.control.create_network(spec).await.map(drop))?;
         }
-        let is_current = |node: &Arc<Node>| node.description.cluster_version >= COMPOSE_VERSION;
+        let is_current = |node: &Arc<Node>| node.supports(Feature::Compose);
         let has_storage = self.control.current_state().await?.nodes().iter().all(is_current);
         for name in ["web", "db"].into_iter().chain(specs::SHARING.into_iter().filter(|_| has_storage)) {
             let mut spec = specs::service(name, None, &mut self.rng);

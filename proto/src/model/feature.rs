@@ -1,0 +1,89 @@
+//! What came with each cluster version.
+//!
+//! All managers must apply an entry alike, and one drops the fields that it does not know. So a feature of the state is
+//! used once all managers support it, and a node is only sent what it supports itself.
+
+/// The cluster version of this build. A release adds at most one.
+pub const CLUSTER_VERSION: u32 = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// A status may add an error text to a state that is already recorded.
+    LateErrors,
+    Documents,
+    /// A restarted task continues its pod.
+    PodRestarts,
+    /// Records of volumes; the health of nodes; OOM score, swap and SELinux options of services.
+    Volumes,
+    /// A first published port replaces the tasks that have no link to the routing mesh.
+    MeshLink,
+    /// The leader carries out stored applies.
+    StoredApplies,
+    /// Moves of volumes. After a failed one, a node that is not active may be assigned tasks.
+    Moves,
+    /// Backups, standbys, failover and restore of volumes. A change of their labels replaces no task.
+    Protection,
+    /// The leader reads the records of a workload's generation.
+    GenerationRecords,
+    /// Routes, autoscaling and canaries; nodes run the gateway.
+    Gateway,
+    /// All managers of a large cluster serve sessions.
+    SharedSessions,
+    /// Indexes of nodes that have addresses are reused before others are assigned.
+    IndexReuse,
+    /// [Details](super::kube::details::PodDetails), Services and policies of pods.
+    PodDetails,
+    /// Statuses and explanations have codes.
+    StatusCodes,
+    /// The order of a workload's tasks is a field of its service's spec.
+    TaskOrder,
+    /// A service's storage, and the other fields for Compose files that were written for one host.
+    Compose,
+    /// A node's record has its unready tasks, and whether its host answers. Raft's ticks take effect.
+    SilentNodes,
+    /// Lineages of backups; a volume's own labels and its last failover.
+    Lineages,
+    /// Documents may be larger than configs.
+    LargeDocuments,
+    /// The leader finishes deletions, and knows custom resources and the records of pods. Nodes report termination
+    /// messages, and keep the files with a bare pod's labels up to date.
+    ObjectLifeCycle,
+    /// The pods of `skep apply` are those of kubectl, and nodes read
+    /// [attached data](super::kube::details::DataRef::is_attached).
+    AppliedPods,
+    /// The leader follows repositories, opens encrypted secrets and sends stored logins.
+    Repositories,
+    /// Routes have [filters](super::route::filters), and certificates are ordered by DNS-01.
+    RouteFilters,
+    /// A backup is read back before it counts, and nodes lock repositories.
+    CheckedBackups,
+}
+
+impl Feature {
+    /// The cluster version that introduced the feature.
+    pub const fn version(self) -> u32 {
+        match self {
+            Self::LateErrors => 1,
+            Self::Documents => 2,
+            Self::PodRestarts => 3,
+            Self::Volumes | Self::MeshLink => 4,
+            Self::StoredApplies => 5,
+            Self::Moves => 6,
+            Self::Protection | Self::GenerationRecords => 7,
+            Self::Gateway => 8,
+            Self::SharedSessions | Self::IndexReuse | Self::PodDetails => 9,
+            Self::StatusCodes | Self::TaskOrder => 10,
+            Self::Compose => 11,
+            Self::SilentNodes => 12,
+            Self::Lineages | Self::LargeDocuments => 13,
+            Self::ObjectLifeCycle => 14,
+            Self::AppliedPods | Self::Repositories | Self::RouteFilters => 15,
+            Self::CheckedBackups => 16,
+        }
+    }
+
+    /// For the `supports` of a node and of the cluster's state.
+    pub const fn is_in(self, cluster_version: u32) -> bool {
+        cluster_version >= self.version()
+    }
+}
