@@ -2,6 +2,8 @@
 # shellcheck shell=bash disable=SC2154 # deploy/lib.sh sets `cache`
 
 PATH=$PATH:$cache/bin
+# The nodes of labs in tests see this folder.
+export SKEP_CACHE=$cache
 
 # apt-get with package lists of its own, which it fetches once a run. It needs no root.
 cached_apt() {

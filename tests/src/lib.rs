@@ -81,12 +81,33 @@ pub fn docker_program() -> PathBuf {
     std::env::var_os("DOCKER").map_or_else(|| "docker".into(), PathBuf::from)
 }
 
+/// The only folder of the host that all nodes see. It has the programs that tests run on them.
+fn cache() -> String {
+    let cache = std::env::var("SKEP_CACHE").unwrap_or_else(|_| "/var/cache/skep-dev".into());
+    std::fs::create_dir_all(&cache).expect("root can create the cache");
+    cache
+}
+
+/// A temporary directory that the test and all nodes see: for a daemon's settings, or for what tasks report.
+pub fn shared_folder() -> tempfile::TempDir {
+    tempfile::tempdir_in(cache()).expect("a temporary directory")
+}
+
 impl Lab {
-    /// Starts a lab in which a slow node is not taken for a lost one. `more` are additional arguments of `skep lab up`.
+    /// Starts a lab whose nodes have separate file systems, and in which a slow node is not taken for a lost one.
+    /// `more` are additional arguments of `skep lab up`.
     ///
     /// # Panics
     /// When the lab does not start.
     pub fn up(managers: u16, workers: u16, more: &[&str]) -> Self {
+        Self::up_on_host_files(managers, workers, &[&["--separate-files", "--share", &cache()], more].concat())
+    }
+
+    /// Like [`Self::up`], but all nodes see the host's files. That hides misplaced data, so a test says why it needs it.
+    ///
+    /// # Panics
+    /// As [`Self::up`].
+    pub fn up_on_host_files(managers: u16, workers: u16, more: &[&str]) -> Self {
         let lab = Self::up_below(&std::env::temp_dir(), managers, workers, more);
         if !more.contains(&"--no-cluster") {
             lab.tolerate_silence();
@@ -94,7 +115,7 @@ impl Lab {
         lab
     }
 
-    /// Like [`Self::up`], with the product's default timeouts and the lab's files below `parent`.
+    /// Like [`Self::up_on_host_files`], with the product's default timeouts and the lab's files below `parent`.
     ///
     /// # Panics
     /// As [`Self::up`].
@@ -102,7 +123,7 @@ impl Lab {
         Self::up_with(Programs::current(), parent, managers, workers, more)
     }
 
-    /// Like [`Self::up_below`], with another version of skep.
+    /// Like [`Self::up_below`], with another version of skep. Earlier releases have no `--share`.
     ///
     /// # Panics
     /// As [`Self::up`].
@@ -255,7 +276,7 @@ impl Lab {
         self.dir.join(node)
     }
 
-    /// Where the host finds an absolute path of a node, in a lab with `--separate-files`.
+    /// Where the host finds an absolute path of a node.
     pub fn node_path(&self, node: &str, path: &str) -> PathBuf {
         self.root(node).join("files").join(path.trim_start_matches('/'))
     }

@@ -33,7 +33,7 @@ impl Pebble {
     /// When it does not start.
     pub fn start_with_name_server(lab: &Lab, node: &str, seconds: u64, name_server: Option<&str>) -> Option<Self> {
         let programs = skep_test_support::missing::optional("PEBBLE")?;
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = crate::shared_folder();
         let write = |name: &str, text: String| std::fs::write(dir.path().join(name), text).expect("it is ours");
         let free = [(); 4].map(|()| TcpListener::bind((lab.gateway(), 0)).expect("it is an address of this machine"));
         let [acme, management, dns, names] = free.map(|port| port.local_addr().expect("it is bound").to_string());

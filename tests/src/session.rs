@@ -56,7 +56,8 @@ impl Reader {
     /// # Panics
     /// When the home directory cannot be made.
     pub fn new(more: &[(&str, PathBuf)]) -> Self {
-        let reader = Self { home: tempfile::tempdir().expect("a temporary directory"), printed: String::new() };
+        // A page does not say on which node its files are saved.
+        let reader = Self { home: crate::shared_folder(), printed: String::new() };
         let path = reader.home.path().join("bin");
         std::fs::create_dir(&path).expect("the directory is ours");
         for (name, program) in [("docker", docker_program()), ("skep", Programs::current().skep)].iter().chain(more) {

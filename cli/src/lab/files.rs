@@ -5,7 +5,7 @@
 //! | `/usr`, `/etc`, `/bin`, `/sbin`, `/lib…` | the host's, below an overlay that takes the node's changes |
 //! | `/proc`, `/sys`, `/dev` | the host's |
 //! | `/run`, `/dev/shm` | in memory, and lost with the power |
-//! | the node's directory of the lab, `skep` and its shim | the host's, at the same paths |
+//! | the node's directory of the lab, `skep` and its shim, shared directories | the host's, at the same paths |
 //! | everything else | `NODE/files/`, empty at first |
 
 use std::fs::{self, File, Permissions};
@@ -42,8 +42,8 @@ const EMPTY: [(&str, u32); 10] = [
 
 /// Moves the calling thread into the mount namespace of the node whose directory is `home`; processes that it starts
 /// inherit it. Creates the namespace after `up` and after a power failure.
-pub fn enter(home: &Path) -> anyhow::Result<()> {
-    let namespace = open_or_create(home)?;
+pub fn enter(home: &Path, shared: &[PathBuf]) -> anyhow::Result<()> {
+    let namespace = open_or_create(home, shared)?;
     let programs = programs()?.into_iter().map(Program::open).collect::<anyhow::Result<Vec<_>>>()?;
     sys::own_root()?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))
@@ -53,14 +53,15 @@ pub fn enter(home: &Path) -> anyhow::Result<()> {
         .try_for_each(|program| program.show().with_context(|| format!("mounting {}", program.path.display())))
 }
 
-fn open_or_create(home: &Path) -> anyhow::Result<File> {
+fn open_or_create(home: &Path, shared: &[PathBuf]) -> anyhow::Result<File> {
     let (folder, pin) = (home.join("mounts"), home.join("mounts/namespace"));
     fs::create_dir_all(&folder)?;
     // Two commands may find the node without a namespace.
     let lock = File::open(&folder)?;
     lock.lock()?;
     if !fs::metadata(&pin).is_ok_and(|file| fs::metadata(home).is_ok_and(|home| home.dev() != file.dev())) {
-        let made = std::thread::scope(|scope| scope.spawn(|| create(home)).join().expect("the thread does not panic"));
+        let made =
+            std::thread::scope(|scope| scope.spawn(|| create(home, shared)).join().expect("the thread does not panic"));
         let made = made.context("creating the node's file system")?;
         // The kernel refuses to mount a mount namespace where the mount could propagate.
         mount_bind(&folder, &folder)?;
@@ -79,7 +80,7 @@ fn attach(copy: &OwnedFd, target: &Path) -> rustix::io::Result<()> {
 }
 
 /// Makes the namespace, with the calling thread in it.
-fn create(home: &Path) -> anyhow::Result<File> {
+fn create(home: &Path, shared: &[PathBuf]) -> anyhow::Result<File> {
     let resolver = fs::read("/etc/resolv.conf");
     sys::new_mount_namespace()?;
     let namespace = File::open("/proc/thread-self/ns/mnt")?;
@@ -100,7 +101,10 @@ fn create(home: &Path) -> anyhow::Result<File> {
         mount("tmpfs", directory(name.as_ref())?, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, options)?;
     }
     link("/run".as_ref(), &root.join("var/run"))?;
-    mount_bind(home, directory(home.strip_prefix("/")?)?)?;
+    for path in shared.iter().map(PathBuf::as_path).chain([home]) {
+        mount_bind(path, directory(path.strip_prefix("/")?)?)
+            .with_context(|| format!("mounting {}", path.display()))?;
+    }
     // pivot_root(2), "pivot_root(".", ".")".
     rustix::process::chdir(&root)?;
     rustix::process::pivot_root(".", ".")?;

@@ -49,6 +49,8 @@ pub struct UpOptions {
     pub data_path_port: u16,
     /// Whether each node has a file system of its own.
     pub separate_files: bool,
+    /// Directories of the host that such nodes see.
+    pub shared: Vec<PathBuf>,
     /// Whether disks can be made slow later.
     pub disk_faults: bool,
 }
@@ -71,6 +73,15 @@ impl Lab {
             options.managers <= MAX_MANAGERS && options.workers <= MAX_WORKERS,
             "a lab has at most {MAX_MANAGERS} managers and {MAX_WORKERS} workers"
         );
+        for shared in &options.shared {
+            let is_plain =
+                shared.is_absolute() && shared.components().all(|part| part != std::path::Component::ParentDir);
+            ensure!(
+                is_plain && shared.parent().is_some() && shared.is_dir(),
+                "--share {}: name an existing directory below / by its absolute path",
+                shared.display()
+            );
+        }
         require_root()?;
         std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let dir = dir.canonicalize()?;
@@ -288,7 +299,7 @@ fn enter(dir: &Path, state: &LabState, node: &str) -> anyhow::Result<()> {
     if state.disk_faults {
         faults::disk::attach(dir, node)?;
     }
-    if state.separate_files { files::enter(&dir.join(node)) } else { Ok(()) }
+    if state.separate_files { files::enter(&dir.join(node), &state.shared) } else { Ok(()) }
 }
 
 fn require_root() -> anyhow::Result<()> {

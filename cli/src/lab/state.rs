@@ -30,6 +30,9 @@ pub struct LabState {
     /// Whether each node has a file system of its own.
     #[serde(default)]
     pub separate_files: bool,
+    /// Directories of the host that such nodes see.
+    #[serde(default)]
+    pub shared: Vec<PathBuf>,
     /// Whether the flushes of nodes are intercepted, so that their disks can be slow.
     #[serde(default)]
     pub disk_faults: bool,
@@ -109,6 +112,7 @@ impl LabState {
             insecure_registries: options.insecure_registries.clone(),
             daemon_args: options.daemon_args.clone(),
             separate_files: options.separate_files,
+            shared: options.shared.clone(),
             disk_faults: options.disk_faults,
             faults: Faults::default(),
             nodes,

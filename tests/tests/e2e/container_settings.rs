@@ -66,7 +66,7 @@ fn mounts(node: &Node) {
     assert!(node.run("-v /proc//sys", "true").contains("inside /proc"));
     assert!(node.run("--tmpfs /t:shared", "busybox grep /t.rw /proc/self/mountinfo").contains("shared:"));
     // A directory of the test's own, because a mistake would change the machine's devices.
-    let dev = tempfile::tempdir().unwrap();
+    let dev = skep_tests::shared_folder();
     std::fs::write(dev.path().join("ptmx"), "kept").unwrap();
     assert_eq!(node.run(&format!("-v {}:/dev", dev.path().display()), "cat /dev/ptmx"), "kept");
     assert_eq!(std::fs::read_dir(dev.path()).unwrap().count(), 1);

@@ -14,7 +14,7 @@ const COUNTER: &str = "trap exit TERM; n=$(cat /v/last || echo 0); \
 
 pub struct Counter {
     pub lab: Lab,
-    seen: PathBuf,
+    out: tempfile::TempDir,
 }
 
 impl Counter {
@@ -22,8 +22,7 @@ impl Counter {
     pub fn start(managers: u16) -> Self {
         let lab = Lab::up(managers, 2, &[]);
         images::load_busybox(&lab);
-        let out = lab.root("m1").join("out");
-        std::fs::create_dir(&out).unwrap();
+        let out = skep_tests::shared_folder();
         let fill =
             "chown 999:998 /f; chmod 2750 /f; busybox dd if=/dev/urandom of=/f/big bs=1M count=8; ln /f/big /f/same";
         lab.docker("w1", "volume create --label owner=me files").unwrap();
@@ -33,18 +32,18 @@ impl Counter {
         // In the order into which `docker service update` sorts them, so that it replaces no task.
         let mounts = format!(
             "--mount type=bind,src={},dst=/out --mount src=data,dst=/v --mount src=files,dst=/f",
-            out.display()
+            out.path().display()
         );
         let create = format!("service create --name count {mounts} busybox:test sh -c");
         lab.docker("m1", &create.split(' ').chain([COUNTER]).collect::<Vec<_>>()).unwrap();
-        let this = Self { lab, seen: out.join("seen") };
+        let this = Self { lab, out };
         this.counts_on("w1");
         this
     }
 
     /// The numbers in the order of their acknowledgement, each with the container that wrote it.
     pub fn log(&self) -> Vec<(usize, String)> {
-        let text = std::fs::read_to_string(&self.seen).unwrap_or_default();
+        let text = std::fs::read_to_string(self.out.path().join("seen")).unwrap_or_default();
         let entries = text.lines().map(|line| line.split_once(' ').unwrap());
         entries.map(|(number, writer)| (number.parse().unwrap(), writer.to_owned())).collect()
     }

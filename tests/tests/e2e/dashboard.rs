@@ -33,7 +33,7 @@ fn sign_in(lab: &Lab) -> Visitor {
 #[test]
 #[ignore = "needs root"]
 fn the_dashboard_shows_the_cluster_and_changes_it() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = skep_tests::shared_folder();
     let read_only = folder.path().join("read.sock");
     let host = format!("--daemon-arg=--host=unix://{},role=viewer", read_only.display());
     let lab =

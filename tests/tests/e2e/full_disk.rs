@@ -13,6 +13,7 @@ use skep_tests::{Lab, eventually};
 fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(dir.path()).unwrap();
+    // The one node sees the host's files: its small disk is mounted there.
     let lab = Lab::up_below(dir.path(), 1, 0, &[]);
     let create = "service create -d --name web --replicas 2 -p 8080:80 skep/whoami:latest";
     lab.docker("m1", create).unwrap();

@@ -70,7 +70,7 @@ spec:
 #[test]
 #[ignore = "needs root"]
 fn no_secret_reaches_a_viewer_an_operator_or_another_user() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = skep_tests::shared_folder();
     let read_only = folder.path().join("read.sock");
     let lab = Lab::up(1, 0, &[&format!("--daemon-arg=--host=unix://{},role=viewer", read_only.display())]);
     images::load_busybox(&lab);

@@ -44,7 +44,12 @@ fn wait_until_empty(lab: &Lab) {
 }
 
 fn helm_releases_a_chart(lab: &Lab, kubectl: &Kubectl<'_>, program: &Path) {
-    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/clients/site");
+    let chart = lab.root("m1").join("site");
+    skep_test_support::run(&format!(
+        "cp -r '{}/tests/e2e/clients/site' {}",
+        env!("CARGO_MANIFEST_DIR"),
+        chart.display()
+    ));
     let home = lab.root("m1").join("helm");
     let try_to = |arguments: &str| {
         let (home, program, config) = (home.display(), program.display(), kubectl.config.display());

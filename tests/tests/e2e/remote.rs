@@ -80,7 +80,7 @@ fn lab(dir: &Path) -> (Lab, Authority) {
 #[test]
 #[ignore = "needs root"]
 fn clients_with_a_certificate_use_the_api_over_tcp_and_others_do_not() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = skep_tests::shared_folder();
     let (lab, authority) = lab(dir.path());
     let host = format!("tcp://{}:2376", lab.address("m1"));
     let (docker, skep, home) = (docker_program(), Programs::current().skep, dir.path().join("client"));
@@ -129,7 +129,7 @@ fn clients_with_a_certificate_use_the_api_over_tcp_and_others_do_not() {
 #[test]
 #[ignore = "needs root"]
 fn streams_work_over_tls_in_both_directions() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = skep_tests::shared_folder();
     let (lab, authority) = lab(dir.path());
     let home = dir.path().join("client");
     authority.write(&dir.path().join("server"), &lab.address("m1"), ExtendedKeyUsagePurpose::ServerAuth);
@@ -168,7 +168,7 @@ fn streams_work_over_tls_in_both_directions() {
 #[test]
 #[ignore = "needs root"]
 fn a_daemon_json_is_applied() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = skep_tests::shared_folder();
     let (lab, _) = lab(dir.path());
     let run = |script: &str| lab.docker("m1", &["run", "--rm", "busybox:test", "sh", "-c", script]).unwrap();
     assert_eq!(run("ulimit -Sn; ulimit -Hn; cat /sys/class/net/eth0/mtu"), "777\n888\n1380\n");

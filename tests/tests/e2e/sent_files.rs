@@ -80,7 +80,7 @@ fn images_with_files(lab: &Lab, node: &str) -> Vec<String> {
 #[test]
 #[ignore = "needs root"]
 fn files_travel_with_an_apply_and_what_containers_wrote_stays() {
-    let lab = Lab::up(1, 2, &["--separate-files"]);
+    let lab = Lab::up(1, 2, &[]);
     load_busybox(&lab);
     let files = [("conf/site.conf", "on"), ("extra.conf", "+"), ("app/a", "1"), ("app/b", "1"), ("app/old", "1")];
     let laptop = Checkout::of(&lab, &files);

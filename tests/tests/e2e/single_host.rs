@@ -66,7 +66,7 @@ fn reaches_daemon(lab: &Lab) {
 #[test]
 #[ignore = "needs root"]
 fn a_file_for_one_host_runs_on_two_through_an_update_and_a_power_failure() {
-    let lab = Lab::up(1, 1, &["--separate-files"]);
+    let lab = Lab::up(1, 1, &[]);
     load_busybox(&lab);
     let project = tempfile::tempdir().unwrap();
     let path = project.path().join("compose.yml");

@@ -57,7 +57,7 @@ fn node_of(lab: &Lab, service: &str) -> String {
 #[test]
 #[ignore = "needs root"]
 fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
-    let lab = Lab::up(1, 2, &["--separate-files"]);
+    let lab = Lab::up(1, 2, &[]);
     load_busybox(&lab);
     lab.docker("m1", "create --name base busybox:test true").unwrap();
     lab.docker("m1", &["commit", "--change", "VOLUME /data", "base", "declares:test"]).unwrap();

@@ -50,6 +50,9 @@ enum Action {
         /// Give each node a file system of its own, as on separate hosts
         #[arg(long)]
         separate_files: bool,
+        /// A directory of the host that all nodes see despite --separate-files; may be repeated
+        #[arg(long, value_name = "DIR", requires = "separate_files")]
+        share: Vec<PathBuf>,
         /// Intercept the flushes of all nodes, which `slow-disk` needs
         #[arg(long)]
         disk_faults: bool,
@@ -189,6 +192,7 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
             no_cluster,
             data_path_port,
             separate_files,
+            share,
             disk_faults,
         } => {
             let options = UpOptions {
@@ -199,6 +203,7 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
                 form_cluster: !no_cluster,
                 data_path_port,
                 separate_files,
+                shared: share,
                 disk_faults,
             };
             let lab = Lab::up(&location.dir, &options)?;
