@@ -23,6 +23,15 @@ pub fn earlier_releases() -> Vec<PathBuf> {
     optional("SKEP_RELEASE").map_or_else(Vec::new, |folders| std::env::split_paths(&folders).collect())
 }
 
+/// The programs of one release, for a test of what only it does.
+pub fn programs_of(commit: &str) -> Option<Programs> {
+    let release = earlier_releases().into_iter().find(|folder| folder.ends_with(commit));
+    if release.is_none() {
+        skep_test_support::missing::left_out(&format!("the release {commit}"));
+    }
+    release.as_deref().map(programs)
+}
+
 pub fn programs(release: &Path) -> Programs {
     Programs { skep: release.join("skep"), shim: Some(release.join("skep-shim")) }
 }

@@ -9,7 +9,7 @@ use skep_tests::images::load_busybox;
 use skep_tests::small_disk::SmallDisk;
 use skep_tests::{Lab, Programs, eventually};
 
-use crate::earlier_release::{earlier_releases, programs};
+use crate::earlier_release::programs_of;
 
 /// Creates a service of the stack `shop` that runs a script once on a node.
 fn create(lab: &Lab, name: &str, node: &str, options: &str, script: &str) {
@@ -98,6 +98,7 @@ fn the_first_of_30_releases_keeps_its_line_and_its_cause() {
 fn a_full_disk_loses_old_logs_and_no_service() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(dir.path()).unwrap();
+    // The one node sees the host's files: its small disk is mounted there.
     let lab = Lab::up_below(dir.path(), 1, 0, &[]);
     lab.tolerate_silence();
     load_busybox(&lab);
@@ -128,9 +129,9 @@ fn a_full_disk_loses_old_logs_and_no_service() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_node_of_an_earlier_release_is_named_and_gives_the_lines_of_its_tasks() {
-    let Some(release) = earlier_releases().pop() else { return };
-    let mut lab = Lab::up_with(programs(&release), &std::env::temp_dir(), 1, 1, &[]);
+fn a_node_of_0_3_0_is_named_and_gives_the_lines_of_its_tasks() {
+    let Some(release) = programs_of("189da18") else { return };
+    let mut lab = Lab::up_with(release, &std::env::temp_dir(), 1, 1, &[]);
     lab.tolerate_silence();
     load_busybox(&lab);
     for node in ["m1", "w1"] {

@@ -9,33 +9,53 @@ use skep_test_support::run;
 use skep_tests::chaos::converge::api;
 use skep_tests::{Lab, Programs, eventually, host};
 
-use crate::earlier_release::{earlier_releases, programs, wait_for_copy, wait_until_whole};
+use crate::earlier_release::{programs_of, wait_for_copy, wait_until_whole};
 
 /// All stored clusters have the same folder. Under nextest a test group does what this lock does under `cargo test`.
 static FOLDER: Mutex<()> = Mutex::new(());
+
+type Check = fn(&Lab);
+
+/// Each cluster has all that the earlier ones have.
+const RELEASES: [(&str, Check); 4] = [
+    ("0.1.0", has_what_docker_made),
+    ("0.2.0", has_what_kubectl_made),
+    ("0.3.0", has_routes_and_protected_volumes),
+    ("0.4.0", has_sent_files_and_history),
+];
 
 #[test]
 #[ignore = "needs root"]
 fn each_opens_whole() {
     let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
-    // Each release has all that the earlier ones have.
-    let checks = [has_what_docker_made, has_what_kubectl_made, has_routes_and_protected_volumes];
-    for (index, version) in ["0.1.0", "0.2.0", "0.3.0"].into_iter().enumerate() {
-        let lab = boot(version, Programs::current());
-        checks[..=index].iter().for_each(|check| check(&lab));
+    for (version, _) in RELEASES {
+        check(&boot(version, Programs::current()), version);
     }
 }
 
 #[test]
 #[ignore = "needs root"]
 fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
-    let Some(release) = earlier_releases().into_iter().find(|folder| folder.ends_with("189da18")) else { return };
+    upgrade("0.4.0", "f89ea3b");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_3_0_is_upgraded_without_restarting_a_container() {
+    upgrade("0.3.0", "189da18");
+}
+
+fn check(lab: &Lab, version: &str) {
+    let last = RELEASES.iter().position(|(known, _)| *known == version).unwrap();
+    RELEASES[..=last].iter().for_each(|(_, check)| check(lab));
+}
+
+fn upgrade(version: &str, commit: &str) {
+    let Some(release) = programs_of(commit) else { return };
     let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut lab = boot("0.3.0", programs(&release));
+    let mut lab = boot(version, release);
     let processes = |lab: &Lab| -> Vec<_> {
-        has_what_docker_made(lab);
-        has_what_kubectl_made(lab);
-        has_routes_and_protected_volumes(lab);
+        check(lab, version);
         eventually("every service has all its tasks", || {
             let listed = lab.docker("m1", "service ls --filter mode=replicated --format {{.Replicas}}")?;
             let is_complete = |line: &str| line.split_once('/').is_some_and(|(running, wanted)| running == wanted);
@@ -53,7 +73,7 @@ fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
 
     eventually("every node has reported its release", || {
         let versions = lab.docker("m1", "node ls --format {{.EngineVersion}}")?;
-        ensure!(!versions.contains("0.3.0"), "{versions}");
+        ensure!(!versions.contains(version), "{versions}");
         Ok(())
     });
 
@@ -85,6 +105,24 @@ fn boot(version: &str, programs: Programs) -> Lab {
     wait_until_whole(&lab, "m1");
     lab.tolerate_silence();
     lab
+}
+
+fn has_sent_files_and_history(lab: &Lab) {
+    let shows = |command: &str, text: &str| {
+        eventually(command, || {
+            let shown = lab.skep("m1", command)?;
+            ensure!(shown.contains(text), "{shown}");
+            Ok(())
+        });
+    };
+    shows("service exec blog_app cat /conf/app.ini", "second");
+    shows("service exec blog_app cat /run/secrets/pw", "sealed-word");
+    shows("service exec blog_reader ls /state", "post");
+    shows("service exec blog_reader wc -l /state/steps", "2 ");
+    shows("service logs blog_app", "began with first");
+    shows("volume ls --cluster", "gone_data");
+    eventually("the password opens", || lab.curl("w1", "-k -u reader:open https://blog.test/").map(drop));
+    assert!(lab.curl("w1", "-k https://blog.test/").unwrap_err().to_string().contains("401"));
 }
 
 fn has_routes_and_protected_volumes(lab: &Lab) {
@@ -129,7 +167,7 @@ fn has_what_docker_made(lab: &Lab) {
         names
     };
     let mut services = names(&["service", "ls", "--format", "{{.Name}}"]);
-    services.retain(|name| !["shop_", "site_", "new_"].iter().any(|prefix| name.starts_with(prefix)));
+    services.retain(|name| !["shop_", "site_", "new_", "blog_", "wiki_"].iter().any(|prefix| name.starts_with(prefix)));
     assert_eq!(services, ["glob", "st_app", "st_job", "web"]);
     lab.wait_for_running("m1", "web", 4);
     lab.wait_for_running("m1", "st_app", 2);
