@@ -102,15 +102,31 @@ impl Engine {
 
     /// Runs the docker CLI; the seconds that it takes.
     pub fn docker_cli(&self, arguments: &[&str]) -> f64 {
+        self.docker_cli_reading(Stdio::null(), arguments)
+    }
+
+    fn docker_cli_reading(&self, input: Stdio, arguments: &[&str]) -> f64 {
         let mut command = Command::new(docker_program());
         command.args(["--host", &format!("unix://{}", self.socket)]).args(arguments);
         // Builds are BuildKit's with a CLI that asks.
         command.env("DOCKER_BUILDKIT", "1");
         let began = Instant::now();
-        let output = command.stdin(Stdio::null()).output().expect("the docker CLI can be started");
+        let output = command.stdin(input).stdout(Stdio::null()).output().expect("the docker CLI can be started");
         let took = began.elapsed().as_secs_f64();
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         took
+    }
+
+    /// The seconds for so many MiB into an exec session, and out of one.
+    pub fn exec_streams(&mut self, mebibytes: u64) -> [f64; 2] {
+        self.docker_cli(&["run", "-d", "--name", "streams", IMAGE, "/bin/sleep", "1000"]);
+        let zeros = tempfile::tempfile().unwrap();
+        zeros.set_len(mebibytes << 20).unwrap();
+        let dd = ["exec", "-i", "streams", "/bin/busybox", "dd", "bs=1M"];
+        let input = self.docker_cli_reading(zeros.into(), &[&dd[..], &["of=/dev/null"]].concat());
+        let output = self.docker_cli(&[&dd[..], &["if=/dev/zero", &format!("count={mebibytes}")]].concat());
+        self.docker_cli(&["rm", "-f", "streams"]);
+        [input, output]
     }
 
     pub fn run_once(&mut self) -> f64 {

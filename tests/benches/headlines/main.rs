@@ -40,7 +40,7 @@ struct Plan {
     idle: Duration,
     services: usize,
     tasks: usize,
-    /// Files of a large build.
+    /// Files of a large build, and a stream.
     mebibytes: u64,
 }
 
@@ -114,6 +114,10 @@ fn main() {
     engines.iter_mut().for_each(|engine| requests::add_pending_tasks(engine, tasks));
     let list = in_turn(&mut engines, runs, requests::list_tasks);
 
+    say("streams");
+    let streams = in_turn(&mut engines, runs.div_ceil(2), |engine| engine.exec_streams(mebibytes));
+    let [input, output] = [0, 1].map(|way| streams.each_ref().map(|runs| runs.iter().map(|run| run[way]).collect()));
+
     say("builds");
     let mut steps = Project::of_steps();
     let cold = steps.build(&mut engines, updates, Some("0"));
@@ -134,6 +138,8 @@ fn main() {
         Row::new(format!("CPU a replica, in a start of {large}"), Unit::Seconds, churn.cpu),
         Row::new("`docker run --rm`", Unit::Seconds, run).above(floor_run),
         Row::new("`docker ps`, no containers", Unit::Seconds, client),
+        Row::new(format!("{mebibytes} MiB into `docker exec`"), Unit::Seconds, input),
+        Row::new(format!("{mebibytes} MiB out of `docker exec`"), Unit::Seconds, output),
         Row::new("rolling update of 10 replicas, one at a time", Unit::Seconds, update),
         Row::new("`POST /services/create`, one client", Unit::Seconds, create),
         Row::new(format!("{services} times `POST /services/create`, 16 clients"), Unit::Seconds, create_many),
