@@ -10,6 +10,7 @@ mod freeze;
 use std::io;
 
 use prost::Message;
+use prost::bytes::Bytes;
 
 pub use self::freeze::{Freeze, FrozenFor, FrozenSince, Leases, Pause, Thaw, UNSUPPORTED};
 
@@ -180,6 +181,9 @@ pub struct ExitRecord {
     /// Nanoseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub at_nanos: u64,
+    /// Some output could not be written to the log.
+    #[prost(bool, tag = "5")]
+    pub is_log_incomplete: bool,
 }
 
 /// A message from the daemon.
@@ -319,6 +323,9 @@ pub struct Attach {
     pub stdout: bool,
     #[prost(bool, tag = "3")]
     pub stderr: bool,
+    /// The container waits for this client as long as it takes. Shims before 0.5.0 treat all clients as onlookers.
+    #[prost(bool, tag = "4")]
+    pub is_owner: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -411,8 +418,8 @@ pub struct Output {
     /// Whether this is standard error.
     #[prost(bool, tag = "1")]
     pub stderr: bool,
-    #[prost(bytes = "vec", tag = "2")]
-    pub bytes: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub bytes: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -437,9 +444,19 @@ impl From<Answer> for Reply {
     }
 }
 
+/// The extended attribute of a log file that holds its [`log_file_number`], little endian.
+pub const LOG_FILE_NUMBER: &str = "user.skep.number";
+
+/// How often the log was rotated before this file began; 0 if that is not known.
+pub fn log_file_number(file: &std::fs::File) -> u64 {
+    let mut number = [0; 8];
+    rustix::fs::fgetxattr(file, LOG_FILE_NUMBER, &mut number).map_or(0, |_| u64::from_le_bytes(number))
+}
+
 /// Appends `message` as a frame.
 pub fn put_frame(out: &mut Vec<u8>, message: &impl Message) {
     let len = u32::try_from(message.encoded_len()).expect("messages are bounded by the sizes of our buffers");
+    out.reserve(4 + len as usize);
     out.extend_from_slice(&len.to_be_bytes());
     message.encode(out).expect("a Vec grows as needed");
 }

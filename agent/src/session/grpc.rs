@@ -33,9 +33,6 @@ const CHUNKS: usize = 16;
 /// Limit of a message from a manager in bytes. Assignments arrive in parts, and one change can be large.
 const MAX_MESSAGE: usize = 4 * 1024 * 1024;
 
-/// How long a stream that this side has closed waits for the manager to close it.
-const LINGER: Duration = Duration::from_secs(10);
-
 /// Connects to managers with this node's certificate. The connections must detect an unreachable peer (HTTP/2 pings).
 #[async_trait]
 pub trait Dialer: Send + Sync + 'static {
@@ -131,8 +128,8 @@ impl stream::Stream for Lingering {
 impl Drop for Lingering {
     fn drop(&mut self) {
         if let (Some(mut incoming), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
-            let rest = async move { while let Some(Ok(_)) = incoming.next().await {} };
-            runtime.spawn(tokio::time::timeout(LINGER, rest));
+            // Without a time limit, because the manager's client may be slow. Keepalives find a dead manager.
+            runtime.spawn(async move { while let Some(Ok(_)) = incoming.next().await {} });
         }
     }
 }

@@ -24,7 +24,6 @@ mod serve;
 mod state;
 mod stream;
 mod sys;
-mod websocket;
 
 use std::sync::Arc;
 
@@ -42,6 +41,7 @@ pub use serve::{bind_unix, give_to_group, serve, serve_connection};
 pub use state::Host;
 
 use state::{App, Local};
+use stream::delivery::{self, Deliveries};
 
 /// All routes of a node's API.
 pub fn router(backend: Backend, host: Host) -> Router {
@@ -49,12 +49,13 @@ pub fn router(backend: Backend, host: Host) -> Router {
         Local { engine: backend.engine.clone(), clock: backend.clock.clone(), stream_tasks: TaskTracker::new() };
     let version = host.version.clone();
     let buildkit = backend.engine.builder().map(BuildKit::new);
-    let app = App { backend, local: local.clone(), host };
+    let app = App { started_at: (backend.clock)(), backend, local: local.clone(), host };
     let proxied = routes::containers::container_routes()
         .merge(routes::exec::routes())
         .merge(routes::build::routes(buildkit.clone()))
         .with_state(local.clone())
-        .layer(axum::middleware::from_fn_with_state(app.clone(), proxy::route));
+        .layer(axum::middleware::from_fn_with_state(app.clone(), proxy::route))
+        .layer(axum::middleware::from_fn_with_state(Deliveries::default(), delivery::check));
     let builds = buildkit.map(|buildkit| buildkit.routes()).unwrap_or_default();
     let routes = Router::new()
         .merge(routes::system::routes())
@@ -95,7 +96,8 @@ pub fn router(backend: Backend, host: Host) -> Router {
 pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Router {
     let local = Local { engine, clock, stream_tasks: TaskTracker::new() };
     let routes =
-        routes::containers::container_routes().merge(routes::exec::routes()).merge(routes::networks::node_routes());
+        routes::exec::routes().layer(axum::middleware::from_fn_with_state(Deliveries::default(), delivery::check));
+    let routes = routes.merge(routes::containers::container_routes()).merge(routes::networks::node_routes());
     // A client has its session with the node that it speaks to.
     let routes = routes.merge(routes::build::routes(None));
     let routes = routes.merge(routes::doctor::node_routes()).merge(routes::images::content::node_routes());

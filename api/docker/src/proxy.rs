@@ -6,15 +6,15 @@
 //!                       else ControlPlane::locate_container -> open_engine(node) -> that node's local routes
 //! ```
 //!
-//! Upgrades, half-closed connections and streams are forwarded unchanged. A request is sent once and never repeated.
+//! Upgrades, half-closed connections and streams are forwarded too. A request is sent once and never repeated.
 
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode};
-use hyper_util::rt::TokioIo;
 use skep_backend::{ControlError, ControlPlane};
+use skep_docker_json::stdcopy::MARKED;
 use skep_operations::locate::Location;
 use skep_proto::model::NodeId;
 use skep_proto::percent;
@@ -24,6 +24,8 @@ use crate::error::{self, ApiError};
 use crate::extract::ApiVersion;
 use crate::remote;
 use crate::state::App;
+use crate::stream::Hijack;
+use crate::stream::delivery::RELAY;
 
 /// Passes the request to this node's routes, or to the node that has the container or exec session.
 pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Next) -> Response {
@@ -111,7 +113,12 @@ async fn forward(
     node: NodeId,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let client = hyper::upgrade::on(&mut request);
+    let client = Hijack::after_body(&mut request);
+    request.headers_mut().insert(MARKED, HeaderValue::from_static("1"));
+    if let Some(own) = app.backend.node() {
+        let relay = format!("{own}/{}", app.started_at.0).try_into();
+        request.headers_mut().insert(RELAY, relay.expect("ids and numbers are ASCII"));
+    }
     if let Some(version) = request.extensions().get::<ApiVersion>() {
         let target = request.uri().path_and_query().map_or("/", |p| p.as_str());
         let versioned = format!("/v{}{target}", PEER_VERSION.min(*version));
@@ -121,19 +128,9 @@ async fn forward(
     // Extensions belong to this server and must not be forwarded.
     let (mut parts, body) = request.into_parts();
     parts.extensions = http::Extensions::new();
-    let mut response =
-        remote::send(control.open_engine(node).await?, node, http::Request::from_parts(parts, body)).await?;
+    let response = remote::send(control.open_engine(node).await?, node, http::Request::from_parts(parts, body)).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let engine = hyper::upgrade::on(&mut response);
-        app.local.stream_tasks.spawn(async move {
-            if let (Ok(client), Ok(engine)) = tokio::join!(client, engine) {
-                let (mut client, mut engine) = (TokioIo::new(client), TokioIo::new(engine));
-                // Ends when both directions are closed; each closes independently.
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut engine).await;
-            }
-        });
-        // The answer keeps its reason phrase, which clients show.
-        return Ok(response.map(|_| Body::empty()));
+        return Ok(client.relay(response, &app.local.stream_tasks));
     }
     Ok(response)
 }

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use http::request::Builder;
 use http::{HeaderValue, Request, StatusCode};
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,9 +22,9 @@ use skep_backend::engine::{Attached, LogBatches, TerminalSize};
 use skep_backend::image_transfer::{Archive, SharedManifest};
 use skep_backend::remote::{EngineStreams, NodeImage, RemoteImages, Terminal};
 use skep_backend::{BoxDuplex, RemoteEngines, RemoteError};
-use skep_docker_json::stdcopy::{self, Kind};
+use skep_docker_json::stdcopy::{Decoder, Framing, MARKED};
 use skep_proto::model::doctor::{Question, Report};
-use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output, OutputStream};
+use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
 use skep_proto::model::image_transfer::FetchImage;
 use skep_proto::model::load::{LoadQuery, LoadReport};
@@ -95,10 +96,17 @@ impl HttpEngines {
     }
 
     /// Posts a request whose connection becomes a stream.
-    async fn upgrade(&self, node: NodeId, path: String, json: Option<String>) -> Result<BoxDuplex, RemoteError> {
-        let request = Request::post(path).header(CONNECTION, "Upgrade").header(UPGRADE, "tcp");
-        let upgraded = hyper::upgrade::on(self.call(node, request, json).await?).await;
-        Ok(Box::new(TokioIo::new(upgraded.map_err(unreadable)?)))
+    async fn upgrade(
+        &self,
+        node: NodeId,
+        path: String,
+        json: Option<String>,
+        tty: bool,
+    ) -> Result<Attached, RemoteError> {
+        let request = Request::post(path).header(CONNECTION, "Upgrade").header(UPGRADE, "tcp").header(MARKED, "1");
+        let response = self.call(node, request, json).await?;
+        let framing = if response.headers().contains_key(MARKED) { Framing::Marked } else { Framing::of_terminal(tty) };
+        Ok(attached(hyper::upgrade::on(response).await.map_err(unreadable)?, framing, tty))
     }
 
     /// Posts a question to a route that only skep has. `feature` is what an older daemon lacks.
@@ -176,8 +184,8 @@ impl RemoteEngines for HttpEngines {
         let created: Value = read(self.call(node, request, Some(create.to_string())).await?).await?;
         let id = created["Id"].as_str().ok_or_else(|| unreadable("it has no Id"))?.to_owned();
         let start = json!({"Detach": false, "Tty": tty, "ConsoleSize": console_size});
-        let connection = self.upgrade(node, format!("/exec/{id}/start"), Some(start.to_string())).await?;
-        Ok((id, attached(connection, tty)))
+        let attached = self.upgrade(node, format!("/exec/{id}/start"), Some(start.to_string()), tty).await?;
+        Ok((id, attached))
     }
 
     async fn exit_code(&self, node: NodeId, exec: &str) -> Result<Option<i32>, RemoteError> {
@@ -194,7 +202,7 @@ impl RemoteEngines for HttpEngines {
     ) -> Result<Attached, RemoteError> {
         let [stdin, stdout, stderr] = streams.map(u8::from);
         let path = format!("/containers/{container}/attach?stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}");
-        Ok(attached(self.upgrade(node, path, None).await?, tty))
+        self.upgrade(node, path, None, tty).await
     }
 
     async fn is_running(&self, node: NodeId, container: ContainerId) -> Result<bool, RemoteError> {
@@ -212,7 +220,10 @@ impl RemoteEngines for HttpEngines {
     }
 
     async fn dial(&self, node: NodeId, container: ContainerId, port: u16) -> Result<BoxDuplex, RemoteError> {
-        self.upgrade(node, format!("/containers/{container}/dial?port={port}"), None).await
+        let Attached { input, output, .. } =
+            self.upgrade(node, format!("/containers/{container}/dial?port={port}"), None, true).await?;
+        let reader = StreamReader::new(output.map_ok(|piece| piece.bytes).fuse());
+        Ok(Box::new(tokio::io::join(reader, input.expect("an upgraded connection has both directions"))))
     }
 
     async fn log_text(
@@ -223,7 +234,10 @@ impl RemoteEngines for HttpEngines {
         query: &LogQuery,
         timestamps: bool,
     ) -> Result<BoxStream<'static, io::Result<Output>>, RemoteError> {
-        Ok(output(self.log(node, container, query, &format!("timestamps={timestamps}")).await?, tty))
+        Ok(output(
+            self.log(node, container, query, &format!("timestamps={timestamps}")).await?,
+            Framing::of_terminal(tty),
+        ))
     }
 
     async fn logs(
@@ -297,28 +311,31 @@ fn chunks(response: Response) -> Archive {
     response.into_body().into_data_stream().map_err(io::Error::other).boxed()
 }
 
-fn attached(connection: BoxDuplex, tty: bool) -> Attached {
-    let (reader, writer) = tokio::io::split(connection);
-    let output = output(ReaderStream::with_capacity(reader, READ).boxed(), tty);
+pub(crate) fn attached(connection: Upgraded, framing: Framing, tty: bool) -> Attached {
+    let (reader, writer) = tokio::io::split(TokioIo::new(connection));
+    let output = output(ReaderStream::with_capacity(reader, READ).boxed(), framing);
     Attached { tty, input: Some(Box::new(writer)), output }
 }
 
-/// The output of a process: raw bytes from a terminal, otherwise the payloads of frames.
-fn output(chunks: BoxStream<'static, io::Result<Bytes>>, tty: bool) -> BoxStream<'static, io::Result<Output>> {
-    if tty {
-        return chunks.map_ok(|bytes| Output { stream: OutputStream::Stdout, bytes }).boxed();
-    }
-    let frames = stream::try_unfold((chunks, BytesMut::new()), |(mut chunks, mut buffer)| async move {
+/// The output of a process. The loss of the node is an error of the kind `HostUnreachable`.
+fn output(chunks: BoxStream<'static, io::Result<Bytes>>, framing: Framing) -> BoxStream<'static, io::Result<Output>> {
+    let lost = || io::Error::new(io::ErrorKind::HostUnreachable, "the connection to the container's node was lost");
+    let pieces = stream::try_unfold((chunks, Decoder::new(framing)), move |(mut chunks, mut decoder)| async move {
         loop {
-            if let Some((kind, bytes)) = stdcopy::take(&mut buffer).map_err(io::Error::other)? {
-                let stream = if let Kind::Output(stream) = kind { stream } else { OutputStream::Stderr };
-                return Ok(Some((Output { stream, bytes }, (chunks, buffer))));
+            if let Some(piece) = decoder.take().map_err(io::Error::other)? {
+                return Ok(Some((piece, (chunks, decoder))));
             }
-            let Some(chunk) = chunks.try_next().await? else { return Ok(None) };
-            buffer.extend_from_slice(&chunk);
+            if decoder.has_ended() {
+                return Ok(None);
+            }
+            match chunks.try_next().await {
+                Ok(Some(chunk)) => decoder.feed(&chunk),
+                Ok(None) if decoder.finish().is_ok() => return Ok(None),
+                Ok(None) | Err(_) => return Err(lost()),
+            }
         }
     });
-    frames.boxed()
+    pieces.boxed()
 }
 
 fn unreadable(error: impl std::fmt::Display) -> RemoteError {

@@ -41,6 +41,7 @@ pub(crate) struct App {
     pub backend: Backend,
     pub local: Local,
     pub host: Host,
+    pub started_at: skep_proto::model::Timestamp,
 }
 
 impl FromRequestParts<Self> for App {

@@ -27,7 +27,7 @@ pub fn produce(work: impl FnOnce(&mut dyn Write) -> Result<(), ArchiveError> + S
         let mut writer = ChunkWriter { sender, filled: Vec::with_capacity(CHUNK) };
         if let Err(error) = work(&mut writer).and_then(|()| Ok(writer.flush()?)) {
             if !writer.sender.is_closed() {
-                tracing::warn!(error = %skep_proto::chain(&error), "an archive of a container's files is incomplete");
+                tracing::warn!(error = %skep_proto::chain(&error), "an archive is incomplete");
             }
             // A client that left does not read this either.
             let _ = writer.sender.blocking_send(Err(io::Error::other(error)));

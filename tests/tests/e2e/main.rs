@@ -87,6 +87,7 @@ mod sidecars;
 mod single_host;
 mod storage;
 mod stored_clusters;
+mod streams;
 mod tokens;
 mod updates;
 mod volume_backups;

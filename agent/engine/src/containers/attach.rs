@@ -2,7 +2,7 @@
 
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ContainerStatus;
-use skep_shim::protocol::{Attach, Op, Resize};
+use skep_shim::protocol::{Op, Resize};
 
 use super::shim::{Connection, ShimError};
 use super::streams::{Attached, StreamSelection, pair, pump};
@@ -10,6 +10,7 @@ use super::{ContainerError, Containers};
 
 impl Containers {
     /// Connects to a container's streams. A client that attaches before the start receives the first output.
+    /// The container waits for that client, and for one that provides its only input. Others are onlookers.
     ///
     /// # Errors
     /// [`ContainerError::Conflict`] for a paused container, as in Docker.
@@ -17,7 +18,9 @@ impl Containers {
         let entry = self.entry(id)?;
         let run_state = entry.run_state.lock().await;
         let record = entry.record();
-        let (attached, client) = pair(wanted, record.config.spec.tty);
+        let is_before_start = matches!(record.state.status, ContainerStatus::Created | ContainerStatus::Exited);
+        let is_owner = is_before_start || (wanted.stdin && record.config.stdin_once);
+        let (attached, client) = pair(wanted, record.config.spec.tty, is_owner);
         match record.state.status {
             ContainerStatus::Paused => {
                 let text = format!("container {id} is paused, unpause the container before attach");
@@ -30,9 +33,8 @@ impl Containers {
                 return Ok(attached);
             }
         }
-        let attach = Attach { stdin: wanted.stdin, stdout: wanted.stdout, stderr: wanted.stderr };
         match Connection::open(&entry.paths.run()).await {
-            Ok(mut connection) => match connection.ask(Op::Attach(attach)).await {
+            Ok(mut connection) => match connection.ask(client.attach()).await {
                 Ok(_) => drop(skep_io::task::spawn(pump(connection, client, |_| ()))),
                 Err(ShimError::Disconnected(_)) => drop(client),
                 Err(e) => return Err(ContainerError::internal("attaching to the container", std::io::Error::other(e))),

@@ -28,6 +28,8 @@ pub struct Progress {
     pub exits: u64,
     /// Exit code and error text of the last run.
     pub last: (i32, String),
+    /// Some output of the last run is missing in the log.
+    pub is_log_incomplete: bool,
     pub removed: bool,
 }
 

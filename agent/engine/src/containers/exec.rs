@@ -158,7 +158,7 @@ impl Containers {
         if detach {
             return Ok(None);
         }
-        let (attached, client) = pair(wanted, tty);
+        let (attached, client) = pair(wanted, tty, true);
         let (session, containers, exec) = (session.clone(), self.clone(), exec.to_owned());
         skep_io::task::spawn(pump(connection, client, move |code| containers.end_session(&exec, &session, code)));
         Ok(Some(attached))

@@ -300,7 +300,7 @@ impl Containers {
                 Ok(p) if condition == WaitCondition::Removed => (p.last.0, String::new()),
                 Ok(p) => p.last.clone(),
                 // All senders are dropped only when the daemon stops.
-                Err(_) => (0, "the engine is being shut down".to_owned()),
+                Err(_) => (-1, "the engine is being shut down".to_owned()),
             }
         })
     }

@@ -73,7 +73,15 @@ impl Containers {
             return Err(ContainerError::Invalid("configured logging driver does not support reading".to_owned()));
         }
         let ended = self.wait(id, WaitCondition::NotRunning)?;
-        Ok(crate::logs::read(entry.log_path(), query, async { drop(ended.await) }))
+        let progress = entry.progress.subscribe();
+        let ended = async move {
+            ended.await;
+            if progress.borrow().is_log_incomplete {
+                return Err(io::Error::other("some lines could not be written to the log: check the node's disk"));
+            }
+            Ok(())
+        };
+        Ok(crate::logs::read(entry.log_path(), query, ended))
     }
 
     /// Checks the receiver of the log before a start. Restarts do not: the receiver may be away for a while.

@@ -106,6 +106,10 @@ impl Reader {
                     let reply = Reply::decode(frame.freeze()).map_err(|_| ShimError::Unexpected)?;
                     return reply.answer.map(Some).ok_or(ShimError::Unexpected);
                 }
+                // Room for the next frame too, so that bulk output takes one read for each.
+                if self.buffer.capacity() < 4 + len {
+                    self.buffer.reserve(2 * (4 + len));
+                }
             }
             if self.half.read_buf(&mut self.buffer).await? == 0 {
                 return Ok(None);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_io::task::boxed;
 use skep_proto::model::engine::ContainerStatus;
 use skep_proto::model::{ContainerId, HealthStatus, Timestamp};
-use skep_shim::protocol::{Answer, Attach, ExitRecord, Op, Start, Watch};
+use skep_shim::protocol::{Answer, ExitRecord, Op, Start, Watch};
 
 use super::entry::{Entry, RunState};
 use super::etc::write_etc;
@@ -137,9 +137,7 @@ impl Containers {
         watch.ask(Op::Watch(Watch {})).await.map_err(failed)?;
         for client in entry.take_queued_clients() {
             let mut connection = Connection::open(&run).await.map_err(failed)?;
-            let wanted = client.wanted;
-            let attach = Attach { stdin: wanted.stdin, stdout: wanted.stdout, stderr: wanted.stderr };
-            connection.ask(Op::Attach(attach)).await.map_err(failed)?;
+            connection.ask(client.attach()).await.map_err(failed)?;
             skep_io::task::spawn(pump(connection, client, |_| ()));
         }
         let mut shim = Connection::open(&run).await.map_err(failed)?;
@@ -240,7 +238,7 @@ impl Containers {
         while let Ok(Some(answer)) = reader.next().await {
             match answer {
                 Answer::Exited(exited) if exited.exec.is_empty() => return exited.exit,
-                Answer::Exited(exited) => self.exec_ended(&exited.exec, exited.exit.map_or(0, |e| e.code)),
+                Answer::Exited(exited) => self.exec_ended(&exited.exec, exited.exit.map_or(-1, |e| e.code)),
                 _ => {}
             }
         }
@@ -266,6 +264,7 @@ impl Containers {
             None => (137, false, "shim died", now),
         };
         self.end_execs(entry.id);
+        entry.progress.send_modify(|p| p.is_log_incomplete = exit.is_some_and(|exit| exit.is_log_incomplete));
         if let Some(prober) = run_state.prober.take() {
             prober.abort();
         }

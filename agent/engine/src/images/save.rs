@@ -20,7 +20,6 @@ use skep_proto::model::image_transfer::{AnnotationLevel, ImageFormat};
 use skep_proto::reference::Reference;
 
 use super::Images;
-use super::archive::written_by;
 use super::assemble::{Draft, Hold};
 use super::catalog::{State, StoredImage};
 use super::content::ContentStore;
@@ -84,9 +83,9 @@ impl Images {
         let content = self.0.content.clone();
         Ok((
             ids,
-            written_by(move |archive| {
+            skep_archive::produce(move |archive| {
                 let _held = lease;
-                write(archive, &content, &plan)
+                Ok(write(archive, &content, &plan)?)
             }),
         ))
     }
@@ -125,9 +124,9 @@ impl Images {
         })
         .await?;
         let content = self.0.content.clone();
-        Ok(written_by(move |archive| {
+        Ok(skep_archive::produce(move |archive| {
             let _held = (drafts, lease);
-            write(archive, &content, &plan)
+            Ok(write(archive, &content, &plan)?)
         }))
     }
 }

@@ -22,6 +22,8 @@ pub struct Files {
     position: Position,
     /// The next line is the first of its file.
     at_file_start: bool,
+    /// The inode of a file that follows one that was deleted unread.
+    after_gap: Option<u64>,
 }
 
 /// A place between two lines of a log.
@@ -42,7 +44,14 @@ impl Files {
         if let Some(tail) = tail {
             unread = from_tail(unread, tail)?;
         }
-        Ok(Self { path, unread, partial: Vec::new(), position: Position::default(), at_file_start: true })
+        Ok(Self {
+            path,
+            unread,
+            partial: Vec::new(),
+            position: Position::default(),
+            at_file_start: true,
+            after_gap: None,
+        })
     }
 
     /// Opens the log at `from`, or at its oldest line if that file was deleted. Also returns the number of lines that
@@ -56,12 +65,18 @@ impl Files {
         if let Some(at) = times.iter().position(|time| from.file != 0 && *time == Some(from.file)) {
             unread.drain(..at);
             unread[0].skip(from.offset)?;
-            return Ok((Self { path, unread, partial: Vec::new(), position: from, at_file_start: false }, 0));
+            return Ok((
+                Self { path, unread, partial: Vec::new(), position: from, at_file_start: false, after_gap: None },
+                0,
+            ));
         }
         let oldest = times.first().copied().flatten();
         let line = oldest.and_then(|time| lines_before(&path, time)).unwrap_or(from.line).max(from.line);
         let position = Position { line, ..Position::default() };
-        Ok((Self { path, unread, partial: Vec::new(), position, at_file_start: true }, line - from.line))
+        Ok((
+            Self { path, unread, partial: Vec::new(), position, at_file_start: true, after_gap: None },
+            line - from.line,
+        ))
     }
 
     /// Whether the log had a file when it was opened.
@@ -72,6 +87,11 @@ impl Files {
     /// The place after the lines that were returned so far.
     pub fn position(&self) -> Position {
         self.position
+    }
+
+    /// Whether a file was deleted unread, just before the one from which the last lines came.
+    pub fn has_missed_a_file(&self) -> bool {
+        self.unread.front().is_some_and(|file| Some(file.inode) == self.after_gap)
     }
 
     /// The next lines; empty if there are none yet.
@@ -121,6 +141,8 @@ impl Files {
             if newer.is_empty() {
                 return Ok(false);
             }
+            let rotations = newer.last().map_or(0, LogFile::number).saturating_sub(self.unread[0].number());
+            self.after_gap = (rotations > newer.len() as u64).then(|| newer[0].inode);
             self.unread.extend(newer);
             // The current file may have grown between the last read and its rotation, so it is read once more.
             return Ok(true);

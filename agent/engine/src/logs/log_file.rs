@@ -66,6 +66,11 @@ impl LogFile {
         Ok(Self { file, inode, content })
     }
 
+    /// A compressed file has lost its number.
+    pub fn number(&self) -> u64 {
+        skep_shim::protocol::log_file_number(&self.file)
+    }
+
     fn is_compressed(&self) -> bool {
         matches!(self.content, Content::Compressed(_))
     }

@@ -9,12 +9,13 @@ mod files;
 mod line;
 mod log_file;
 
+use std::future::ready;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use skep_proto::model::engine::{LogLine, LogQuery, OutputStream};
 use tokio::sync::mpsc;
 
@@ -26,42 +27,45 @@ const LINES: usize = 256;
 const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// Lines of the log at `path`, oldest first. When following, the stream ends after `ended` has resolved and the
-/// remaining lines were read. A missing log is empty.
+/// remaining lines were read, with its error if it has one. A missing log is empty.
 pub fn read(
     path: PathBuf,
     query: LogQuery,
-    ended: impl Future<Output = ()> + Send + 'static,
+    ended: impl Future<Output = io::Result<()>> + Send + 'static,
 ) -> BoxStream<'static, io::Result<LogLine>> {
-    let (sender, lines) = mpsc::channel(LINES);
-    skep_io::task::spawn(async move {
-        if let Err(e) = send_lines(path, query, ended, &sender).await {
-            // Fails if the client disconnected.
-            let _ = sender.send(Err(e)).await;
-        }
-    });
-    futures_util::stream::unfold(lines, |mut lines| async { lines.recv().await.map(|l| (l, lines)) }).boxed()
+    let (sender, mut lines) = mpsc::channel(LINES);
+    let reading = skep_io::task::spawn(async move { send_lines(path, query, ended, &sender).await });
+    let failure = stream::once(reading).filter_map(|read| ready(read.map_err(io::Error::other).flatten().err()));
+    stream::poll_fn(move |context| lines.poll_recv(context)).map(Ok).chain(failure.map(Err)).boxed()
 }
 
 async fn send_lines(
     path: PathBuf,
     query: LogQuery,
-    ended: impl Future<Output = ()> + Send + 'static,
-    to: &mpsc::Sender<io::Result<LogLine>>,
+    ended: impl Future<Output = io::Result<()>> + Send + 'static,
+    to: &mpsc::Sender<LogLine>,
 ) -> io::Result<()> {
     let mut ended = std::pin::pin!(ended);
-    let mut is_over = !query.follow;
+    let mut end = (!query.follow).then_some(Ok(()));
     let tail = query.tail;
     let mut files = on_disk(move || Files::open(path, tail)).await?;
     let mut pause = PAUSES.0;
     loop {
         let lines;
         (files, lines) = on_disk(move || files.next_lines().map(|lines| (files, lines))).await?;
-        if lines.is_empty() {
-            if is_over {
+        if files.has_missed_a_file() {
+            // The files that existed at the request were all read.
+            if !query.follow {
                 return Ok(());
             }
+            return Err(io::Error::other("the log was rotated faster than it was read: raise max-size or max-file"));
+        }
+        if lines.is_empty() {
+            if let Some(end) = end {
+                return end;
+            }
             tokio::select! {
-                () = &mut ended => is_over = true,
+                result = &mut ended => end = Some(result),
                 () = to.closed() => return Ok(()),
                 () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSES.1),
             }
@@ -72,7 +76,7 @@ async fn send_lines(
             if query.until_nanos.is_some_and(|until| line.at_nanos > until) {
                 return Ok(());
             }
-            if is_wanted(&query, &line) && to.send(Ok(line)).await.is_err() {
+            if is_wanted(&query, &line) && to.send(line).await.is_err() {
                 return Ok(());
             }
         }

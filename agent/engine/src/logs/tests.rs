@@ -21,7 +21,7 @@ fn write(path: &Path, numbers: std::ops::Range<u32>) {
 }
 
 async fn numbers(path: &Path, query: LogQuery) -> Vec<u32> {
-    let lines: Vec<_> = read(path.to_owned(), query, std::future::ready(())).collect().await;
+    let lines: Vec<_> = read(path.to_owned(), query, std::future::ready(Ok(()))).collect().await;
     lines.into_iter().map(|l| number(&l.unwrap())).collect()
 }
 
@@ -86,7 +86,7 @@ async fn following_loses_no_line_during_rotations() {
     write(&path, 0..5);
     let (end, ended) = tokio::sync::oneshot::channel::<()>();
     let follow = LogQuery { follow: true, ..query() };
-    let mut lines = read(path.clone(), follow, async { drop(ended.await) });
+    let mut lines = read(path.clone(), follow, async { ended.await.map_err(io::Error::other) });
     for want in 0..5 {
         assert_eq!(number(&lines.next().await.unwrap().unwrap()), want);
     }

@@ -13,5 +13,6 @@ mod policies;
 mod resources;
 mod restart;
 mod runtimes;
+mod streams;
 mod upload;
 mod volumes;

@@ -129,26 +129,6 @@ async fn a_paused_container_is_frozen_and_can_be_stopped() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_client_that_does_not_read_does_not_block_the_container() {
-    let node = Node::new().await;
-    // More than the total size of all buffers between the process and the client.
-    let mut config = node.config(&["sh", "-c", "head -c 8m /dev/zero | tr '\\0' x | fold -w 100; echo done >&2"]);
-    config.log = Some(Driver { name: "none".into(), ..Driver::default() });
-    let id = node.create(config).await;
-    let stuck =
-        node.containers.attach(id, StreamSelection { stdin: false, stdout: true, stderr: false }).await.unwrap();
-    let both = node.containers.attach(id, StreamSelection { stdin: false, stdout: true, stderr: true }).await.unwrap();
-    node.start(id).await;
-    let (out, err) = read(both).await;
-    assert_eq!(err, "done\n");
-    assert_eq!(out.bytes().filter(|b| *b == b'x').count(), 8 << 20, "the client that reads gets everything");
-    assert_eq!(node.wait(id).await, 0);
-    drop(stuck);
-    node.containers.remove(id, false).await.unwrap();
-}
-
-#[tokio::test]
-#[ignore = "needs root"]
 async fn logs_are_rotated_and_followed_to_the_end() {
     let node = Node::new().await;
     let mut config = node.config(&["sh", "-c", "i=0; while test $i -lt 2000; do echo $i; i=$((i+1)); done"]);

@@ -1,13 +1,18 @@
 //! One connection to the shim, with its buffers and its role.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use rustix::buffer::spare_capacity;
+use rustix::io::Errno;
 
 use crate::protocol::{Answer, Reply, Request, put_frame, take_frame};
 
 /// Unsent bytes above which the client's process is not read any further.
 pub const MAX_UNSENT: usize = 256 * 1024;
+/// How long an onlooker may read nothing while the container waits for it.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a connection is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +29,8 @@ pub enum Role {
         stdin: bool,
         /// Whether the client receives standard output and standard error.
         outputs: [bool; 2],
+        /// Whether the process waits for the client without a limit. Other clients are onlookers.
+        is_owner: bool,
     },
 }
 
@@ -36,7 +43,7 @@ pub struct Client {
     /// The connection failed or was closed by the client.
     pub broken: bool,
     /// Since when the client has not read any of the unsent bytes.
-    pub stalled_since: Option<Instant>,
+    stalled_since: Option<Instant>,
     input: Vec<u8>,
     output: Vec<u8>,
     sent: usize,
@@ -62,6 +69,15 @@ impl Client {
         self.output.len() - self.sent
     }
 
+    /// When an onlooker that holds up the container is disconnected.
+    pub fn deadline(&self) -> Option<Instant> {
+        let is_waited_for = self.closing || matches!(self.role, Role::Stream { is_owner: true, .. });
+        if is_waited_for || self.unsent() < MAX_UNSENT {
+            return None;
+        }
+        Some(self.stalled_since? + STALL_TIMEOUT)
+    }
+
     /// Queues an answer and sends as much as possible.
     pub fn answer(&mut self, answer: Answer) {
         if self.broken {
@@ -84,15 +100,12 @@ impl Client {
                     self.stalled_since.get_or_insert_with(Instant::now);
                     break;
                 }
-                Err(_) => {
-                    self.broken = true;
-                    break;
-                }
+                // The client is gone, but its last input may still be in the socket. `fill` finds the end.
+                Err(_) => self.sent = self.output.len(),
             }
         }
         if self.sent == self.output.len() {
             self.output.clear();
-            self.output.shrink_to(4096);
             self.sent = 0;
         } else if self.sent > MAX_UNSENT {
             self.output.drain(..self.sent);
@@ -102,11 +115,10 @@ impl Client {
 
     /// Reads available bytes.
     pub fn fill(&mut self) {
-        let mut buffer = [0; 16 * 1024];
-        match self.socket.read(&mut buffer) {
+        self.input.reserve(if matches!(self.role, Role::Stream { stdin: true, .. }) { 128 << 10 } else { 1 << 10 });
+        match rustix::io::read(&self.socket, spare_capacity(&mut self.input)) {
             Ok(0) => self.broken = true,
-            Ok(n) => self.input.extend_from_slice(&buffer[..n]),
-            Err(e) if matches!(e.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
+            Ok(_) | Err(Errno::INTR | Errno::AGAIN) => {}
             Err(_) => self.broken = true,
         }
     }

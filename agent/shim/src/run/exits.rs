@@ -1,14 +1,17 @@
 //! Handles exits: reaps children, delivers their last output, and notifies clients.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::protocol::{Answer, EXIT, ExitRecord, Exited, FORMAT};
 use prost::Message;
 use rustix::process::{WaitOptions, WaitStatus, wait};
 
-use super::client::{Client, MAX_UNSENT, Role};
-use super::{INIT, STALL_TIMEOUT, Shim, process, program, time};
+use super::client::{Client, Role};
+use super::{INIT, Shim, process, program, time};
+
+/// How long the children of an ended exec session may keep its streams open, as in Docker.
+const LINGER: Duration = Duration::from_secs(2);
 
 impl Shim {
     /// Reaps every child that has ended: an unreaped process keeps the container's pid namespace, and so its init,
@@ -20,7 +23,7 @@ impl Shim {
             if self.log.as_mut().is_some_and(|log| log.reaped(pid, code)) {
                 continue;
             }
-            match self.processes.values_mut().find(|p| p.pid == Some(pid)) {
+            match self.processes.values_mut().find(|p| p.pid == Some(pid) && p.exit.is_none()) {
                 Some(process) => process.exit = Some(code),
                 None => self.unclaimed_exits.push((pid, code)),
             }
@@ -39,22 +42,39 @@ impl Shim {
             .map(|(id, _)| *id)
             .collect();
         // Exec sessions first: they cannot outlive init, and their clients are notified before the container's.
+        let (now, has_init_ended) = (Instant::now(), ended.contains(&INIT));
         for id in ended.into_iter().rev() {
-            self.end_process(id);
+            if has_init_ended || !self.linger(id, now) {
+                self.end_process(id);
+            }
         }
         let leaving: Vec<u32> = self
             .clients
             .iter()
-            .filter(|(_, c)| {
-                let stuck =
-                    c.unsent() >= MAX_UNSENT && c.stalled_since.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT);
-                c.broken || (c.closing && c.unsent() == 0) || (stuck && self.ended.is_none())
-            })
+            .filter(|(_, c)| c.broken || (c.closing && c.unsent() == 0) || c.deadline().is_some_and(|at| now >= at))
             .map(|(id, _)| *id)
             .collect();
         for id in leaving {
             self.disconnect(id);
         }
+    }
+
+    /// Keeps the pipes of an ended exec session open for its children, such as a filter. Returns whether it still does.
+    fn linger(&mut self, id: u32, now: Instant) -> bool {
+        let has_client = self.streams_of(id).any(|client| !client.broken);
+        let is_held_up = self.clients_are_full(id);
+        let Some(process) = self.processes.get_mut(&id) else { return false };
+        let has_pipes = process.terminal.is_none() && process.outputs.iter().any(Option::is_some);
+        // A probe is judged by its exit code, and has a time limit.
+        if !has_client || !has_pipes || process.kill_on_leave {
+            return false;
+        }
+        // The time that a slow client takes does not count.
+        if is_held_up {
+            process.linger_until = None;
+            return true;
+        }
+        now < *process.linger_until.get_or_insert(now + LINGER)
     }
 
     /// Removes a client. Depending on its role, this ends the process's input, or the process itself.
@@ -76,11 +96,18 @@ impl Shim {
         self.drain(id);
         let Some(process) = self.processes.remove(&id) else { return };
         let code = process.exit.unwrap_or_default();
-        let exit = ExitRecord { format: FORMAT, code, oom: id == INIT && self.was_oom(), at_nanos: time::now_nanos() };
+        let mut exit = ExitRecord {
+            format: FORMAT,
+            code,
+            oom: id == INIT && self.was_oom(),
+            at_nanos: time::now_nanos(),
+            is_log_incomplete: false,
+        };
         if id == INIT {
             self.freezing.end();
             if let Some(log) = &mut self.log {
                 log.close();
+                exit.is_log_incomplete = log.is_incomplete;
             }
             if !self.params.runtime.is_empty() {
                 program::delete(&self.dir, &self.params);
@@ -105,7 +132,7 @@ impl Shim {
             }
         }
         if id == INIT {
-            self.ended = Some(Instant::now());
+            self.listener = None;
         }
     }
 

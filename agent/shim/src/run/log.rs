@@ -14,7 +14,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::protocol::Params;
+use crate::protocol::{LOG_FILE_NUMBER, Params, log_file_number};
+use rustix::fs::XattrFlags;
 use rustix::process::Pid;
 
 use self::compressor::Compressor;
@@ -38,6 +39,9 @@ pub struct Log {
     keeps_bytes: bool,
     compressor: Option<Compressor>,
     numbers: Option<LineNumbers>,
+    file_number: u64,
+    /// A write has failed.
+    pub is_incomplete: bool,
 }
 
 impl Log {
@@ -54,6 +58,8 @@ impl Log {
         let size = file.metadata()?.len();
         let max_files = params.log_max_files.max(1);
         Ok(Some(Self {
+            file_number: log_file_number(&file),
+            is_incomplete: false,
             file: Some(file),
             size,
             max_size: params.log_max_size,
@@ -137,16 +143,26 @@ impl Log {
         }
         if self.file.is_none() {
             // The last rotation failed halfway.
-            self.file = OpenOptions::new().create(true).append(true).mode(0o640).open(&self.path).ok();
+            self.begin_file();
         }
         if let Some(file) = &mut self.file
             && file.write_all(&self.entries).is_ok()
         {
             self.size += self.entries.len() as u64;
+        } else {
+            self.is_incomplete = true;
         }
         // Unwritten entries are lost, because the container must not wait for a full disk.
         self.entries.clear();
         self.entries.shrink_to(64 * 1024);
+    }
+
+    fn begin_file(&mut self) {
+        self.file = OpenOptions::new().create(true).append(true).mode(0o640).open(&self.path).ok();
+        if let Some(file) = &self.file {
+            // Without the number a reader still gets its lines, but cannot see that it has missed a file.
+            let _ = rustix::fs::fsetxattr(file, LOG_FILE_NUMBER, &self.file_number.to_le_bytes(), XattrFlags::empty());
+        }
     }
 
     fn rotate(&mut self) {
@@ -164,7 +180,8 @@ impl Log {
         } else {
             let _ = fs::remove_file(&self.path);
         }
-        self.file = OpenOptions::new().create(true).append(true).mode(0o640).open(&self.path).ok();
+        self.file_number += 1;
+        self.begin_file();
         self.size = 0;
         if let Some(compressor) = &mut self.compressor {
             compressor.rotated();

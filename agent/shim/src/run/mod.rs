@@ -1,8 +1,8 @@
 //! The shim of one container: creates it, connects its streams, writes its log, reaps it, and records its exit.
 //!
-//! It has one thread and one poll loop, which never waits for a client. Each client has a bounded buffer; a client that
-//! reads nothing for [`STALL_TIMEOUT`] while its process waits for it is disconnected. The shim exits when the
-//! container's exit is on disk and every client was notified.
+//! It has one thread and one poll loop, which never waits for a client. While a client's buffer is full, the output of
+//! its process is not read. The shim exits when the container's exit is on disk and every client has received the rest
+//! of its output.
 
 mod client;
 mod create;
@@ -38,10 +38,8 @@ use self::process::{MAX_INPUT, Process, Report, read_report};
 use self::requests::refused;
 use crate::sys::{self, Fork};
 
-/// How long a client may read nothing while its process waits for it.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long clients may take to read the last output after the container's end.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the shim waits for a daemon to ask why the container could not be created.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Score adjustment of shims: killed last when memory runs out.
 const SHIM_SCORE: &str = "-999";
 /// Number of the container's init in `Shim::processes`.
@@ -99,7 +97,8 @@ fn detach() -> io::Result<()> {
 struct Shim {
     dir: PathBuf,
     params: Params,
-    listener: UnixListener,
+    /// Closed at the container's end. From then on the shim only serves the clients that it has.
+    listener: Option<UnixListener>,
     signals: OwnedFd,
     log: Option<Log>,
     clients: BTreeMap<u32, Client>,
@@ -113,8 +112,6 @@ struct Shim {
     started_at: Option<u64>,
     /// Exit codes of children whose pids are still unknown: a process may end before its pid is read.
     unclaimed_exits: Vec<(Pid, i32)>,
-    /// When the container ended. From then on the shim only notifies its clients.
-    ended: Option<Instant>,
     freezing: Freezing,
     buffer: Vec<u8>,
 }
@@ -136,7 +133,7 @@ impl Shim {
         Ok(Self {
             dir,
             params,
-            listener,
+            listener: Some(listener),
             signals: sys::signal_fd()?,
             log,
             clients: BTreeMap::new(),
@@ -147,9 +144,8 @@ impl Shim {
             give_up_at: None,
             started_at: None,
             unclaimed_exits: Vec::new(),
-            ended: None,
             freezing: Freezing::default(),
-            buffer: vec![0; 32 * 1024],
+            buffer: vec![0; 64 * 1024],
         })
     }
 
@@ -158,7 +154,7 @@ impl Shim {
             Ok(init) => drop(self.processes.insert(INIT, init)),
             Err(text) => {
                 self.create_error = Some(text);
-                self.give_up_at = Some(Instant::now() + DRAIN_TIMEOUT);
+                self.give_up_at = Some(Instant::now() + FAILURE_TIMEOUT);
             }
         }
     }
@@ -189,12 +185,8 @@ impl Shim {
             self.reap();
             self.handle_exits();
             self.enforce();
-            if let Some(since) = self.ended
-                && (self.clients.is_empty() || since.elapsed() > DRAIN_TIMEOUT)
-            {
-                return Ok(());
-            }
-            if self.clients.is_empty() && self.give_up_at.is_some_and(|at| Instant::now() >= at) {
+            let is_over = self.listener.is_none() || self.give_up_at.is_some_and(|at| Instant::now() >= at);
+            if is_over && self.clients.is_empty() {
                 return Ok(());
             }
         }
@@ -243,8 +235,8 @@ impl Shim {
         if let Some(timer) = self.freezing.timer() {
             add(Source::Timer, timer, PollFlags::IN);
         }
-        if self.ended.is_none() {
-            add(Source::Listener, self.listener.as_fd(), PollFlags::IN);
+        if let Some(listener) = &self.listener {
+            add(Source::Listener, listener.as_fd(), PollFlags::IN);
         }
         for (id, client) in &self.clients {
             let mut flags = PollFlags::empty();
@@ -276,12 +268,12 @@ impl Shim {
     }
 
     fn timeout(&self) -> Option<Timespec> {
-        let stalled = self.clients.values().filter(|c| c.unsent() >= MAX_UNSENT).filter_map(|c| c.stalled_since);
-        let limit = stalled.map(|since| STALL_TIMEOUT.saturating_sub(since.elapsed())).min();
-        let farewell = self.ended.map(|since| DRAIN_TIMEOUT.saturating_sub(since.elapsed()));
-        let give_up =
-            self.give_up_at.map(|at| at.saturating_duration_since(Instant::now()).max(Duration::from_millis(100)));
-        let wait = limit.into_iter().chain(farewell).chain(give_up).min()? + Duration::from_millis(1);
+        let now = Instant::now();
+        let stalled = self.clients.values().filter_map(Client::deadline);
+        let lingering = self.processes.values().filter_map(|process| process.linger_until);
+        let give_up = self.give_up_at.map(|at| at.max(now + Duration::from_millis(100)));
+        let next = stalled.chain(lingering).chain(give_up).min()?;
+        let wait = next.saturating_duration_since(now) + Duration::from_millis(1);
         Timespec::try_from(wait).ok()
     }
 
@@ -299,7 +291,7 @@ impl Shim {
     }
 
     fn accept(&mut self) {
-        while let Ok((socket, _)) = self.listener.accept() {
+        while let Some(Ok((socket, _))) = self.listener.as_ref().map(UnixListener::accept) {
             if let Ok(client) = Client::new(socket) {
                 self.clients.insert(self.next_id, client);
                 self.next_id = self.next_id.wrapping_add(1).max(1);
@@ -415,7 +407,7 @@ impl Shim {
         }
         for client in self.streams_of(id) {
             if matches!(client.role, Role::Stream { outputs, .. } if outputs[stream]) {
-                client.answer(Answer::Output(Output { stderr: stream == 1, bytes: bytes.to_vec() }));
+                client.answer(Answer::Output(Output { stderr: stream == 1, bytes: bytes.to_vec().into() }));
             }
         }
     }

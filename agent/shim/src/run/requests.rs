@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::fd::AsFd;
-use std::time::Instant;
 
 use crate::protocol::{
     Answer, Attach, Done, Exec, Kill, Op, Refused, Request, Resize, Started, Status, UNSUPPORTED, VERSION,
@@ -121,7 +120,7 @@ impl Shim {
     pub(super) fn attach(&mut self, id: u32, attach: &Attach) -> Answer {
         if let Some(client) = self.clients.get_mut(&id) {
             let outputs = [attach.stdout, attach.stderr];
-            client.role = Role::Stream { process: INIT, stdin: attach.stdin, outputs };
+            client.role = Role::Stream { process: INIT, stdin: attach.stdin, outputs, is_owner: attach.is_owner };
         }
         Answer::Done(Done {})
     }
@@ -149,7 +148,7 @@ impl Shim {
         self.processes.insert(number, process);
         if let Some(client) = self.clients.get_mut(&id) {
             let outputs = [exec.attach, exec.attach];
-            client.role = Role::Stream { process: number, stdin: exec.attach && exec.stdin, outputs };
+            client.role = Role::Stream { process: number, stdin: exec.attach && exec.stdin, outputs, is_owner: true };
         }
         Ok(())
     }
@@ -159,10 +158,10 @@ impl Shim {
         match self.processes.get(&INIT) {
             // Fails if the init has ended.
             Some(init) => drop(init.kill(libc::SIGKILL)),
-            None => drop(self.ended.get_or_insert_with(Instant::now)),
+            None => self.listener = None,
         }
         self.freezing.signalled(libc::SIGKILL, true);
-        let nothing_runs = self.ended.is_some();
+        let nothing_runs = self.listener.is_none();
         for client in self.clients.values_mut().filter(|c| nothing_runs || c.role == Role::Control) {
             client.closing = true;
         }

@@ -140,8 +140,7 @@ pub async fn open(
     let guard = Guard(app.shared.terminals.clone(), secret.clone());
     let body = output.map(move |piece| {
         let _open = (&guard, &permit);
-        // A broken connection is the end of the output.
-        Ok::<_, Infallible>(piece.map(|piece| piece.bytes).unwrap_or_default())
+        Ok::<_, Infallible>(piece.map_or_else(|error| format!("\r\nskep: {error}\r\n").into(), |piece| piece.bytes))
     });
     let mut response = Response::new(Body::from_stream(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

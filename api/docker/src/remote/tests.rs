@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use skep_backend::ControlError;
+use skep_proto::model::engine::OutputStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;

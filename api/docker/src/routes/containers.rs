@@ -19,8 +19,7 @@ use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, PruneFilter, Query, ResizeQuery};
 use crate::log_lines;
 use crate::state::{App, Local};
-use crate::stream::{self, Hijack};
-use crate::websocket;
+use crate::stream::{self, Content, Hijack, websocket};
 
 /// Routes for all of this node's containers.
 pub(crate) fn collection_routes() -> Router<App> {
@@ -345,7 +344,7 @@ async fn attach(
 ) -> Result<Response, ApiError> {
     let detach = Detach::parse(&query.detach_keys)?;
     let attached = local.engine.attach(&id, query.streams()).await?;
-    Ok(stream::connect(Hijack::of(request), attached, detach, version, &local.stream_tasks))
+    Ok(Hijack::of(request).connect(Content::of(&attached), attached, detach, version, &local.stream_tasks))
 }
 
 /// `GET /containers/{id}/attach/ws` (Engine API, Container, "Attach to a container via a websocket"). API versions

@@ -14,7 +14,7 @@ use tokio_util::io::ReaderStream;
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Query};
 use crate::state::Local;
-use crate::stream::{self, Hijack};
+use crate::stream::{Content, Hijack};
 
 pub(crate) fn routes() -> Router<Local> {
     Router::new().route("/containers/{id}/dial", post(dial))
@@ -34,7 +34,8 @@ async fn dial(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (reader, writer) = tokio::io::split(local.engine.dial(&id, query.port).await?);
-    let output = ReaderStream::new(reader).map(|piece| Ok(Output { stream: OutputStream::Stdout, bytes: piece? }));
+    let output = ReaderStream::with_capacity(reader, 32 << 10)
+        .map(|piece| Ok(Output { stream: OutputStream::Stdout, bytes: piece? }));
     let attached = Attached { tty: true, input: Some(Box::new(writer)), output: output.boxed() };
-    Ok(stream::connect(Hijack::of(request), attached, Detach::never(), version, &local.stream_tasks))
+    Ok(Hijack::of(request).connect(Content::Bytes, attached, Detach::never(), version, &local.stream_tasks))
 }

@@ -6,7 +6,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures_util::StreamExt;
 use http::StatusCode;
-use hyper::upgrade::OnUpgrade;
 use skep_backend::EngineError;
 use skep_backend::engine::{Attached, TerminalSize};
 use skep_docker_json::detach::Detach;
@@ -17,7 +16,7 @@ use skep_proto::model::engine::{ExecConfig, Output, OutputStream};
 use crate::error::ApiError;
 use crate::extract::{AnyJson, ApiVersion, Json, Query, ResizeQuery};
 use crate::state::Local;
-use crate::stream::{self, Hijack};
+use crate::stream::{Content, Hijack};
 
 pub(crate) fn routes() -> Router<Local> {
     Router::new()
@@ -75,9 +74,7 @@ async fn start(
     Path(id): Path<String>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    // Must happen before the body is read, which consumes the request.
-    let upgrade = request.headers().contains_key(http::header::UPGRADE);
-    let upgrade: Option<OnUpgrade> = upgrade.then(|| hyper::upgrade::on(&mut request));
+    let hijack = Hijack::after_body(&mut request);
     let AnyJson(body) = AnyJson::<json::ExecStart>::from_request(request, &()).await?;
     let json::ExecStart { detach: is_detached, tty, console_size } = body;
     let state = local.engine.exec(&id).await?;
@@ -94,8 +91,7 @@ async fn start(
         Err(EngineError::StartFailed(reason)) if !is_detached => one_line(&reason, tty),
         Err(error) => return Err(error.into()),
     };
-    let hijack = upgrade.map_or_else(|| Hijack::Body(axum::body::Body::empty()), Hijack::Upgrade);
-    Ok(stream::connect(hijack, attached, detach, version, &local.stream_tasks))
+    Ok(hijack.connect(Content::of(&attached), attached, detach, version, &local.stream_tasks))
 }
 
 /// The streams of a process that printed one line and exited.

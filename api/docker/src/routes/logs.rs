@@ -1,5 +1,8 @@
 //! Logs of services and tasks (Engine API, Service and Task, "Get … logs").
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use axum::extract::{Path, State};
 use axum::response::Response;
 use bytes::Bytes;
@@ -44,6 +47,12 @@ pub(crate) async fn task(
 
 fn respond(lines: BoxStream<'static, ServiceLogItem>, query: &LogsQuery, tty: bool, version: ApiVersion) -> Response {
     let (stamps, details) = (query.timestamps.0, query.details.0);
+    // A terminal's log has no frame for errors: it has the warning as a line, and breaks off at its end.
+    let is_incomplete = Arc::new(AtomicBool::new(false));
+    let was_incomplete = Arc::clone(&is_incomplete);
+    let end = std::iter::from_fn(move || {
+        was_incomplete.swap(false, Ordering::Relaxed).then(|| Err(std::io::ErrorKind::UnexpectedEof.into()))
+    });
     let frames = lines.map(move |item| {
         Ok(match item {
             ServiceLogItem::Line(line, origin) if details && !line.attributes.is_empty() => {
@@ -51,9 +60,12 @@ fn respond(lines: BoxStream<'static, ServiceLogItem>, query: &LogsQuery, tty: bo
                 encode(&line, stamps, Some(&all), tty)
             }
             ServiceLogItem::Line(line, origin) => encode(&line, stamps, details.then_some(&*origin), tty),
-            ServiceLogItem::Missing(reason) if tty => Bytes::from(format!("{reason}\r\n")),
+            ServiceLogItem::Missing(reason) if tty => {
+                is_incomplete.store(true, Ordering::Relaxed);
+                Bytes::from(format!("{reason}\r\n"))
+            }
             ServiceLogItem::Missing(reason) => stdcopy::frame(Kind::SystemError, reason.as_bytes()),
         })
     });
-    stream::logs(frames.boxed(), tty, version)
+    stream::logs(frames.chain(futures_util::stream::iter(end)).boxed(), tty, version)
 }

@@ -1,18 +1,20 @@
 //! `port-forward`: connections to ports of a container.
 
 use std::collections::HashMap;
+use std::io::ErrorKind;
 
 use axum::body::Bytes;
+use futures_util::future::maybe_done;
 use futures_util::{SinkExt, StreamExt};
 use skep_backend::BoxDuplex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, WriteHalf};
+use skep_operations::stream_end::finish_input;
+use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::mpsc;
-use tokio_tungstenite::tungstenite::protocol::Message;
+use tokio_util::io::ReaderStream;
 
 use super::container::Container;
-use super::process::QUEUE;
 use super::spdy::{Output, Stream};
-use super::websocket::{Socket, message};
+use super::websocket::{Socket, exchange, message};
 
 /// Bytes of one read.
 const READ: usize = 32 << 10;
@@ -26,7 +28,7 @@ pub async fn by_streams(mut streams: mpsc::Receiver<Stream>, container: Containe
             stream = streams.recv() => stream,
             Some(_) = connections.join_next() => continue,
         };
-        let Some(stream) = stream else { return };
+        let Some(stream) = stream else { break };
         let header = |name: &str| stream.headers.get(name).cloned().unwrap_or_default();
         let id = header("requestid");
         if header("streamtype") == "error" {
@@ -37,49 +39,61 @@ pub async fn by_streams(mut streams: mpsc::Receiver<Stream>, container: Containe
         let container = container.clone();
         connections.spawn(async move {
             match container.dial(port).await {
-                Ok(connection) => carry(connection, stream.input, &stream.output).await,
-                Err(refusal) => drop(error.send(refusal.message.as_bytes()).await),
+                Ok(connection) => carry(connection, stream, error).await,
+                Err(refusal) => {
+                    error.send(refusal.message.as_bytes()).await;
+                    stream.output.finish().await;
+                    error.finish().await;
+                }
             }
-            stream.output.finish().await;
-            error.finish().await;
         });
     }
+    // The client is gone, but its last input may not be written yet.
+    connections.detach_all();
 }
 
-async fn carry(connection: BoxDuplex, mut input: mpsc::Receiver<Vec<u8>>, output: &Output) {
-    let (mut reader, mut writer) = tokio::io::split(connection);
-    let inwards = async {
+async fn carry(connection: BoxDuplex, stream: Stream, error: Output) {
+    let Stream { mut input, output, .. } = stream;
+    let (reader, mut writer) = tokio::io::split(connection);
+    let mut pieces = ReaderStream::with_capacity(reader, READ);
+    let mut inwards = std::pin::pin!(maybe_done(async move {
         while let Some(data) = input.recv().await {
             if writer.write_all(&data).await.is_err() || writer.flush().await.is_err() {
                 return;
             }
         }
         let _ = writer.shutdown().await;
-    };
+    }));
     let outwards = async {
-        let mut buffer = vec![0; READ];
-        while let Ok(length @ 1..) = reader.read(&mut buffer).await {
-            if !output.send(&buffer[..length]).await {
-                return;
+        while let Some(piece) = pieces.next().await {
+            let is_sent = match piece {
+                Ok(data) => output.send(&data).await,
+                // kubectl exits at an error, so it gets none when a program merely resets its connection.
+                Err(lost) if lost.kind() == ErrorKind::HostUnreachable => error.send(lost.to_string().as_bytes()).await,
+                Err(_) => false,
+            };
+            if !is_sent {
+                break;
             }
         }
     };
-    let mut inwards = std::pin::pin!(inwards);
-    let mut is_open = true;
-    let mut outwards = std::pin::pin!(outwards);
-    loop {
-        tokio::select! {
-            () = outwards.as_mut() => return,
-            () = inwards.as_mut(), if is_open => is_open = false,
-        }
+    let left = async {
+        inwards.as_mut().await;
+        output.closed().await;
+    };
+    tokio::select! {
+        () = outwards => {}
+        () = left => {}
     }
+    output.finish().await;
+    error.finish().await;
+    finish_input(inwards, pieces).await;
 }
 
 /// Each port in the query has two channels, for data and for errors. Each starts with the port number in two bytes.
 pub async fn by_channels(mut socket: Socket, container: Container, ports: &[u16]) {
-    let (output, mut outgoing) = mpsc::channel::<(u8, Bytes)>(QUEUE);
     let mut writers: Vec<WriteHalf<BoxDuplex>> = Vec::new();
-    let mut readers = tokio::task::JoinSet::new();
+    let mut readers = Vec::new();
     for (channel, port) in (0..u8::MAX).step_by(2).zip(ports) {
         for channel in [channel, channel + 1] {
             if socket.send(message(channel, &port.to_le_bytes())).await.is_err() {
@@ -94,42 +108,21 @@ pub async fn by_channels(mut socket: Socket, container: Container, ports: &[u16]
                 return;
             }
         };
-        let (mut reader, writer) = tokio::io::split(connection);
+        let (reader, writer) = tokio::io::split(connection);
         writers.push(writer);
-        let output = output.clone();
-        readers.spawn(async move {
-            let mut buffer = vec![0; READ];
-            while let Ok(length @ 1..) = reader.read(&mut buffer).await {
-                if output.send((channel, Bytes::copy_from_slice(&buffer[..length]))).await.is_err() {
-                    return;
-                }
-            }
-        });
+        readers.push(ReaderStream::with_capacity(reader, READ).map(move |piece| match piece {
+            Ok(data) => message(channel, &data),
+            Err(error) => message(channel + 1, error.to_string().as_bytes()),
+        }));
     }
-    drop(output);
-    loop {
-        tokio::select! {
-            received = socket.next() => match received {
-                Some(Ok(Message::Binary(data))) => {
-                    if let Some((channel, data)) = data.split_first()
-                        && let Some(writer) = writers.get_mut(usize::from(channel / 2))
-                        && (writer.write_all(data).await.is_err() || writer.flush().await.is_err())
-                    {
-                        return;
-                    }
-                }
-                Some(Ok(Message::Close(_)) | Err(_)) | None => return,
-                Some(Ok(_)) => {}
-            },
-            sent = outgoing.recv() => match sent {
-                Some((channel, data)) => if socket.send(message(channel, &data)).await.is_err() {
-                    return;
-                },
-                None => {
-                    let _ = socket.close(None).await;
-                    return;
-                }
-            },
+    let received = futures_util::sink::unfold(writers, |mut writers, data: Bytes| async move {
+        if let Some((channel, data)) = data.split_first()
+            && let Some(writer) = writers.get_mut(usize::from(channel / 2))
+        {
+            // The other direction reports a connection that has ended.
+            let _ = writer.write_all(data).await.and(writer.flush().await);
         }
-    }
+        Ok(writers)
+    });
+    exchange(socket, futures_util::stream::select_all(readers), received).await;
 }

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::maybe_done;
 use serde_json::{Value, json};
 use skep_backend::engine::{Attached, TerminalSize};
 use skep_backend::remote::Terminal;
+use skep_operations::stream_end::finish_input;
 use skep_proto::model::engine::OutputStream;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -39,49 +41,56 @@ impl Input {
     }
 }
 
-/// Runs until the process exits or the client disconnects. The last message is the exit status.
+/// Runs until the process exits, or the client has left and its input is written. The last message is the exit status.
 pub async fn run(process: Process, mut input: mpsc::Receiver<Input>, output: mpsc::Sender<(u8, Bytes)>) {
     let Process { container: Container { remote, node, .. }, terminal, attached, .. } = process;
     let Attached { input: writer, output: mut pieces, .. } = attached;
     let mut writer = writer.unwrap_or_else(|| Box::new(tokio::io::sink()));
     let feed = async {
         while let Some(input) = input.recv().await {
+            // These fail if the process has just exited, or its node is lost. The output says which.
             match input {
-                Input::Data(data) if writer.write_all(&data).await.is_ok() && writer.flush().await.is_ok() => {}
-                Input::Data(_) => break,
+                Input::Data(data) => drop(writer.write_all(&data).await.and(writer.flush().await)),
                 Input::Close => drop(writer.shutdown().await),
-                // Resizing fails if the process has just exited.
                 Input::Resize(height, width) => {
                     drop(remote.resize(node, &terminal, TerminalSize { height, width }).await)
                 }
             }
         }
-        // The client may still read.
-        std::future::pending::<()>().await;
+        let _ = writer.shutdown().await;
     };
+    let mut feed = std::pin::pin!(maybe_done(feed));
     let copy = async {
-        while let Some(Ok(piece)) = pieces.next().await {
+        loop {
+            let piece = match pieces.next().await {
+                Some(Ok(piece)) => piece,
+                Some(Err(error)) => return Some(Err(error)),
+                None => return Some(Ok(())),
+            };
             let channel = if piece.stream == OutputStream::Stdout { STDOUT } else { STDERR };
-            if output.send((channel, piece.bytes)).await.is_err() {
-                return false;
-            }
+            output.send((channel, piece.bytes)).await.ok()?;
         }
-        true
     };
-    let is_over = tokio::select! {
-        is_over = copy => is_over,
-        () = feed => false,
-        () = output.closed() => false,
+    let left = async {
+        feed.as_mut().await;
+        output.closed().await;
     };
-    if !is_over {
-        return;
-    }
-    let code = match &terminal {
-        Terminal::Exec(id) => remote.exit_code(node, id).await.map_or(137, Option::unwrap_or_default),
-        Terminal::Container(_) => 0,
+    let copied = tokio::select! {
+        copied = copy => copied,
+        () = left => None,
+    };
+    let status = match (copied, &terminal) {
+        (None, _) => return finish_input(feed, pieces).await,
+        (Some(Err(error)), _) => failure(&format!("the output is incomplete: {error}")),
+        (Some(Ok(())), Terminal::Container(_)) => result(0),
+        (Some(Ok(())), Terminal::Exec(id)) => match remote.exit_code(node, id).await {
+            Ok(Some(code)) => result(code),
+            Ok(None) => failure("the stream has ended before the command"),
+            Err(error) => failure(&format!("the command's exit code is not known: {error}")),
+        },
     };
     // Fails when the client is gone.
-    let _ = output.send((RESULT, Bytes::from(result(code).to_string()))).await;
+    let _ = output.send((RESULT, Bytes::from(status.to_string()))).await;
 }
 
 /// Whether a message on the channel [`RESULT`] reports the exit code 0.
@@ -97,4 +106,10 @@ fn result(code: i32) -> Value {
     json!({"metadata": {}, "status": "Failure", "reason": "NonZeroExitCode",
         "message": format!("command terminated with non-zero exit code: exit status {code}"),
         "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]}})
+}
+
+/// kubectl prints the message, and exits with 1.
+fn failure(message: &str) -> Value {
+    json!({"metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500, "message": message,
+        "details": {"causes": [{"message": message}]}})
 }

@@ -43,6 +43,11 @@ impl Output {
         self.frames.send(frame(self.id.to_be_bytes(), 0, data)).await.is_ok()
     }
 
+    /// Resolves when the connection is gone.
+    pub async fn closed(&self) {
+        self.frames.closed().await;
+    }
+
     /// Ends the stream.
     pub async fn finish(self) {
         let _ = self.frames.send(frame(self.id.to_be_bytes(), 1, &[])).await;
@@ -59,7 +64,7 @@ fn control(kind: u8, data: &[u8]) -> Vec<u8> {
     frame([0x80, 3, 0, kind], 0, data)
 }
 
-/// Serves a connection until both sides are done; `handle` gets the streams that the client opens.
+/// Serves a connection until the client has closed it and `handle`, which gets its streams, is done.
 pub async fn serve<F: Future<Output = ()>>(
     io: impl AsyncRead + AsyncWrite,
     handle: impl FnOnce(mpsc::Receiver<Stream>) -> F,
@@ -80,7 +85,15 @@ pub async fn serve<F: Future<Output = ()>>(
             tracing::debug!(%error, "a SPDY connection ended");
         }
     };
-    tokio::join!(writing, reading, handle(opened));
+    let connection = async {
+        let mut reading = std::pin::pin!(reading);
+        tokio::select! {
+            () = &mut reading => {}
+            // What the client has sent is still read.
+            () = writing => reading.await,
+        }
+    };
+    tokio::join!(connection, handle(opened));
 }
 
 async fn read(
@@ -169,13 +182,15 @@ pub async fn run(mut streams: mpsc::Receiver<Stream>, process: Process) {
     let (output, mut outgoing) = mpsc::channel::<(u8, Bytes)>(QUEUE);
     let send = async {
         while let Some((channel, data)) = outgoing.recv().await {
-            let is_success = channel == RESULT && data.windows(9).any(|part| part == b"\"Success\"");
-            if let Some(output) = outputs.get(&channel).filter(|_| !is_success)
+            let is_success = channel == RESULT && process::is_success(&data);
+            if let Some(output) = outputs.get(&channel)
+                && !is_success
                 && !output.send(&data).await
             {
-                return;
+                break;
             }
         }
+        outgoing.close();
     };
     tokio::join!(process::run(process, input, output), send);
     for output in outputs.into_values() {

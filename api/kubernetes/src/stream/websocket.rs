@@ -1,9 +1,13 @@
 //! Channels in a WebSocket: the first byte of each message is the channel's number.
 
+use std::convert::Infallible;
+use std::future::ready;
+
 use axum::body::{Body, Bytes};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{Sink, SinkExt, Stream, StreamExt, stream};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use skep_operations::stream_end::Linger;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
@@ -23,72 +27,65 @@ pub fn message(channel: u8, data: &[u8]) -> Message {
 }
 
 /// Sends a body, and closes the socket.
-pub async fn send_all(mut socket: Socket, body: Body) {
-    let mut chunks = body.into_data_stream();
-    loop {
-        tokio::select! {
-        chunk = chunks.next() => match chunk {
-        Some(Ok(chunk)) if socket.send(Message::Binary(chunk.clone())).await.is_ok() => {}
-        _ => break,
-        },
-        received = socket.next() => if !matches!(received, Some(Ok(message)) if !message.is_close()) {
-        break;
-        },
-        }
-    }
-    let _ = socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await;
+pub async fn send_all(socket: Socket, body: Body) {
+    let messages = body.into_data_stream().map(|chunk| chunk.map_or_else(|_| close(CloseCode::Error), Message::Binary));
+    exchange(socket, messages, futures_util::sink::drain()).await;
 }
 
 /// Connects a process. A client without `has_status` takes anything on the channel of the result for a failure.
-pub async fn run(mut socket: Socket, process: Process, has_status: bool) {
-    let is_sent = |channel: u8, data: &[u8]| has_status || channel != RESULT || !process::is_success(data);
+pub async fn run(socket: Socket, process: Process, has_status: bool) {
     let (sender, input) = mpsc::channel(QUEUE);
     let (output, mut outgoing) = mpsc::channel::<(u8, Bytes)>(QUEUE);
-    let mut running = std::pin::pin!(process::run(process, input, output));
-    let mut is_running = true;
-    loop {
-        tokio::select! {
-            () = running.as_mut(), if is_running => is_running = false,
-            received = socket.next() => {
-                let input = match received {
-                    Some(Ok(Message::Binary(data))) => match data.split_first() {
-                        Some((&STDIN, data)) => Some(Input::Data(data.to_vec())),
-                        Some((&RESIZE, data)) => Input::resize(data),
-                        Some((&CLOSE, [STDIN])) => Some(Input::Close),
-                        _ => None,
-                    },
-                    Some(Ok(Message::Close(_)) | Err(_)) | None => return,
-                    Some(Ok(_)) => None,
-                };
-                // While the process does not read, its output is still sent.
-                if let Some(input) = input {
-                    let mut sending = std::pin::pin!(sender.send(input));
-                    loop {
-                        tokio::select! {
-                            _ = sending.as_mut() => break,
-                            () = running.as_mut(), if is_running => is_running = false,
-                            Some((channel, data)) = outgoing.recv() => {
-                                if is_sent(channel, &data) && socket.send(message(channel, &data)).await.is_err() {
-                                    return;
-                                }
-                            }
-                        }
-                    }
-                }
-            }
-            sent = outgoing.recv() => match sent {
-                Some((channel, data)) => if is_sent(channel, &data) && socket.send(message(channel, &data)).await.is_err() {
-                    return;
-                },
-                None => {
-                    // The last message carries the result, but the client also expects a close frame.
-                    let end = CloseFrame { code: CloseCode::Normal, reason: "".into() };
-                    let _ = socket.close(Some(end)).await;
-                    return;
-                }
-            },
+    let messages = stream::poll_fn(move |context| outgoing.poll_recv(context))
+        .filter(move |(channel, data)| ready(has_status || *channel != RESULT || !process::is_success(data)))
+        .map(|(channel, data)| message(channel, &data));
+    let received = futures_util::sink::unfold(sender, |sender, data: Bytes| async move {
+        let input = match data.split_first() {
+            Some((&STDIN, data)) => Some(Input::Data(data.to_vec())),
+            Some((&RESIZE, data)) => Input::resize(data),
+            Some((&CLOSE, [STDIN])) => Some(Input::Close),
+            _ => None,
+        };
+        if let Some(input) = input {
+            // Fails when the process has ended.
+            let _ = sender.send(input).await;
         }
+        Ok(sender)
+    });
+    tokio::join!(process::run(process, input, output), exchange(socket, messages, received));
+}
+
+/// Sends `messages` and a close frame, and passes the client's binary messages to `received` until it closes too. Neither
+/// direction waits for the other.
+pub async fn exchange(
+    socket: Socket,
+    messages: impl Stream<Item = Message>,
+    received: impl Sink<Bytes, Error = Infallible>,
+) {
+    let (mut to_client, mut from_client) = socket.split();
+    let linger = Linger::default();
+    let sending = async {
+        // Fails when the client is gone. What it has sent is still read.
+        let _ = messages.chain(stream::iter([close(CloseCode::Normal)])).map(Ok).forward(&mut to_client).await;
+        linger.begin();
+        std::future::pending().await
+    };
+    let receiving = async {
+        let mut received = std::pin::pin!(received);
+        while let Some(Some(Ok(message))) = linger.limit(from_client.next()).await {
+            if let Message::Binary(data) = message {
+                let Ok(()) = received.send(data).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = sending => {}
+        () = receiving => {}
     }
+}
+
+fn close(code: CloseCode) -> Message {
+    Message::Close(Some(CloseFrame { code, reason: "".into() }))
 }
 
 /// Tunnels another connection's bytes in messages, split at arbitrary boundaries.

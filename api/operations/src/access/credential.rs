@@ -1,5 +1,7 @@
 //! Ends open streams with the token or session that opened them.
 
+use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,9 +45,23 @@ impl Credential {
         }
     }
 
-    /// The items that `stream` yields while this is valid.
-    pub fn limit<S: Stream>(self, stream: S) -> impl Stream<Item = S::Item> {
-        stream.take_until(self.clone().ended()).take_while(move |_| std::future::ready(self.is_valid()))
+    /// The items that `stream` yields while this is valid, then an error: the stream must not look complete.
+    pub fn limit<T, E>(self, stream: impl Stream<Item = Result<T, E>>) -> impl Stream<Item = io::Result<T>>
+    where
+        E: Error + Send + Sync + 'static,
+    {
+        futures_util::stream::try_unfold((self, Box::pin(stream)), |(credential, mut stream)| async {
+            let ended = || io::Error::other("the token has expired or was removed");
+            let item = tokio::select! {
+                biased;
+                item = stream.next() => item,
+                () = credential.clone().ended() => return Err(ended()),
+            };
+            if item.is_some() && !credential.is_valid() {
+                return Err(ended());
+            }
+            Ok(item.transpose().map_err(io::Error::other)?.map(|item| (item, (credential, stream))))
+        })
     }
 }
 
@@ -94,14 +110,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_yields_nothing_afterwards_and_a_silent_one_ends() {
+    async fn a_stream_ends_with_an_error_even_if_it_is_silent() {
         let is_valid = Arc::new(AtomicBool::new(true));
         let shared = Arc::clone(&is_valid);
         let credential = Credential(Arc::new(move || shared.load(Ordering::SeqCst)));
-        let mut busy = Box::pin(credential.clone().limit(stream::iter([1, 2])));
-        let mut silent = Box::pin(credential.limit(stream::iter([1]).chain(stream::pending())));
-        assert_eq!((busy.next().await, silent.next().await), (Some(1), Some(1)));
+        let one = || stream::iter([io::Result::Ok(1)]);
+        let mut streams = [one().chain(one()).boxed(), one().chain(stream::pending()).boxed()]
+            .map(|stream| Box::pin(credential.clone().limit(stream).map(Result::ok)));
+        for stream in &mut streams {
+            assert_eq!(stream.next().await, Some(Some(1)));
+        }
         is_valid.store(false, Ordering::SeqCst);
-        assert_eq!((busy.next().await, silent.next().await), (None, None));
+        for stream in streams {
+            assert_eq!(stream.collect::<Vec<_>>().await, [None]);
+        }
     }
 }

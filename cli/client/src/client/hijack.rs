@@ -5,11 +5,27 @@ use bytes::Bytes;
 use http::{Method, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use skep_docker_json::stdcopy::{Framing, MARKED};
+use tokio::io::AsyncWrite;
+use tokio_util::io::ReaderStream;
 
+use super::output::{Pieces, decode};
 use super::{Client, whole};
 
 /// A connection to the process behind it.
-pub type Hijacked = TokioIo<Upgraded>;
+pub struct Hijacked {
+    pub connection: TokioIo<Upgraded>,
+    is_marked: bool,
+}
+
+impl Hijacked {
+    /// The output and the input of a process. `tty`: Docker and earlier releases send its output without frames.
+    pub fn split(self, tty: bool) -> (Pieces, impl AsyncWrite + Unpin) {
+        let (reader, writer) = tokio::io::split(self.connection);
+        let framing = if self.is_marked { Framing::Marked } else { Framing::of_terminal(tty) };
+        (decode(ReaderStream::with_capacity(reader, 64 << 10), framing), writer)
+    }
+}
 
 impl Client {
     /// Sends a POST request, and returns the connection for raw input and output.
@@ -17,14 +33,15 @@ impl Client {
     /// # Errors
     /// The daemon's message when it refuses.
     pub async fn hijack(&self, path: &str, body: impl Into<Bytes>) -> anyhow::Result<Hijacked> {
-        let headers = [(header::CONNECTION.as_str(), "Upgrade"), (header::UPGRADE.as_str(), "tcp")];
+        let headers = [(header::CONNECTION.as_str(), "Upgrade"), (header::UPGRADE.as_str(), "tcp"), (MARKED, "1")];
         let response = self.open(Method::POST, path, &headers, whole(body)).await?;
         anyhow::ensure!(
             response.status() == StatusCode::SWITCHING_PROTOCOLS,
             "the daemon answered {} instead of upgrading the connection",
             response.status()
         );
+        let is_marked = response.headers().contains_key(MARKED);
         let upgraded = hyper::upgrade::on(response).await.context("the daemon closed the connection")?;
-        Ok(TokioIo::new(upgraded))
+        Ok(Hijacked { connection: TokioIo::new(upgraded), is_marked })
     }
 }

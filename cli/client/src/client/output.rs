@@ -2,56 +2,45 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use anyhow::{Context, bail};
-use bytes::{Bytes, BytesMut};
+use anyhow::Context;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http::{Response, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use skep_docker_json::stdcopy::{self, Kind};
-use skep_proto::model::engine::OutputStream;
+use skep_docker_json::stdcopy::{Decoder, Framing};
+use skep_proto::model::engine::{Output, OutputStream};
 use tokio::fs::File;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::output::broken_pipe;
 
-/// Separates standard output from standard error.
-#[derive(Debug, Default)]
-pub struct Demultiplexer {
-    /// No frames: everything is standard output.
-    raw: bool,
-    buffer: BytesMut,
+/// The output in the body of a response, such as a log.
+pub fn of_body(response: Response<Incoming>) -> Pieces {
+    let kind = response.headers().get(header::CONTENT_TYPE);
+    let framing = Framing::of_terminal(kind.is_some_and(|kind| kind == "application/vnd.docker.raw-stream"));
+    decode(response.into_body().into_data_stream().map_err(std::io::Error::other), framing)
 }
 
-impl Demultiplexer {
-    /// `raw` is for the output of a terminal.
-    pub fn new(raw: bool) -> Self {
-        Self { raw, buffer: BytesMut::new() }
-    }
+/// Ends with an error unless the output is complete.
+pub type Pieces = BoxStream<'static, anyhow::Result<Output>>;
 
-    /// Chooses by the content type of a response.
-    pub fn of(response: &Response<Incoming>) -> Self {
-        let kind = response.headers().get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok());
-        Self::new(kind == Some("application/vnd.docker.raw-stream"))
-    }
-
-    /// Takes received bytes, and returns the complete frames.
-    ///
-    /// # Errors
-    /// An error message that the daemon sends within the output, or an invalid frame.
-    pub fn feed(&mut self, bytes: &[u8]) -> anyhow::Result<Vec<(OutputStream, Bytes)>> {
-        if self.raw {
-            return Ok(vec![(OutputStream::Stdout, Bytes::copy_from_slice(bytes))]);
-        }
-        self.buffer.extend_from_slice(bytes);
-        let mut pieces = Vec::new();
-        while let Some((kind, payload)) = stdcopy::take(&mut self.buffer)? {
-            match kind {
-                Kind::Output(stream) => pieces.push((stream, payload)),
-                Kind::SystemError => bail!("{}", String::from_utf8_lossy(&payload).trim_end().to_owned()),
+pub fn decode(chunks: impl Stream<Item = std::io::Result<Bytes>> + Send + 'static, framing: Framing) -> Pieces {
+    let pieces = stream::try_unfold((chunks.boxed(), Decoder::new(framing)), |(mut chunks, mut decoder)| async {
+        loop {
+            if let Some(piece) = decoder.take()? {
+                return Ok(Some((piece, (chunks, decoder))));
+            }
+            if decoder.has_ended() {
+                return Ok(None);
+            }
+            match chunks.try_next().await.context("the connection to the daemon was lost")? {
+                Some(chunk) => decoder.feed(&chunk),
+                None => return Ok(decoder.finish().map(|()| None)?),
             }
         }
-        Ok(pieces)
-    }
+    });
+    pieces.boxed()
 }
 
 #[derive(Debug)]
@@ -121,49 +110,16 @@ impl Printed {
     /// # Errors
     /// An error message of the daemon, or a lost connection.
     pub async fn resume(&mut self, response: Response<Incoming>) -> anyhow::Result<std::io::Result<()>> {
-        let mut streams = Demultiplexer::of(&response);
-        let mut body = response.into_body();
-        let (mut sinks, mut known) = (own()?, self.0);
-        while let Some(frame) = body.frame().await {
-            let Ok(data) = frame?.into_data() else { continue };
-            for (stream, bytes) in streams.feed(&data)? {
-                let index = usize::from(stream == OutputStream::Stderr);
-                let new = usize::try_from(known[index]).ok().and_then(|known| bytes.get(known..)).unwrap_or_default();
-                known[index] = known[index].saturating_sub(bytes.len() as u64);
-                if let Err(error) = sinks.write(stream, new).await {
-                    return Ok(Err(error));
-                }
-                self.0[index] += new.len() as u64;
+        let (mut pieces, mut sinks, mut known) = (of_body(response), own()?, self.0);
+        while let Some(Output { stream, bytes }) = pieces.try_next().await? {
+            let index = usize::from(stream == OutputStream::Stderr);
+            let new = usize::try_from(known[index]).ok().and_then(|known| bytes.get(known..)).unwrap_or_default();
+            known[index] = known[index].saturating_sub(bytes.len() as u64);
+            if let Err(error) = sinks.write(stream, new).await {
+                return Ok(Err(error));
             }
+            self.0[index] += new.len() as u64;
         }
         Ok(Ok(()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn frames_are_separated_however_they_arrive() {
-        let mut wire = stdcopy::frame(Kind::Output(OutputStream::Stdout), b"out").to_vec();
-        wire.extend(stdcopy::frame(Kind::Output(OutputStream::Stderr), b"err"));
-        let mut streams = Demultiplexer::new(false);
-        let pieces: Vec<_> = wire.chunks(3).flat_map(|c| streams.feed(c).unwrap()).collect();
-        let expected = [(OutputStream::Stdout, Bytes::from("out")), (OutputStream::Stderr, Bytes::from("err"))];
-        assert_eq!(pieces, expected);
-    }
-
-    #[test]
-    fn an_error_message_within_the_output_becomes_an_error() {
-        let wire = stdcopy::frame(Kind::SystemError, b"warning: incomplete log stream");
-        let error = Demultiplexer::new(false).feed(&wire).unwrap_err();
-        assert_eq!(error.to_string(), "warning: incomplete log stream");
-    }
-
-    #[test]
-    fn output_of_a_terminal_is_unchanged() {
-        let pieces = Demultiplexer::new(true).feed(b"\x01\x00bytes").unwrap();
-        assert_eq!(pieces, [(OutputStream::Stdout, Bytes::from_static(b"\x01\x00bytes"))]);
     }
 }

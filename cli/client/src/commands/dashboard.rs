@@ -91,7 +91,7 @@ pub async fn run(flags: DashboardFlags, client: &Client) -> anyhow::Result<()> {
 /// Carries one connection of the browser to the daemon.
 async fn carry(mut browser: TcpStream, client: &Client) -> anyhow::Result<()> {
     browser.set_nodelay(true)?;
-    let mut daemon = client.hijack("/skep/dashboard", "").await?;
+    let mut daemon = client.hijack("/skep/dashboard", "").await?.connection;
     // Browsers end connections as they like.
     let _ = tokio::io::copy_bidirectional(&mut browser, &mut daemon).await;
     Ok(())

@@ -7,6 +7,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::stream::{self, StreamExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::service::one_off::TaskChoice;
@@ -77,10 +78,26 @@ const MAX_CONNECTIONS: usize = 100;
 async fn forward(flags: &ForwardFlags, client: &Client, mut local: TcpStream, port: u16) -> anyhow::Result<()> {
     local.set_nodelay(true)?;
     let container = flags.task.container(client, &flags.service).await?;
-    let mut remote = client.hijack(&format!("/containers/{container}/dial?port={port}"), Bytes::new()).await?;
-    // Either side may hang up at any time.
-    let _ = tokio::io::copy_bidirectional(&mut local, &mut remote).await;
-    Ok(())
+    let remote = client.hijack(&format!("/containers/{container}/dial?port={port}"), Bytes::new()).await?;
+    let ((mut pieces, mut to_remote), (mut from_local, mut to_local)) = (remote.split(true), local.split());
+    // The local program may hang up at any time, which is not worth a message.
+    let hung_up = |_| None;
+    let download = async {
+        while let Some(piece) = pieces.next().await {
+            to_local.write_all(&piece.map_err(Some)?.bytes).await.map_err(hung_up)?;
+        }
+        to_local.shutdown().await.map_err(hung_up)
+    };
+    let upload = async {
+        // The other direction reports a connection that has broken.
+        let _ = tokio::io::copy(&mut from_local, &mut to_remote).await;
+        let _ = to_remote.shutdown().await;
+        Ok(())
+    };
+    let Err(Some(error)) = tokio::try_join!(download, upload) else { return Ok(()) };
+    // A reset, so that the local program does not take this for the end of the data.
+    local.set_zero_linger()?;
+    Err(error)
 }
 
 #[cfg(test)]

@@ -59,16 +59,17 @@ impl Drop for RawMode {
 ///
 /// A thread of its own reads, and is left behind at the end: a read from a terminal cannot be interrupted, and a
 /// runtime would wait for it.
-pub fn input() -> mpsc::Receiver<Bytes> {
+pub fn input() -> mpsc::Receiver<io::Result<Bytes>> {
     let (send, receive) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut buffer = vec![0; CHUNK];
         loop {
             match io::stdin().lock().read(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Ok(0) | Err(_) => return,
+                Ok(0) => return,
+                Err(error) => return drop(send.blocking_send(Err(error))),
                 Ok(n) => {
-                    if send.blocking_send(Bytes::copy_from_slice(&buffer[..n])).is_err() {
+                    if send.blocking_send(Ok(Bytes::copy_from_slice(&buffer[..n]))).is_err() {
                         return;
                     }
                 }

@@ -3,19 +3,16 @@
 use std::future::pending;
 
 use anyhow::Context;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
 use http::Method;
 use skep_docker_json::detach::Detach;
-use skep_proto::model::engine::OutputStream;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::client::output::{Demultiplexer, Sinks, own};
+use crate::client::output::{Pieces, Sinks, own};
 use crate::client::{Client, Hijacked};
-
-/// In bytes.
-const CHUNK: usize = 32 << 10;
 
 #[derive(Debug, Clone)]
 pub struct Session<'a> {
@@ -48,9 +45,9 @@ impl Session<'_> {
         let raw = if self.tty && self.stdin { super::RawMode::enter()? } else { None };
         let input = self.stdin.then(super::input);
         let resizes = async { if self.tty { self.follow_size(client).await } else { pending().await } };
-        let (reader, writer) = tokio::io::split(connection);
+        let (pieces, writer) = connection.split(self.tty);
         let end = tokio::select! {
-            end = copy(reader, writer, input, own()?, self.tty, detach) => end,
+            end = copy(pieces, writer, input, own()?, detach) => end,
             error = resizes => Err(error),
         };
         drop(raw);
@@ -82,30 +79,22 @@ impl Session<'_> {
 
 /// Copies between the connection and this process. At the end of the input only that direction is closed.
 async fn copy<O: AsyncWrite + Unpin, E: AsyncWrite + Unpin>(
-    mut reader: impl AsyncRead + Unpin,
+    mut pieces: Pieces,
     mut writer: impl AsyncWrite + Unpin,
-    input: Option<mpsc::Receiver<Bytes>>,
+    input: Option<mpsc::Receiver<std::io::Result<Bytes>>>,
     mut sinks: Sinks<O, E>,
-    tty: bool,
     mut detach: Detach,
 ) -> anyhow::Result<End> {
     let from_process = async {
-        let mut streams = Demultiplexer::new(tty);
-        let mut buffer = BytesMut::with_capacity(CHUNK);
-        loop {
-            buffer.clear();
-            if reader.read_buf(&mut buffer).await.context("the connection to the process was lost")? == 0 {
-                return Ok(End::Output);
-            }
-            for (stream, bytes) in streams.feed(&buffer)? {
-                write(&mut sinks, stream, &bytes).await?;
-            }
+        while let Some(piece) = pieces.try_next().await.context("the output is incomplete")? {
+            sinks.write(piece.stream, &piece.bytes).await.context("writing the output of the process")?;
         }
+        Ok(End::Output)
     };
     let to_process = async {
         let Some(mut input) = input else { return pending().await };
         while let Some(bytes) = input.recv().await {
-            let (bytes, detached) = detach.feed(&bytes);
+            let (bytes, detached) = detach.feed(&bytes.context("reading standard input")?);
             let sent = writer.write_all(&bytes).await.is_ok() && writer.flush().await.is_ok();
             if detached {
                 return Ok(End::Detached);
@@ -124,17 +113,14 @@ async fn copy<O: AsyncWrite + Unpin, E: AsyncWrite + Unpin>(
     }
 }
 
-async fn write<O: AsyncWrite + Unpin, E: AsyncWrite + Unpin>(
-    sinks: &mut Sinks<O, E>,
-    stream: OutputStream,
-    bytes: &[u8],
-) -> anyhow::Result<()> {
-    sinks.write(stream, bytes).await.context("writing the output of the process")
-}
-
 #[cfg(test)]
 mod tests {
+    use skep_docker_json::stdcopy::Framing;
+    use tokio::io::AsyncReadExt;
+    use tokio_util::io::ReaderStream;
+
     use super::*;
+    use crate::client::output::decode;
 
     fn sinks() -> Sinks<Vec<u8>, Vec<u8>> {
         Sinks { out: Vec::new(), err: Vec::new() }
@@ -145,8 +131,16 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(64);
         let (reader, writer) = tokio::io::split(near);
         let (send, receive) = mpsc::channel(1);
-        send.send(Bytes::from_static(b"ls\x10\x11")).await.unwrap();
-        let end = copy(reader, writer, Some(receive), sinks(), true, Detach::parse("").unwrap()).await.unwrap();
+        send.send(Ok(Bytes::from_static(b"ls\x10\x11"))).await.unwrap();
+        let end = copy(
+            decode(ReaderStream::new(reader), Framing::Raw),
+            writer,
+            Some(receive),
+            sinks(),
+            Detach::parse("").unwrap(),
+        )
+        .await
+        .unwrap();
         assert_eq!(end, End::Detached);
         let mut seen = Vec::new();
         far.read_to_end(&mut seen).await.unwrap();
@@ -158,7 +152,7 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(64);
         let (reader, writer) = tokio::io::split(near);
         let (send, receive) = mpsc::channel(1);
-        send.send(Bytes::from_static(b"in")).await.unwrap();
+        send.send(Ok(Bytes::from_static(b"in"))).await.unwrap();
         drop(send);
         let mut sinks = sinks();
         let shown = Sinks { out: &mut sinks.out, err: &mut sinks.err };
@@ -168,7 +162,10 @@ mod tests {
             far.write_all(&seen).await.unwrap();
             drop(far);
         };
-        let (end, ()) = tokio::join!(copy(reader, writer, Some(receive), shown, true, Detach::never()), process);
+        let (end, ()) = tokio::join!(
+            copy(decode(ReaderStream::new(reader), Framing::Raw), writer, Some(receive), shown, Detach::never()),
+            process
+        );
         assert_eq!((end.unwrap(), sinks.out), (End::Output, b"in".to_vec()));
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use http::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
@@ -19,8 +20,8 @@ use skep_proto::text::printable;
 use tokio::time::Instant;
 
 use super::interrupt::Interrupt;
-use crate::client::output::Demultiplexer;
-use crate::client::{Client, collect, whole};
+use crate::client::output;
+use crate::client::{Client, whole};
 use crate::commands::filters;
 use crate::commands::service::outcome;
 
@@ -330,10 +331,8 @@ async fn log(client: &Client, task: &str, limit: usize) -> anyhow::Result<Vec<St
     let read = async {
         let path = format!("/tasks/{task}/logs?stdout=true&stderr=true&tail={limit}");
         let response = client.open(Method::GET, &path, &[], whole(Bytes::new())).await?;
-        let mut streams = Demultiplexer::of(&response);
-        let body = collect(response).await.context("reading the log")?;
-        let pieces = streams.feed(&body)?;
-        let bytes: Vec<u8> = pieces.into_iter().flat_map(|(_, piece)| piece).collect();
+        let pieces = output::of_body(response).map_ok(|piece| piece.bytes.to_vec());
+        let bytes = pieces.try_concat().await.context("reading the log")?;
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<String> = text.lines().map(str::to_owned).collect();
         Ok(lines[lines.len().saturating_sub(limit)..].to_vec())

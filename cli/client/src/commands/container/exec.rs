@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use skep_docker_json::types::container::{ExecCreate, ExecCreated, ExecInspect, ExecStart, Words};
 
@@ -97,6 +97,6 @@ pub async fn execute(
         bail!("read escape sequence");
     }
     let ended: ExecInspect = client.get(&format!("{path}/json")).await?;
-    let code = ended.exit_code.unwrap_or(0);
+    let code = ended.exit_code.context("the output is incomplete: the stream has ended before the command")?;
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX)))
 }

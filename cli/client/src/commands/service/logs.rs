@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
+use futures_util::TryStreamExt;
 use http::Method;
-use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::Node;
@@ -18,7 +18,7 @@ use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
 use skep_proto::model::history::Origin;
 use skep_proto::text::printable;
 
-use crate::client::output::{Demultiplexer, own};
+use crate::client::output::{of_body, own};
 use crate::client::{Client, encode, is_not_found, whole};
 use crate::commands::container::LogFlags;
 use crate::commands::history::logs::{NoHistory, Search, Style, print};
@@ -132,15 +132,10 @@ async fn print_existing(
     let query = flags.lines.query(&flags.until, !raw || flags.lines.details)?;
     let response = client.open(Method::GET, &format!("{path}?{query}"), &[], whole(Bytes::new())).await?;
     let mut names = Names { client, flags, digits, tasks: BTreeMap::new() };
-    let mut streams = Demultiplexer::of(&response);
-    let mut body = response.into_body();
-    let mut sinks = own()?;
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame?.into_data() else { continue };
-        for (stream, line) in streams.feed(&data)? {
-            let line = if raw { line.to_vec() } else { names.label(&line).await? };
-            sinks.write(stream, &line).await?;
-        }
+    let (mut lines, mut sinks) = (of_body(response), own()?);
+    while let Some(line) = lines.try_next().await? {
+        let text = if raw { line.bytes.to_vec() } else { names.label(&line.bytes).await? };
+        sinks.write(line.stream, &text).await?;
     }
     Ok(())
 }

@@ -11,10 +11,12 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use skep_backend::engine::Attached;
 use skep_docker_json::detach::Detach;
+use skep_operations::stream_end::{Linger, finish_input};
 use tokio::io::AsyncWriteExt;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
 use tokio_util::task::TaskTracker;
 
 use crate::error::ApiError;
@@ -75,22 +77,26 @@ pub(crate) fn connect(
 
 /// Copies messages in both directions until the output ends, the client detaches or closes the connection.
 async fn serve(socket: WebSocketStream<TokioIo<Upgraded>>, attached: Attached, detach: Detach, as_bytes: bool) {
-    let Attached { tty, mut input, mut output } = attached;
+    let (tty, mut input, mut output) = (attached.tty, attached.input, attached.output.fuse());
     let mut detach = if tty { detach } else { Detach::never() };
     let (mut to_client, mut from_client) = socket.split();
     let message = |bytes: Bytes| match as_bytes {
         true => Message::Binary(bytes),
         false => Message::text(String::from_utf8_lossy(&bytes).into_owned()),
     };
+    let linger = Linger::default();
     let sending = async {
-        while let Some(Ok(piece)) = output.next().await {
-            if to_client.send(message(piece.bytes)).await.is_err() {
-                return;
+        let code = loop {
+            match output.next().await {
+                Some(Ok(piece)) => to_client.send(message(piece.bytes)).await?,
+                Some(Err(_)) => break CloseCode::Error,
+                None => break CloseCode::Normal,
             }
-        }
+        };
+        to_client.send(Message::Close(Some(CloseFrame { code, reason: "".into() }))).await
     };
     let receiving = async {
-        while let Some(Ok(message)) = from_client.next().await {
+        while let Some(Some(Ok(message))) = linger.limit(from_client.next()).await {
             if !message.is_text() && !message.is_binary() {
                 continue;
             }
@@ -109,9 +115,13 @@ async fn serve(socket: WebSocketStream<TokioIo<Upgraded>>, attached: Attached, d
             let _ = input.shutdown().await;
         }
     };
+    let mut receiving = std::pin::pin!(receiving);
     tokio::select! {
-        () = sending => {}
-        () = receiving => {}
+        sent = sending => {
+            linger.begin();
+            if sent.is_ok() { receiving.await } else { finish_input(receiving, output).await }
+        }
+        () = &mut receiving => {}
     }
     // Fails when the client has closed the connection.
     let _ = to_client.close().await;
