@@ -25,7 +25,7 @@ impl Server {
     /// When it does not start.
     pub fn start(lab: &Lab) -> Option<Self> {
         let program = std::env::var_os("MINIO")?;
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = crate::shared_folder();
         std::fs::create_dir_all(dir.path().join("data/backups")).expect("the directory is ours");
         let keys = KEYS.map(|(name, value)| format!("{name}={value}\n")).concat();
         std::fs::write(dir.path().join("keys"), keys).expect("the directory is ours");
