@@ -36,6 +36,17 @@ const PRINTING: [&str; 16] = [
     "KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false kubectl exec pod -- cat /file",
 ];
 
+/// Closes its WebSocket right after its input, as Ansible's `k8s_cp` does.
+const SEND_AND_CLOSE: &str = r#"
+from kubernetes import client, config, stream
+config.load_kube_config()
+for n in range(20):
+    session = stream.stream(client.CoreV1Api().connect_get_namespaced_pod_exec, "pod", "default", stdin=True,
+        stdout=True, command=["sh", "-c", f"cat >/part{n}; mv /part{n} /got{n}"], _preload_content=False)
+    session.write_stdin("x" * 100_000)
+    session.close()
+"#;
+
 /// The home folder of a user with all clients.
 struct Clients<'a> {
     lab: &'a Lab,
@@ -74,6 +85,10 @@ fn a_stream_is_complete_or_its_command_fails() {
     };
     wait_until_ready();
     let file = clients.run("cat file");
+
+    clients.run(&format!("$DOCKER_PY -c '{SEND_AND_CLOSE}'"));
+    let count = "kubectl exec pod -- sh -c 'cat /got*' | wc -c | grep -x 2000000";
+    eventually("all input has arrived", || clients.try_run(count).map(drop));
 
     let paused = PRINTING.map(|line| clients.pause(line));
     let save = clients.pause("docker save busybox:test");

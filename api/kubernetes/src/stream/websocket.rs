@@ -55,7 +55,7 @@ pub async fn run(socket: Socket, process: Process, has_status: bool) {
     tokio::join!(process::run(process, input, output), exchange(socket, messages, received));
 }
 
-/// Sends `messages` and a close frame, and passes the client's binary messages to `received` until it closes too. Neither
+/// Sends `messages` and a close frame, and passes the client's messages to `received` until it closes too. Neither
 /// direction waits for the other.
 pub async fn exchange(
     socket: Socket,
@@ -73,8 +73,9 @@ pub async fn exchange(
     let receiving = async {
         let mut received = std::pin::pin!(received);
         while let Some(Some(Ok(message))) = linger.limit(from_client.next()).await {
-            if let Message::Binary(data) = message {
-                let Ok(()) = received.send(data).await;
+            // Python's client sends a string as text.
+            if message.is_binary() || message.is_text() {
+                let Ok(()) = received.send(message.into_data()).await;
             }
         }
     };
