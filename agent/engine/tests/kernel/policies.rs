@@ -5,12 +5,12 @@
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
-use skep_engine::containers::{ContainerError, NewContainer, StreamSelection, WaitCondition};
+use skep_engine::containers::{ContainerError, NewContainer, WaitCondition};
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::{ContainerRestart, ContainerStatus, ExecConfig, LogQuery};
 use skep_test_support::{TIMEOUT, eventually_async};
 
-use crate::support::{Node, read, within};
+use crate::support::{Node, within};
 
 const ALL: LogQuery =
     LogQuery { stdout: true, stderr: true, follow: false, tail: None, since_nanos: None, until_nanos: None };

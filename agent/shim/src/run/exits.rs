@@ -12,6 +12,15 @@ use super::{INIT, Shim, process, program, time};
 
 /// How long the children of an ended exec session may keep its streams open, as in Docker.
 const LINGER: Duration = Duration::from_secs(2);
+/// So much output starts that time again: it is the rest of a dump, not the log of a server in the background.
+const BULK: usize = 64 * 1024;
+
+#[derive(Clone, Copy)]
+pub struct Linger {
+    pub until: Instant,
+    /// Output since `until` was set.
+    pub bytes: usize,
+}
 
 impl Shim {
     /// Reaps every child that has ended: an unreaped process keeps the container's pid namespace, and so its init,
@@ -70,11 +79,8 @@ impl Shim {
             return false;
         }
         // The time that a slow client takes does not count.
-        if is_held_up {
-            process.linger_until = None;
-            return true;
-        }
-        now < *process.linger_until.get_or_insert(now + LINGER)
+        process.linger.take_if(|linger| is_held_up || linger.bytes >= BULK);
+        is_held_up || now < process.linger.get_or_insert(Linger { until: now + LINGER, bytes: 0 }).until
     }
 
     /// Removes a client. Depending on its role, this ends the process's input, or the process itself.

@@ -270,7 +270,7 @@ impl Shim {
     fn timeout(&self) -> Option<Timespec> {
         let now = Instant::now();
         let stalled = self.clients.values().filter_map(Client::deadline);
-        let lingering = self.processes.values().filter_map(|process| process.linger_until);
+        let lingering = self.processes.values().filter_map(|process| Some(process.linger?.until));
         let give_up = self.give_up_at.map(|at| at.max(now + Duration::from_millis(100)));
         let next = stalled.chain(lingering).chain(give_up).min()?;
         let wait = next.saturating_duration_since(now) + Duration::from_millis(1);
@@ -394,6 +394,9 @@ impl Shim {
         let mut buffer = std::mem::take(&mut self.buffer);
         let read = self.processes.get_mut(&id).map_or(Ok(0), |p| p.read_output(stream, &mut buffer));
         if let Ok(len @ 1..) = read {
+            if let Some(linger) = self.processes.get_mut(&id).and_then(|p| p.linger.as_mut()) {
+                linger.bytes += len;
+            }
             self.deliver(id, stream, &buffer[..len]);
         }
         self.buffer = buffer;

@@ -38,8 +38,8 @@ pub struct Process {
     pub kill_on_leave: bool,
     /// Whether that connection has ended.
     pub abandoned: bool,
-    /// Until when the children of an ended exec session may write to its streams.
-    pub linger_until: Option<std::time::Instant>,
+    /// Set while the children of an ended exec session may write to its streams.
+    pub linger: Option<super::exits::Linger>,
 }
 
 /// The process's ends of standard input, output and error.
@@ -90,7 +90,7 @@ impl Process {
             exit: None,
             kill_on_leave: false,
             abandoned: false,
-            linger_until: None,
+            linger: None,
         }
     }
 

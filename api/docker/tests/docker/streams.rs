@@ -220,3 +220,21 @@ async fn an_error_of_attach_is_text_on_a_connection_that_closes() {
         assert_eq!(body, format!("{text}\r\n"));
     }
 }
+
+/// Docker's CLI would read the missing exit code of a command that still runs as 0.
+#[tokio::test]
+async fn dockers_cli_gets_no_state_of_a_session_whose_stream_was_cut() {
+    let face = Face::open().await;
+    face.container(r#"["sleep","9"]"#).await;
+    face.whole("/containers/c1/start", "").await;
+    let created = face.whole("/containers/c1/exec", r#"{"Cmd":["sleep","9"],"AttachStdout":true}"#).await;
+    let id = created.rsplit('"').nth(1).unwrap();
+    let mut stream = face.post(&format!("/exec/{id}/start"), "{}", "Connection: Upgrade\r\nUpgrade: tcp\r\n").await;
+    read_until(&mut stream, |text| text.contains("\r\n\r\n")).await;
+    drop(stream);
+    for (agent, status) in [("Docker-Client/28.2.2 (linux)", 502), ("docker-sdk-python/7.2.0", 200)] {
+        let mut inspect = face.connect(&format!("GET /exec/{id}/json HTTP/1.0\r\nUser-Agent: {agent}\r\n\r\n")).await;
+        let answer = read_until(&mut inspect, |_| false).await;
+        assert!(answer.starts_with(&format!("HTTP/1.0 {status}")), "{answer}");
+    }
+}
