@@ -12,7 +12,7 @@ use skep_identity::recovery::RecoveryPassword;
 use skep_manager::force_new_cluster::Backup;
 use skep_manager::{Config, ca};
 use skep_proto::model::backup::{NewTarget, STATE_REPOSITORY};
-use skep_proto::model::repository::{self, Bucket};
+use skep_proto::model::repository::{Bucket, Catalog};
 use skep_volumes::node::repository::{JobError, STATE_FILE, scratch};
 
 use super::node::now;
@@ -54,8 +54,10 @@ impl StateRepository {
     ///
     /// # Errors
     /// When the target cannot be read, or the password is of another one.
-    pub async fn list(&self) -> anyhow::Result<Vec<repository::Backup>> {
-        let Outcome::Listed(backups) = self.run(Job::List).await? else { return Err(JobError::Unexpected.into()) };
+    pub async fn list(&self) -> anyhow::Result<Catalog> {
+        let Outcome::Listed(backups) = self.run(Job::List { latest: String::new() }).await? else {
+            return Err(JobError::Unexpected.into());
+        };
         Ok(backups)
     }
 

@@ -62,10 +62,15 @@ impl Drop for Server {
 /// # Errors
 /// When it fails.
 pub fn restic(repository: &str, password: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let mut command = Command::new(std::env::var_os("RESTIC").unwrap_or_else(|| "restic".into()));
-    command.args(["--no-cache", "--no-lock", "--repo", repository]).args(arguments);
-    command.env("RESTIC_PASSWORD", password.trim()).envs(KEYS).env("AWS_EC2_METADATA_DISABLED", "true");
-    let output = command.output()?;
+    let output = restic_command(repository, password).arg("--no-lock").args(arguments).output()?;
     ensure!(output.status.success(), "restic {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The stock restic, which takes locks.
+pub fn restic_command(repository: &str, password: &str) -> Command {
+    let mut command = Command::new(std::env::var_os("RESTIC").unwrap_or_else(|| "restic".into()));
+    command.args(["--no-cache", "--repo", repository]);
+    command.env("RESTIC_PASSWORD", password.trim()).envs(KEYS).env("AWS_EC2_METADATA_DISABLED", "true");
+    command
 }

@@ -6,7 +6,7 @@ use skep_proto::model::backup::{
 };
 use skep_proto::model::protection::Capture;
 use skep_proto::model::recovery::RecoveryRequest;
-use skep_proto::model::repository::{Backup, Confidential, Retention};
+use skep_proto::model::repository::{Backup, Catalog, Confidential, Removal, Retention};
 use skep_proto::model::{Labels, NodeId};
 
 use crate::ControlError;
@@ -50,18 +50,19 @@ pub struct LocatedVolumes {
 pub trait Repositories: Send + Sync + 'static {
     /// Writes, reads and deletes an object, and checks the key; a missing repository is created with it.
     async fn probe(&self, repository: &RepositoryAccess) -> Result<(), String>;
-    async fn list(&self, repository: &RepositoryAccess) -> Result<Vec<Backup>, String>;
-    /// `lineage` is as in [`Backup`].
+    /// `latest` is as in [`Removal`].
+    async fn list(&self, repository: &RepositoryAccess, latest: &str) -> Result<Catalog, String>;
+    /// Makes a backup, removes those of its [lineage](Backup::lineage) that are not to be kept, and reads it back. The
+    /// inner result is that of the removal.
     async fn save_state(
         &self,
         repository: &RepositoryAccess,
         state: Vec<u8>,
         sequence: u64,
         lineage: &str,
-    ) -> Result<Backup, String>;
-    /// Deletes the backups of a lineage that are not to be kept.
-    async fn forget(&self, repository: &RepositoryAccess, keep: Retention, lineage: &str) -> Result<(), String>;
-    async fn remove(&self, repository: &RepositoryAccess, id: &str) -> Result<(), String>;
+        keep: Retention,
+    ) -> Result<(Backup, Result<(), String>), String>;
+    async fn remove(&self, repository: &RepositoryAccess, removal: Removal) -> Result<(), String>;
     /// Reads all backups.
     async fn verify(&self, repository: &RepositoryAccess) -> Result<(), String>;
 }

@@ -10,7 +10,9 @@ use skep_docker_json::requests::read_service_spec;
 use skep_manifest::plan::Wanted;
 use skep_proto::command_line::quote;
 use skep_proto::labels::RESTORE_FROM_LABEL;
+use skep_proto::model::backup::BackupList;
 use skep_proto::model::protection::is_name;
+use skep_proto::model::repository::check_latest;
 use skep_proto::quantity::{bytes, count};
 
 /// For all targets together. A target that is away must not stop an apply.
@@ -38,7 +40,11 @@ pub fn new_volumes(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String
 pub async fn warnings(volumes: BTreeSet<String>, control: &dyn ControlPlane) -> Vec<String> {
     let (Some(cluster), Ok(protect)) = (control.state().cluster(), control.protect()) else { return Vec::new() };
     let ask = async |volume: &str, target: &str| {
-        let all = protect.backups(Some(volume), target).await.ok()?.backups;
+        let BackupList { backups: all, damaged, .. } = protect.backups(Some(volume), target).await.ok()?;
+        let option = format!("skep volume restore {} --target {} --from", quote(volume), quote(target));
+        if let Err(why) = check_latest(all.last(), &damaged, &option) {
+            return Some(format!("the volume {volume} starts empty, but the target {target} has backups of it; {why}"));
+        }
         let (number, size, word) = (count(all.len(), "backup"), bytes(all.last()?.size), quote(volume));
         // By then the latest may be one of the empty volume.
         let id = all.last()?.id.get(..8)?;

@@ -10,9 +10,10 @@ use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, BackupTarget, NewTarget, Place, RepositoryAccess, STATE_REPOSITORY,
     SavedBackup, StateBackupRequest, repository_of,
 };
+use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::recovery::RecoveryRequest;
-use skep_proto::model::repository::Confidential;
+use skep_proto::model::repository::{Confidential, Removal};
 use skep_proto::model::{ClusterVolume, Labels};
 
 use super::volumes::refused;
@@ -78,8 +79,10 @@ impl Protect for Control {
     }
 
     async fn backups(&self, volume: Option<&str>, target: &str) -> Result<BackupList, ControlError> {
-        let access = repository(&*self.read().await?, volume, target)?;
-        Ok(access.list(self.parts.repositories.list(&access).await.map_err(ControlError::FailedPrecondition)?))
+        let state = self.read().await?;
+        let access = repository(&state, volume, target)?;
+        let catalog = self.parts.repositories.list(&access, &latest_backup(&state, volume)).await;
+        Ok(access.list(catalog.map_err(ControlError::FailedPrecondition)?))
     }
 
     async fn remove_backup(&self, volume: Option<&str>, target: &str, id: &str) -> Result<(), ControlError> {
@@ -90,7 +93,9 @@ impl Protect for Control {
             return Err(to_control_error(ProtectionError::Busy(record.name().to_owned())));
         }
         let access = repository(&state, volume, target)?;
-        self.parts.repositories.remove(&access, id).await.map_err(ControlError::FailedPrecondition)?;
+        let all_nodes_lock = state.nodes().values().all(|node| node.supports(Feature::CheckedBackups));
+        let removal = Removal { id: id.to_owned(), latest: latest_backup(&state, volume), all_nodes_lock };
+        self.parts.repositories.remove(&access, removal).await.map_err(ControlError::FailedPrecondition)?;
         // The record must not show a backup that is gone.
         self.change_latest(|state| {
             let is_last = |history: &BackupHistory| history.last.as_ref().is_some_and(|last| last.id == id);
@@ -162,6 +167,16 @@ fn repository(state: &State, volume: Option<&str>, target: &str) -> Result<Repos
     };
     let target = usual.filter(|_| target.is_empty()).unwrap_or_else(|| target.to_owned());
     targets::access(state, &target, &path).map_err(to_control_error)
+}
+
+/// The id of the last recorded backup of a volume, or of the managers' state. Empty without one.
+fn latest_backup(state: &State, volume: Option<&str>) -> String {
+    let last = |history: &BackupHistory| Some(history.last.as_ref()?.id.clone());
+    let id = match volume {
+        Some(name) => state.volumes_named(name).iter().find_map(|record| last(record.backups.as_ref()?)),
+        None => state.cluster().and_then(|cluster| last(&cluster.state_backups.as_ref()?.history)),
+    };
+    id.unwrap_or_default()
 }
 
 fn is_unknown<T>(result: &Result<T, ProtectionError>) -> bool {

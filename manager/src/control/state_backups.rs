@@ -81,9 +81,10 @@ impl Control {
         let (bytes, repositories, mut saved) = (self.backup().await?, &self.parts.repositories, None);
         let run = async {
             let access = targets::access(&state, target, STATE_REPOSITORY).map_err(|error| error.to_string())?;
-            let backup = SavedBackup::of(repositories.save_state(&access, bytes, sequence, &lineage).await?, target);
+            let (backup, forgotten) = repositories.save_state(&access, bytes, sequence, &lineage, keep).await?;
+            let backup = SavedBackup::of(backup, target);
             saved = Some(backup.clone());
-            repositories.forget(&access, keep, &lineage).await.map(|()| backup)
+            forgotten.map(|()| backup)
         };
         let result = run.await;
         if target == usual {

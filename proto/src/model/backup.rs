@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::document::Kind;
 use super::protection::{Capture, Hooks};
-use super::repository::{Backup, Bucket, Confidential, RepositoryKey, Retention};
+use super::repository::{Backup, Bucket, Catalog, Confidential, DamagedBackup, RepositoryKey, Retention};
 use super::transfer::{MoveFailure, MoveProgress, TransferPeer};
 use super::{Labels, NodeId, Timestamp};
 
@@ -216,6 +216,8 @@ pub struct BackupList {
     /// The node on which that is a path; empty for a bucket.
     pub node: String,
     pub backups: Vec<Backup>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<DamagedBackup>,
 }
 
 /// The backups of a volume, as `GET /skep/volumes` shows them.
@@ -269,7 +271,7 @@ impl RepositoryAccess {
         }
     }
 
-    pub fn list(&self, backups: Vec<Backup>) -> BackupList {
+    pub fn list(&self, Catalog { backups, damaged }: Catalog) -> BackupList {
         let (repository, node) = match &self.place {
             Place::Bucket(bucket) if bucket.endpoint.is_empty() => {
                 (format!("s3:s3.{}.amazonaws.com/{}", bucket.region, bucket.path(&self.path)), String::new())
@@ -280,7 +282,7 @@ impl RepositoryAccess {
             ),
             Place::Folder(folder) => (format!("{}/{}", folder.path, self.path), folder.hostname.clone()),
         };
-        BackupList { target: self.target.clone(), repository, node, backups }
+        BackupList { target: self.target.clone(), repository, node, backups, damaged }
     }
 }
 

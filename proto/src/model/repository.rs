@@ -69,6 +69,50 @@ pub struct Backup {
     pub lineage: String,
 }
 
+/// A backup whose own file cannot be read, so that its time is unknown.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DamagedBackup {
+    pub id: String,
+    /// The sequence of the first backup that is known to be newer.
+    pub before: Option<u64>,
+}
+
+/// The backups of a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Catalog {
+    /// Ascending by sequence, then by time.
+    pub backups: Vec<Backup>,
+    pub damaged: Vec<DamagedBackup>,
+}
+
+/// An order to remove one backup.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Removal {
+    pub id: String,
+    /// The id of the last backup that the managers know of, or empty. It counts even if the target does not list it.
+    pub latest: String,
+    /// Whether a backup that is being made would have a lock. Only then may data be deleted without a day's grace.
+    pub all_nodes_lock: bool,
+}
+
+/// Refuses to take `chosen` for the latest backup, or to say that there is none, while a damaged one may be newer.
+///
+/// # Errors
+/// A text for the user, in which `option` is the way to name a backup.
+pub fn check_latest(chosen: Option<&Backup>, damaged: &[DamagedBackup], option: &str) -> Result<(), String> {
+    let is_older =
+        |other: &DamagedBackup| other.before.zip(chosen).is_some_and(|(before, chosen)| before <= chosen.sequence);
+    let Some(damaged) = damaged.iter().find(|other| !is_older(other)) else { return Ok(()) };
+    Err(match chosen {
+        Some(Backup { id, .. }) => format!(
+            "backup {:.8} is damaged, and may be newer than backup {id:.8}: to restore that one, name it with {option} {id:.8}",
+            damaged.id
+        ),
+        None => format!("backup {:.8} is damaged, and no other can take its place", damaged.id),
+    })
+}
+
 impl fmt::Debug for Confidential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Confidential")

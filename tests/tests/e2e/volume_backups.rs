@@ -2,9 +2,10 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::ensure;
-use skep_tests::s3::{Server, restic};
+use skep_tests::s3::{Server, restic, restic_command};
 use skep_tests::{TIMEOUT, eventually, eventually_within};
 
 use crate::counter::{Counter, facts};
@@ -107,6 +108,56 @@ fn backups_on_a_node_run_their_hooks_and_restic_reads_them() {
     counter.refused("volume restore files --yes", "damaged");
     assert!(facts(&counter.files("w1")) == intact);
     assert!(counter.log().iter().all(|(_, writer)| *writer == counter.log()[0].1), "the task was never replaced");
+
+    let mended = lab.skep("m1", "volume backup files").unwrap();
+    lab.skep("m1", "volume backup verify files").unwrap();
+    restic(&repository("files"), &password, &["check", "--read-data"]).unwrap();
+    damage_snapshot(&folder.join("volumes/files"), &mended);
+    counter.refused("volume restore files --yes", "may be newer");
+    lab.skep("m1", &format!("volume backup rm files {}", mended.trim())).unwrap();
+    lab.skep("m1", "volume restore files --as copy --node w1").unwrap();
+    assert!(facts(&lab.daemon_root("w1").join("volumes/copy/_data")) == intact);
+
+    locks_hold_between_skep_and_restic(&counter, &folder.join("volumes/data"), &password);
+}
+
+fn damage_snapshot(repository: &Path, id: &str) {
+    let mut files = std::fs::read_dir(repository.join("snapshots")).unwrap().flatten();
+    let file = files.find(|file| file.file_name().to_string_lossy().starts_with(id.trim())).unwrap();
+    std::fs::write(file.path(), "damaged").unwrap();
+}
+
+fn locks_hold_between_skep_and_restic(counter: &Counter, repository: &Path, password: &str) {
+    let (lab, restic) = (&counter.lab, || restic_command(repository.to_str().unwrap(), password));
+    let wait_for_locks = |count| {
+        eventually("the repository has so many locks", || {
+            let files = std::fs::read_dir(repository.join("locks"))?.flatten();
+            ensure!(files.filter(|file| file.file_name().len() == 64).count() == count);
+            Ok(())
+        });
+    };
+    // It holds its lock until its input ends.
+    let mut holder = restic().args(["backup", "--quiet", "--stdin"]).stdin(Stdio::piped()).spawn().unwrap();
+    wait_for_locks(1);
+    let ids = lab.skep("m1", "volume backup ls data --format {{.ID}}").unwrap();
+    counter.refused(
+        &format!("volume backup rm data {}", ids.lines().next().unwrap()),
+        &format!("locked by process {}", holder.id()),
+    );
+    holder.wait().unwrap();
+    wait_for_locks(0);
+
+    // A pipe among the index files stops the backup while it has its lock.
+    let pipe = repository.join("index").join("a".repeat(64));
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    lab.skep("m1", "volume backup --detach data").unwrap();
+    wait_for_locks(1);
+    assert!(restic().arg("unlock").status().unwrap().success());
+    wait_for_locks(1);
+    let refusal = String::from_utf8(restic().arg("prune").output().unwrap().stderr).unwrap();
+    assert!(refusal.contains("already locked") && refusal.contains("(skep)"), "{refusal}");
+    std::fs::write(&pipe, "").unwrap();
+    wait_for_locks(0);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! job password
-//! RECOVERY_PASSWORD=... job '{"Folder":"/tmp/target"}' volumes/db '"List"'
+//! RECOVERY_PASSWORD=... job '{"Folder":"/tmp/target"}' volumes/db '{"List":{"latest":""}}'
 //! ```
 //!
 //! The arguments are a `Storage`, a repository's path and a `Job`.

@@ -38,6 +38,15 @@ pub enum Error {
          shows how to repair it"
     )]
     Damaged { repository: String, reason: String },
+    #[error(
+        "repository {repository} is locked by {holder}: try again when that has ended; the lock of a program that was \
+         killed expires within 30 minutes"
+    )]
+    Locked { repository: String, holder: String, is_by_skep: bool },
+    #[error("the lock on repository {repository} was removed or has expired, so nothing more was deleted: try again")]
+    LockLost { repository: String },
+    #[error("the backup target did not return {file} as it was written: check its server and its disks")]
+    NotStored { file: String },
     #[error("{path} changed during the backup: stop whatever still writes to it")]
     Changed { path: String },
     #[error("cannot back up {path}: {reason}")]

@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skep_proto::model::backup::STATE_REPOSITORY;
-use skep_proto::model::repository::{Backup, Bucket, RepositoryKey, Retention};
+use skep_proto::model::repository::{Backup, Bucket, Catalog, Removal, RepositoryKey, Retention};
 use skep_proto::model::{Labels, Timestamp};
 
+use crate::backups::Snapshots;
 use crate::error::FirstError;
 use crate::format::Id;
+use crate::lock::{self, Purpose};
 use crate::session::Session;
 use crate::store::{Kind, Name};
-use crate::{Error, Progress, forget, restore, save, verify};
+use crate::{Error, Progress, check, forget, restore, save};
 
 /// How long a small request may take. A person waits for a probe; other jobs should outlast a server's restart.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -40,13 +42,15 @@ pub struct Repository {
 pub struct Save {
     /// Stored as `/data/_data`, with its own owner, mode and attributes.
     pub folder: PathBuf,
-    /// If the repository has a backup with this number, that one is returned and nothing is read.
+    /// If the repository has a backup with this number, that one is read back and returned.
     pub sequence: u64,
     pub at: Timestamp,
     pub host: String,
     pub labels: Labels,
     /// See [`Backup::lineage`].
     pub lineage: String,
+    /// Applies to the lineage, once the new backup has been read back.
+    pub keep: Retention,
     pub stability: Stability,
     /// A file that is stored as `/data/dump`.
     pub dump: Option<PathBuf>,
@@ -65,36 +69,30 @@ pub enum Job {
     /// Writes, reads, deletes and lists, and checks that the key opens the repository. One that is missing is
     /// created, so that the place is never used with a second password.
     Probe,
-    /// Creates the repository if it is missing.
+    /// Creates the repository if it is missing. It succeeds only if the backup can be read back at the end.
     Save(Save),
     /// Creates `into` as a durable copy of the folder that was saved, without the dump. `backup` is a full id.
-    Restore {
-        backup: String,
-        into: PathBuf,
-    },
-    List,
+    Restore { backup: String, into: PathBuf },
+    /// `latest` is the id of a backup that is looked for even if the store does not list it, or empty.
+    List { latest: String },
     /// Checks the structure of all backups, and reads one of `parts` parts of the packs. `part` starts at 0.
-    Verify {
-        part: u32,
-        parts: u32,
-    },
+    Verify { part: u32, parts: u32 },
     /// Removes the backups of a lineage that the retention does not keep. Their data is deleted by a run at least a day
     /// later.
-    Forget {
-        keep: Retention,
-        lineage: String,
-    },
+    Forget { keep: Retention, lineage: String },
     /// The same for one backup, by its full id. It may be damaged.
-    Remove(String),
+    Remove(Removal),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Done,
     Saved(Backup),
+    /// The backup is intact, but old ones were not removed.
+    SavedOnly(Backup, Error),
     Restored(Backup),
-    /// Ascending by sequence, then by time. Empty if the repository does not exist.
-    Listed(Vec<Backup>),
+    /// Empty if the repository does not exist.
+    Listed(Catalog),
 }
 
 /// Does the job in this process. It blocks, so it must not be called from an asynchronous task.
@@ -110,22 +108,37 @@ pub(crate) fn run_watched(
     failure: Arc<FirstError>,
 ) -> Result<Outcome, Error> {
     let session = Session::open(repository, if *job == Job::Probe { PROBE_TIMEOUT } else { REQUEST_TIMEOUT }, failure)?;
+    run_in(&session, job, progress)
+}
+
+pub(crate) fn run_in(session: &Session, job: &Job, progress: &Progress) -> Result<Outcome, Error> {
     match job {
-        Job::Probe => probe(&session).map(|()| Outcome::Done),
-        Job::List | Job::Forget { .. } if !session.exists => {
-            Ok(if *job == Job::List { Outcome::Listed(Vec::new()) } else { Outcome::Done })
-        }
+        Job::Probe => probe(session).map(|()| Outcome::Done),
+        Job::List { .. } if !session.exists => Ok(Outcome::Listed(Catalog::default())),
+        Job::Forget { .. } if !session.exists => Ok(Outcome::Done),
         Job::Restore { .. } | Job::Verify { .. } | Job::Remove(_) if !session.exists => {
             Err(Error::NoRepository { repository: session.shown() })
         }
         // Its existence shows that the target is the one that was added.
-        Job::Save(_) if !session.exists && repository.path == STATE_REPOSITORY => Err(Error::Emptied),
-        Job::Save(request) => save::save(&session, request, progress).map(Outcome::Saved),
-        Job::Restore { backup, into } => restore::restore(&session, backup, into, progress).map(Outcome::Restored),
-        Job::List => Ok(Outcome::Listed(session.backups()?.into_iter().map(|(backup, _)| backup).collect())),
-        Job::Verify { part, parts } => verify::verify(&session, *part, *parts, progress).map(|()| Outcome::Done),
-        Job::Forget { keep, lineage } => forget::forget(&session, keep, lineage).map(|()| Outcome::Done),
-        Job::Remove(id) => forget::remove(&session, id).map(|()| Outcome::Done),
+        Job::Save(_) if !session.exists && session.repository.path == STATE_REPOSITORY => Err(Error::Emptied),
+        Job::Save(request) => save::run(session, request, progress),
+        Job::Restore { backup, into } => {
+            lock::hold(session, Purpose::Restore, |_| restore::restore(session, backup, into, progress))
+                .map(Outcome::Restored)
+        }
+        Job::List { latest } => {
+            session.seen().expect_snapshots(Id::parse(latest));
+            let mut snapshots = Snapshots::load(session)?;
+            // A restore takes the last one, so one listing must not decide that.
+            snapshots.update(session)?;
+            Ok(Outcome::Listed(snapshots.catalog()))
+        }
+        Job::Verify { part, parts } => {
+            lock::hold(session, Purpose::Verify, |_| check::verify(session, *part, *parts, progress))
+                .map(|()| Outcome::Done)
+        }
+        Job::Forget { keep, lineage } => forget::forget(session, keep, lineage, None).map(|()| Outcome::Done),
+        Job::Remove(removal) => forget::remove(session, removal).map(|()| Outcome::Done),
     }
 }
 

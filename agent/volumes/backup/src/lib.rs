@@ -4,13 +4,16 @@
 //! worker::run --stdin, stdout--> worker::main --> run --> store: S3 | folder | socket --> serve --> folder
 //! ```
 //!
-//! The folder that is saved, a repository's content and the client of [`serve`] are untrusted. There are no locks: the
-//! caller runs one `Save` or `Forget` of a repository at a time.
+//! The folder that is saved, a repository's content and the client of [`serve`] are untrusted. A store's listings
+//! are hints, and other programs may work on a repository at the same time: `README.md` has the rules.
 
+mod backups;
+mod check;
 mod error;
 mod forget;
 mod format;
 mod job;
+mod lock;
 mod progress;
 mod prune;
 mod restore;
@@ -20,7 +23,6 @@ mod session;
 mod store;
 #[cfg(test)]
 mod tests;
-mod verify;
 pub mod worker;
 
 pub use error::Error;

@@ -23,7 +23,8 @@ impl Progress {
         self.bytes.fetch_add(bytes, Relaxed);
     }
 
-    pub(crate) fn set_size(&self, size: u64) {
+    pub(crate) fn begin(&self, size: u64) {
+        self.bytes.store(0, Relaxed);
         self.size.store(size, Relaxed);
     }
 }

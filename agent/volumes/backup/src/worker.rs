@@ -20,6 +20,8 @@ use crate::{Error, Job, Outcome, Progress, Repository, job};
 
 /// Between two reports of progress.
 const TICK: Duration = Duration::from_millis(250);
+/// For a job that has failed or was cancelled to remove its lock.
+const WIND_DOWN: Duration = Duration::from_secs(2);
 /// The kernel derives the I/O priority from it: from 15, that is the lowest of the best-effort class.
 const NICE: i32 = 15;
 /// Bytes of the worker's standard error that are kept for a message.
@@ -34,7 +36,8 @@ enum Report {
 /// Spawns `command`, which must call [`main`], and waits for the job's result.
 ///
 /// # Cancel safety
-/// Dropping the future kills the worker. That never damages a repository; a `Restore` leaves a partial folder.
+/// Dropping the future closes the worker's input, which ends it. That never damages a repository. A `Restore` is killed
+/// at once, because its caller removes the partial folder.
 pub async fn run(
     mut command: Command,
     repository: &Repository,
@@ -43,7 +46,11 @@ pub async fn run(
 ) -> Result<Outcome, Error> {
     let mut order = serde_json::to_vec(&(repository, job)).map_err(Error::worker)?;
     order.push(b'\n');
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(matches!(job, Job::Restore { .. }));
     let mut child = command.spawn().map_err(|cause| Error::worker(format!("it cannot be started: {cause}")))?;
     let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
     let ((mut stdin, stdout), stderr) = pipes.expect("all three are piped");
@@ -110,7 +117,7 @@ fn work() -> Result<Outcome, Error> {
         _ = sender.send(job::run_watched(&repository, &job, &job_progress, job_failure));
     });
 
-    loop {
+    let watch = || loop {
         let received = receiver.recv_timeout(TICK);
         report(&Report::Progress { bytes: progress.bytes(), size: progress.size() }).map_err(Error::worker)?;
         match received {
@@ -120,7 +127,11 @@ fn work() -> Result<Outcome, Error> {
             Err(RecvTimeoutError::Timeout) if getppid() != parent => return Err(Error::worker("its parent has ended")),
             Err(RecvTimeoutError::Timeout) => failure.check()?,
         }
-    }
+    };
+    watch().inspect_err(|error| {
+        failure.set(error.clone());
+        _ = receiver.recv_timeout(WIND_DOWN);
+    })
 }
 
 fn report(report: &Report) -> io::Result<()> {

@@ -14,6 +14,7 @@ use skep_proto::model::Labels;
 use skep_proto::model::backup::{BackupOrder, OrderedBackup, RepositoryAccess, SavedBackup, Verification};
 use skep_proto::model::protection::is_label;
 use skep_proto::model::recovery::RestoreOrder;
+use skep_proto::model::repository::check_latest;
 use skep_proto::model::transfer::{MoveProgress, TransferReport, TransferStage};
 use tokio::time::Instant;
 
@@ -89,7 +90,7 @@ impl NodeCopies {
             let mut volume = runner.volumes.movable(&ordered.name).map_err(|error| chain(&error))?;
             volume.labels.extend(ordered.labels.clone());
             let save = fixed(&volume.mountpoint, order.sequence, volume.labels);
-            saves.push(Save { lineage: ordered.lineage.clone(), ..save });
+            saves.push(Save { lineage: ordered.lineage.clone(), keep: ordered.keep, ..save });
         }
         // A volume at rest needs no copy, unless a container starts during the backup.
         if let ([volume], [save]) = (&order.volumes[..], &saves[..])
@@ -97,7 +98,7 @@ impl NodeCopies {
         {
             match self.save(volume, save.clone()).await {
                 Err(JobError::Job(error)) if error.is_changed() => {}
-                saved => return Ok(vec![self.conclude(volume, saved).await]),
+                saved => return Ok(vec![saved.unwrap_or_else(failed)]),
             }
         }
         let mut after = After::default();
@@ -115,7 +116,7 @@ impl NodeCopies {
             let saved = self
                 .save(volume, Save { at, stability, dump: dump.as_ref().map(|file| file.to_path_buf()), ..save })
                 .await;
-            results.push(self.conclude(volume, saved).await);
+            results.push(saved.unwrap_or_else(failed));
         }
         let ended = after.run().await;
         Ok(results.into_iter().map(|(backup, result)| (backup, result.and(ended.clone()))).collect())
@@ -161,27 +162,11 @@ impl NodeCopies {
         copy.await.map_err(|error| error.to_string())
     }
 
-    async fn save(&self, volume: &OrderedBackup, save: Save) -> Result<SavedBackup, JobError> {
-        match self.job(&volume.name, &volume.repository, &Job::Save(save)).await? {
-            Outcome::Saved(backup) => Ok(SavedBackup::of(backup, &volume.repository.target)),
-            Outcome::Done | Outcome::Listed(_) | Outcome::Restored(_) => Err(JobError::Unexpected),
-        }
-    }
-
-    /// Old backups are removed after a success, and when the target is full. The last of their lineage always stays.
-    async fn conclude(&self, volume: &OrderedBackup, saved: Result<SavedBackup, JobError>) -> Saved {
-        let forget = || self.workers.forget(&volume.repository, volume.keep, &volume.lineage);
-        match saved {
-            Ok(saved) => (Some(saved), forget().await),
-            Err(error) => {
-                if matches!(error, JobError::Job(Error::Full { .. }))
-                    && let Err(error) = forget().await
-                {
-                    tracing::warn!(volume = volume.name, error, "a full target keeps its old backups");
-                }
-                (None, Err(error.to_string()))
-            }
-        }
+    async fn save(&self, volume: &OrderedBackup, save: Save) -> Result<Saved, JobError> {
+        let shown = Shown { volumes: &self.volumes.runner.volumes, name: &volume.name, began: Instant::now() };
+        let (backup, forgotten) =
+            self.workers.save(&volume.repository, save, |bytes, size| shown.update(bytes, size)).await?;
+        Ok((Some(SavedBackup::of(backup, &volume.repository.target)), forgotten))
     }
 
     async fn job(&self, name: &str, repository: &RepositoryAccess, job: &Job) -> Result<Outcome, JobError> {
@@ -233,7 +218,10 @@ impl NodeCopies {
         if backup.is_empty() {
             let none =
                 || TransferError::Permanent(format!("{} has no backup of {}", repository.target, order.origin.volume));
-            backup = self.workers.list(repository).await.map_err(TransferError::Permanent)?.pop().ok_or_else(none)?.id;
+            let mut all = self.workers.list(repository, "").await.map_err(TransferError::Permanent)?;
+            check_latest(all.backups.last(), &all.damaged, "skep volume restore --from")
+                .map_err(TransferError::Permanent)?;
+            backup = all.backups.pop().ok_or_else(none)?.id;
         }
         let job = Job::Restore { backup, into };
         let mut restored = self.job(&order.name, repository, &job).await;
@@ -244,13 +232,19 @@ impl NodeCopies {
         }
         match restored.map_err(permanent)? {
             Outcome::Restored(backup) => Ok(backup.labels),
-            Outcome::Done | Outcome::Listed(_) | Outcome::Saved(_) => Err(permanent(JobError::Unexpected)),
+            Outcome::Done | Outcome::Listed(_) | Outcome::Saved(_) | Outcome::SavedOnly(..) => {
+                Err(permanent(JobError::Unexpected))
+            }
         }
     }
 }
 
 /// What a run has saved of a volume, and whether it has succeeded.
 type Saved = (Option<SavedBackup>, Result<(), String>);
+
+fn failed(error: JobError) -> Saved {
+    (None, Err(error.to_string()))
+}
 
 async fn copy_snapshot(
     volumes: &Volumes,

@@ -12,7 +12,7 @@ use skep_backup::{Job, Outcome, Repository, Save, Stability, Storage};
 use skep_identity::clock::now;
 use skep_proto::model::Labels;
 use skep_proto::model::backup::{Place, RepositoryAccess};
-use skep_proto::model::repository::{Backup, Retention};
+use skep_proto::model::repository::{Backup, Catalog, Removal, Retention};
 use skep_proto::model::transfer::TransferPeer;
 use skep_wire::peers::transfers_client::TransfersClient;
 use skep_wire::peers::{PullRequest, PullResponse};
@@ -96,6 +96,29 @@ impl Workers {
         Ok(skep_backup::worker::run(command, &repository, job, on_progress).await?)
     }
 
+    /// The inner result says whether old backups were removed. That is also tried when the target is full.
+    pub async fn save(
+        &self,
+        access: &RepositoryAccess,
+        save: Save,
+        on_progress: impl Fn(u64, u64) + Send,
+    ) -> Result<(Backup, Result<(), String>), JobError> {
+        let forget = Job::Forget { keep: save.keep, lineage: save.lineage.clone() };
+        let outcome = self.run(access, &Job::Save(save), on_progress).await;
+        if matches!(outcome, Err(JobError::Job(skep_backup::Error::Full { .. })))
+            && let Err(error) = self.run(access, &forget, |_, _| ()).await
+        {
+            tracing::warn!(repository = access.path, %error, "no room was made in a full target");
+        }
+        match outcome? {
+            Outcome::Saved(backup) => Ok((backup, Ok(()))),
+            Outcome::SavedOnly(backup, error) => {
+                Ok((backup, Err(format!("the backup was saved, but old ones were not removed: {error}"))))
+            }
+            Outcome::Done | Outcome::Listed(_) | Outcome::Restored(_) => Err(JobError::Unexpected),
+        }
+    }
+
     async fn call(&self, peer: TransferPeer, volume: String) -> Result<Call, String> {
         let began = Instant::now();
         loop {
@@ -142,6 +165,7 @@ pub fn fixed(folder: &Path, sequence: u64, labels: Labels) -> Save {
         host: "skep".into(),
         labels,
         lineage: String::new(),
+        keep: Retention::default(),
         stability: Stability::Fixed,
         dump: None,
     }
@@ -153,10 +177,16 @@ impl Repositories for Workers {
         self.run(repository, &Job::Probe, |_, _| ()).await.map(drop).map_err(|error| error.to_string())
     }
 
-    async fn list(&self, repository: &RepositoryAccess) -> Result<Vec<Backup>, String> {
-        match self.run(repository, &Job::List, |_, _| ()).await.map_err(|error| error.to_string())? {
-            Outcome::Listed(backups) => Ok(backups),
-            Outcome::Done | Outcome::Saved(_) | Outcome::Restored(_) => Err(JobError::Unexpected.to_string()),
+    async fn list(&self, repository: &RepositoryAccess, latest: &str) -> Result<Catalog, String> {
+        match self
+            .run(repository, &Job::List { latest: latest.into() }, |_, _| ())
+            .await
+            .map_err(|error| error.to_string())?
+        {
+            Outcome::Listed(catalog) => Ok(catalog),
+            Outcome::Done | Outcome::Saved(_) | Outcome::SavedOnly(..) | Outcome::Restored(_) => {
+                Err(JobError::Unexpected.to_string())
+            }
         }
     }
 
@@ -166,30 +196,20 @@ impl Repositories for Workers {
         state: Vec<u8>,
         sequence: u64,
         lineage: &str,
-    ) -> Result<Backup, String> {
+        keep: Retention,
+    ) -> Result<(Backup, Result<(), String>), String> {
         let save = async {
             // The state has all keys, so it must not touch the disk.
             let dir = scratch()?;
             tokio::fs::write(dir.path().join(STATE_FILE), state).await?;
-            let save = Save { lineage: lineage.into(), ..fixed(dir.path(), sequence, Labels::new()) };
-            match self.run(repository, &Job::Save(save), |_, _| ()).await? {
-                Outcome::Saved(backup) => Ok(backup),
-                Outcome::Done | Outcome::Listed(_) | Outcome::Restored(_) => Err(JobError::Unexpected),
-            }
+            let save = Save { lineage: lineage.into(), keep, ..fixed(dir.path(), sequence, Labels::new()) };
+            self.save(repository, save, |_, _| ()).await
         };
         save.await.map_err(|error| error.to_string())
     }
 
-    async fn forget(&self, repository: &RepositoryAccess, keep: Retention, lineage: &str) -> Result<(), String> {
-        if keep == Retention::default() || lineage.is_empty() {
-            return Ok(());
-        }
-        let forgotten = self.run(repository, &Job::Forget { keep, lineage: lineage.into() }, |_, _| ()).await;
-        forgotten.map(drop).map_err(|error| format!("the backup was saved, but old ones were not removed: {error}"))
-    }
-
-    async fn remove(&self, repository: &RepositoryAccess, id: &str) -> Result<(), String> {
-        self.run(repository, &Job::Remove(id.into()), |_, _| ()).await.map(drop).map_err(|error| error.to_string())
+    async fn remove(&self, repository: &RepositoryAccess, removal: Removal) -> Result<(), String> {
+        self.run(repository, &Job::Remove(removal), |_, _| ()).await.map(drop).map_err(|error| error.to_string())
     }
 
     async fn verify(&self, repository: &RepositoryAccess) -> Result<(), String> {

@@ -13,11 +13,12 @@ use skep_client::commands::volume::{backup, status};
 use skep_daemon::restore::{self, StateRepository, Target};
 use skep_io::task::boxed;
 use skep_proto::model::node::CLUSTER_PORT;
+use skep_proto::model::repository::Catalog;
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// The backup; - for standard input
-    #[arg(required_unless_present = "from", conflicts_with_all = ["from", "at", "endpoint", "region", "keys_file", "ca_file"])]
+    #[arg(required_unless_present = "from", conflicts_with_all = ["from", "at", "backup", "endpoint", "region", "keys_file", "ca_file"])]
     file: Option<PathBuf>,
     /// A backup target instead of a file: s3://BUCKET/PREFIX, or the path of a node's folder on this machine
     #[arg(long, value_name = "URL")]
@@ -25,6 +26,9 @@ pub struct RestoreArgs {
     /// Take the latest backup of the target up to this time [default: the latest]
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
+    /// Take the backup of the target with this id
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    backup: Option<String>,
     #[command(flatten)]
     bucket: BucketFlags,
     /// Directory of the new manager's state
@@ -43,7 +47,7 @@ pub struct RestoreArgs {
 
 #[boxed(?Send)]
 pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
-    let RestoreArgs { file, from, at, bucket, root, passphrase_file, advertise_addr, port } = args;
+    let RestoreArgs { file, from, at, backup: id, bucket, root, passphrase_file, advertise_addr, port } = args;
     anyhow::ensure!(
         !advertise_addr.is_unspecified() && port != 0,
         "other nodes cannot reach {advertise_addr} at port {port}: give an address of this machine, and a port"
@@ -53,13 +57,17 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         Some(file) => backup_file::open(&read(&file)?, &passphrase)?,
         None => {
             let repository = StateRepository::open(&bucket.read(from.unwrap_or_default())?, &passphrase)?;
-            let backups = repository.list().await?;
-            let found = backup::choose(&backups, None, at.as_deref())?;
+            let Catalog { backups, damaged } = repository.list().await?;
+            let found = backup::choose_intact(&backups, &damaged, id.as_deref(), at.as_deref(), "--backup")?;
             let found =
                 found.context("the target has no such backup of a cluster's state: check its prefix, and --at")?;
             eprintln!("Restoring the state of {}.", status::time(found.at));
             let mut others = backups.iter().rev().filter(|other| ![&*found.lineage, ""].contains(&&*other.lineage));
-            if let Some(other) = others.next().filter(|_| at.is_none() && !found.lineage.is_empty()) {
+            if let Some(other) = others.next()
+                && at.is_none()
+                && id.is_none()
+                && !found.lineage.is_empty()
+            {
                 let at = status::time(other.at);
                 eprintln!("The target also has the state of another cluster. For that one, add --at {at}.");
             }

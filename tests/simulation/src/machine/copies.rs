@@ -13,7 +13,7 @@ use skep_network::config::PEERS_PORT;
 use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupOrder, OrderedBackup, RepositoryAccess, SavedBackup, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::repository::{Backup, Retention};
+use skep_proto::model::repository::{Backup, Catalog, Removal, Retention};
 use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
 use skep_volumes::TransferError;
@@ -271,19 +271,22 @@ impl Repositories for Bucket {
         Ok(())
     }
 
-    async fn list(&self, _: &RepositoryAccess) -> Result<Vec<Backup>, String> {
+    async fn list(&self, _: &RepositoryAccess, _: &str) -> Result<Catalog, String> {
         Err("not simulated".into())
     }
 
-    async fn save_state(&self, _: &RepositoryAccess, _: Vec<u8>, _: u64, _: &str) -> Result<Backup, String> {
+    async fn save_state(
+        &self,
+        _: &RepositoryAccess,
+        _: Vec<u8>,
+        _: u64,
+        _: &str,
+        _: Retention,
+    ) -> Result<(Backup, Result<(), String>), String> {
         Err("not simulated".into())
     }
 
-    async fn forget(&self, _: &RepositoryAccess, _: Retention, _: &str) -> Result<(), String> {
-        Err("not simulated".into())
-    }
-
-    async fn remove(&self, _: &RepositoryAccess, _: &str) -> Result<(), String> {
+    async fn remove(&self, _: &RepositoryAccess, _: Removal) -> Result<(), String> {
         Err("not simulated".into())
     }
 

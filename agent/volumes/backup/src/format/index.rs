@@ -1,72 +1,16 @@
 //! Which pack has which blob.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use serde::{Deserialize, Serialize};
+use jiff::Timestamp;
 
-use super::Id;
+use super::{BlobKind, Id, IndexFile, IndexedBlob, IndexedPack};
 use crate::Error;
 use crate::session::Session;
-use crate::store::{Kind, MAX_FILE, Name};
+use crate::store::{Kind, MAX_FILE};
 
-/// A prune replaces the index once.
-const ATTEMPTS: usize = 3;
-/// Blobs at which an index file is closed.
-pub const INDEX_BLOBS: usize = 10_000;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum BlobKind {
-    Data,
-    Tree,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-pub struct IndexFile {
-    pub packs: Vec<IndexedPack>,
-    /// Packs that a prune has marked as unused. This is an extension of rustic's, which restic ignores.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub packs_to_delete: Vec<IndexedPack>,
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct IndexedPack {
-    pub id: Id,
-    pub blobs: Vec<IndexedBlob>,
-    /// When it was marked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time: Option<jiff::Timestamp>,
-    /// Of a marked pack whose blobs are unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub size: Option<u64>,
-}
-
-impl IndexedPack {
-    pub fn new(id: Id, blobs: Vec<IndexedBlob>) -> Self {
-        Self { id, blobs, time: None, size: None }
-    }
-
-    /// The blobs that lie within a pack of this number and size.
-    pub fn locations(&self, pack: u32, size: u64) -> impl Iterator<Item = (BlobKind, Location)> {
-        let all = self.blobs.iter().map(move |&IndexedBlob { id, kind, offset, length, uncompressed_length }| {
-            (kind, Location { pack, offset, length, uncompressed: uncompressed_length.unwrap_or(0), id })
-        });
-        all.filter(move |(_, location)| location.length > 0 && location.end() <= size.min(MAX_FILE))
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct IndexedBlob {
-    pub id: Id,
-    #[serde(rename = "type")]
-    pub kind: BlobKind,
-    pub offset: u32,
-    pub length: u32,
-    /// Present if the blob is compressed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub uncompressed_length: Option<u32>,
-}
+/// How often a reader begins again because the index has changed.
+const RELOADS: u32 = 2;
 
 /// A blob that lies within its pack. The order is that of the bytes in the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,52 +25,146 @@ pub struct Location {
 }
 
 /// It leaves out the blobs of packs that are missing or too short, so that the next backup stores them again.
+#[derive(Default)]
 pub struct Index {
-    /// Ids and sizes of the packs that exist.
-    pub packs: Vec<(Id, u64)>,
-    /// Both ascend by id.
+    pub packs: Vec<StoredPack>,
+    /// Both ascend by id. Of the copies of a blob, those in marked packs come late, and those in damaged ones last.
     pub data: Vec<Location>,
     pub trees: Vec<Location>,
+    /// When the first pack was marked, or written without getting an entry.
+    pub unused_since: Option<Timestamp>,
+    files: BTreeSet<Id>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct StoredPack {
+    pub id: Id,
+    /// 0 if it is missing.
+    pub size: u64,
+    /// Whether all of its entries are.
+    pub is_marked: bool,
 }
 
 impl Index {
     pub fn load(session: &Session) -> Result<Self, Error> {
-        let loaded = (0..ATTEMPTS).find_map(|_| Self::try_load(session).transpose());
-        loaded.unwrap_or_else(|| Err(session.damaged("its index files vanish while they are read")))
+        let mut index = Self::default();
+        index.read_new(session)?;
+        Ok(index)
     }
 
-    /// `None` if a prune has replaced an index file since it was listed.
-    fn try_load(session: &Session) -> Result<Option<Self>, Error> {
-        // In this order, because a pack is written before the index that names it.
-        let files = session.store.list(Kind::Index)?;
-        let packs = session.store.list(Kind::Pack)?;
-        let numbers: HashMap<Id, u32> = packs.iter().map(|(id, _)| *id).zip(0..).collect();
-        let blobs = Mutex::new((Vec::new(), Vec::new()));
-        let found = session.in_parallel(&files, |&(id, _), _| {
-            let Some(file) = session.read::<IndexFile>(Name { kind: Kind::Index, id })? else { return Ok(false) };
-            let (data, trees) = &mut *blobs.lock().unwrap_or_else(PoisonError::into_inner);
-            for indexed in file.packs {
-                let Some(&pack) = numbers.get(&indexed.id) else { continue };
-                for (kind, location) in indexed.locations(pack, packs[pack as usize].1) {
-                    if kind == BlobKind::Data { &mut *data } else { &mut *trees }.push(location);
+    /// Calls `read` with the index. Damage counts only if no further index file has appeared since: a prune may have
+    /// moved the blob, or a file was listed late.
+    pub fn with<T>(session: &Session, mut read: impl FnMut(&Self) -> Result<T, Error>) -> Result<T, Error> {
+        for attempt in 0..RELOADS {
+            let index = Self::load(session)?;
+            match read(&index) {
+                Err(error) if error.is_damaged() => {
+                    session.clock.pause(attempt);
+                    if session.candidates(Kind::Index)?.is_subset(&index.files) {
+                        return Err(error);
+                    }
+                }
+                result => return result,
+            }
+        }
+        read(&Self::load(session)?)
+    }
+
+    /// With the files that were added since it was loaded; packs keep their numbers. `None` if anything may be gone.
+    pub fn extended(mut self, session: &Session) -> Result<Option<Self>, Error> {
+        let listed = session.list(Kind::Index)?;
+        let is_outdated = self.files.iter().any(|id| !listed.contains_key(id)) || self.read_new(session)?;
+        Ok((!is_outdated).then_some(self))
+    }
+
+    /// Returns whether an index file or a blob has vanished.
+    fn read_new(&mut self, session: &Session) -> Result<bool, Error> {
+        let mut numbers: HashMap<Id, u32> = self.packs.iter().map(|pack| pack.id).zip(0..).collect();
+        let (mut files, mut unused) = (std::mem::take(&mut self.files), Vec::from_iter(self.unused_since));
+        let mut has_lost = IndexFile::read_new(session, &mut files, |_, file| {
+            for (entry, is_marked) in file.into_entries() {
+                let number = *numbers.entry(entry.id).or_insert_with(|| {
+                    self.packs.push(StoredPack { id: entry.id, size: entry.expected_size(), is_marked });
+                    self.packs.len() as u32 - 1
+                });
+                self.packs[number as usize].is_marked &= is_marked;
+                self.add(entry.locations(number, MAX_FILE));
+                if is_marked {
+                    unused.extend(entry.time);
                 }
             }
-            Ok(true)
         })?;
-        let (mut data, mut trees) = blobs.into_inner().unwrap_or_else(PoisonError::into_inner);
-        data.sort_unstable_by_key(|location| location.id);
-        trees.sort_unstable_by_key(|location| location.id);
-        Ok((!found.contains(&false)).then_some(Self { packs, data, trees }))
+        self.files = files;
+        // After the index, because a pack is written before the file that names it.
+        let mut stored = session.packs(self.packs.iter().map(|pack| (pack.id, pack.size)))?;
+        self.packs.iter_mut().for_each(|pack| pack.size = stored.remove(&pack.id).map_or(0, |file| file.size));
+        self.unused_since = stored.values().map(|file| file.written_at).chain(unused).min();
+        for blobs in [&mut self.data, &mut self.trees] {
+            let before = blobs.len();
+            blobs.retain(|blob| blob.end() <= self.packs[blob.pack as usize].size);
+            has_lost |= blobs.len() < before;
+        }
+        self.sort(session);
+        Ok(has_lost)
     }
 
+    /// [`Self::sort`] must follow.
+    pub fn add(&mut self, blobs: impl Iterator<Item = (BlobKind, Location)>) {
+        for (kind, location) in blobs {
+            if kind == BlobKind::Data { &mut self.data } else { &mut self.trees }.push(location);
+        }
+    }
+
+    pub fn sort(&mut self, session: &Session) {
+        let damaged = session.seen().damaged.clone();
+        let rank = |blob: &Location| {
+            let pack = &self.packs[blob.pack as usize];
+            (damaged.contains(&pack.id), pack.is_marked, pack.id, blob.offset)
+        };
+        for blobs in [&mut self.data, &mut self.trees] {
+            blobs.sort_unstable_by(|a, b| a.id.cmp(&b.id).then_with(|| rank(a).cmp(&rank(b))));
+            blobs.dedup();
+        }
+    }
+
+    /// The best copy.
     pub fn find(&self, kind: BlobKind, id: &Id) -> Option<&Location> {
-        let blobs = if kind == BlobKind::Data { &self.data } else { &self.trees };
-        blobs.binary_search_by(|location| location.id.cmp(id)).ok().map(|at| &blobs[at])
+        self.copies(kind, *id).next()
     }
 
-    /// The id and the size of the blob's pack.
-    pub fn pack(&self, location: &Location) -> (Id, u64) {
+    pub fn copies(&self, kind: BlobKind, id: Id) -> impl Iterator<Item = &Location> {
+        let blobs = if kind == BlobKind::Data { &self.data } else { &self.trees };
+        blobs[blobs.partition_point(|blob| blob.id < id)..].iter().take_while(move |blob| blob.id == id)
+    }
+
+    /// Whether a new backup may refer to the blob without storing it.
+    pub fn can_reuse(&self, session: &Session, kind: BlobKind, id: Id) -> bool {
+        let mut packs = self.copies(kind, id).map(|blob| self.pack(blob));
+        packs.any(|pack| !pack.is_marked && !session.seen().damaged.contains(&pack.id))
+    }
+
+    pub fn pack(&self, location: &Location) -> StoredPack {
         self.packs[location.pack as usize]
+    }
+
+    /// Entries without a mark for the packs with these numbers.
+    pub fn entries(&self, numbers: &BTreeSet<u32>) -> Vec<IndexedPack> {
+        let mut packs = BTreeMap::<Id, Vec<IndexedBlob>>::new();
+        for (kind, blobs) in [(BlobKind::Data, &self.data), (BlobKind::Tree, &self.trees)] {
+            for blob in blobs.iter().filter(|blob| numbers.contains(&blob.pack)) {
+                let Location { id, offset, length, uncompressed, .. } = *blob;
+                let uncompressed_length = (uncompressed > 0).then_some(uncompressed);
+                packs.entry(self.pack(blob).id).or_default().push(IndexedBlob {
+                    id,
+                    kind,
+                    offset,
+                    length,
+                    uncompressed_length,
+                });
+            }
+        }
+        packs.values_mut().for_each(|blobs| blobs.sort_unstable_by_key(|blob| blob.offset));
+        packs.into_iter().map(|(id, blobs)| IndexedPack::new(id, blobs)).collect()
     }
 }
 

@@ -93,9 +93,15 @@ impl<'a> Unpacker<'a> {
                 }
             }
         });
-        content.filter(|content| content.len() as u64 == blob.size() && Id::of(content) == blob.id).ok_or_else(|| {
-            self.session.damaged(format!("pack {} does not match its checksums", Name { kind: Kind::Pack, id: pack }))
-        })
+        content
+            .filter(|content| content.len() as u64 == blob.size() && Id::of(content) == blob.id)
+            .ok_or_else(|| self.mismatch(pack))
+    }
+
+    /// Remembers that the pack is damaged.
+    pub fn mismatch(&self, pack: Id) -> Error {
+        self.session.seen().damaged.insert(pack);
+        self.session.damaged(format!("pack {} does not match its checksums", Name { kind: Kind::Pack, id: pack }))
     }
 }
 

@@ -9,6 +9,8 @@ use crate::{Error, Save};
 
 const SEQUENCE: &str = "skep.sequence=";
 const LINEAGE: &str = "skep.lineage=";
+/// Followed by the id of a snapshot that was damaged when this one was made.
+const AFTER: &str = "skep.after=";
 /// Followed by a JSON object.
 const LABELS: &str = "skep.labels=";
 
@@ -45,6 +47,15 @@ impl Snapshot {
         }
         let (paths, hostname) = (Some(vec!["/data".into()]), save.host.clone());
         Ok(Self { time, parent, tree, paths, hostname, tags: Some(tags), summary: Some(summary) })
+    }
+
+    pub fn set_after<'a>(&mut self, damaged: impl Iterator<Item = &'a Id>) {
+        self.tags.get_or_insert_default().extend(damaged.map(|id| format!("{AFTER}{id}")));
+    }
+
+    /// Snapshots that existed before this one.
+    pub fn predecessors(&self) -> impl Iterator<Item = Id> {
+        self.tags.iter().flatten().filter_map(|tag| Id::parse(tag.strip_prefix(AFTER)?)).chain(self.parent)
     }
 
     /// `None` if skep did not write it.

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
-use super::{BlobKind, Id, Index, LEVEL, Location, Node, Unpacker};
+use super::{BlobKind, Id, Index, LEVEL, Location, Node, StoredPack, Unpacker};
 use crate::Error;
 use crate::session::Session;
 
@@ -41,7 +41,7 @@ pub struct TreeCursor {
     previous: Vec<u8>,
 }
 
-/// Reads trees with few requests.
+/// Reads trees, and single other blobs, with few requests.
 pub struct TreeReader<'a> {
     session: &'a Session<'a>,
     index: &'a Index,
@@ -127,16 +127,27 @@ impl<'a> TreeReader<'a> {
     }
 
     pub fn open(&mut self, id: Id) -> Result<TreeCursor, Error> {
-        let blob = self.index.find(BlobKind::Tree, &id);
-        let blob = blob.ok_or_else(|| self.session.damaged(format!("the pack with tree {id} is missing")))?;
-        let (start, bytes) = self.read(blob)?;
-        let json = self.unpacker.unpack(self.index.pack(blob).0, start, &bytes, blob)?;
-        Ok(TreeCursor { id, json, position: 0, previous: Vec::new() })
+        Ok(TreeCursor { id, json: self.blob(BlobKind::Tree, id)?, position: 0, previous: Vec::new() })
+    }
+
+    /// The content of the first copy that is intact.
+    pub fn blob(&mut self, kind: BlobKind, id: Id) -> Result<Vec<u8>, Error> {
+        let (index, mut damage) = (self.index, None);
+        for blob in index.copies(kind, id) {
+            match self
+                .read(blob)
+                .and_then(|(start, bytes)| self.unpacker.unpack(index.pack(blob).id, start, &bytes, blob))
+            {
+                Err(error) if error.is_damaged() => damage = damage.or(Some(error)),
+                result => return result,
+            }
+        }
+        Err(damage.unwrap_or_else(|| self.session.damaged(format!("the pack with blob {id} is missing"))))
     }
 
     /// Returns an offset in the blob's pack, and bytes from there that include the blob.
     fn read(&mut self, blob: &Location) -> Result<(u64, Bytes), Error> {
-        let (pack, size) = self.index.pack(blob);
+        let StoredPack { id: pack, size, .. } = self.index.pack(blob);
         let start = u64::from(blob.offset) / WINDOW * WINDOW;
         if blob.end() > start + WINDOW {
             return Ok((blob.offset.into(), self.session.read_pack(pack, blob.offset.into(), blob.length.into())?));

@@ -4,7 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::format::{BlobKind, MAX_BLOBS, PACK_SIZE, TREE_PACK_SIZE};
 
-/// Between marking a pack as unused and deleting it. A concurrent job still finds it, so no lock is needed.
+/// Between marking a pack as unused and deleting it. A job without a lock still finds it, and so does a backup that
+/// was missing from the listings.
 pub const GRACE: SignedDuration = SignedDuration::from_hours(24);
 /// Packs are rewritten until at most one byte in so many is unused.
 const TOLERATED: u64 = 20;
@@ -22,6 +23,10 @@ pub struct Usage {
     pub unused: u64,
     pub blobs: usize,
     pub marked_at: Option<Timestamp>,
+    pub written_at: Timestamp,
+    /// It is younger than all snapshots, so its own may be yet to come, or not listed yet.
+    pub is_after_snapshots: bool,
+    pub is_damaged: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +42,7 @@ pub fn plan(packs: &[Usage], now: Timestamp) -> Vec<Fate> {
     let fate = |pack: &Usage| match pack.marked_at {
         _ if pack.used > 0 => Fate::Keep,
         Some(at) if now.duration_since(at) >= GRACE => Fate::Delete,
+        None if pack.is_after_snapshots && is_young(pack, now) && !pack.is_damaged => Fate::Keep,
         at => Fate::Marked(at.unwrap_or(now)),
     };
     let mut fates = Vec::from_iter(packs.iter().map(fate));
@@ -51,7 +57,7 @@ pub fn plan(packs: &[Usage], now: Timestamp) -> Vec<Fate> {
     for (pack, fate) in kept {
         let small = if pack.kind == BlobKind::Data { small_data } else { small_trees };
         let is_due = (pack.unused > 0 && unused > used / TOLERATED) || (is_small(pack) && small >= MANY_SMALL);
-        if is_due && pack.used <= budget {
+        if (is_due || pack.is_damaged) && pack.used <= budget {
             *fate = Fate::Repack;
             budget -= pack.used;
             unused -= pack.unused;
@@ -60,8 +66,19 @@ pub fn plan(packs: &[Usage], now: Timestamp) -> Vec<Fate> {
     fates
 }
 
+/// The positions of the packs that a full store may lose before their grace has ended: marked ones first, then by age.
+pub fn spare(packs: &[Usage], now: Timestamp) -> Vec<usize> {
+    let mut spare = Vec::from_iter((0..packs.len()).filter(|at| packs[*at].used == 0 && !is_young(&packs[*at], now)));
+    spare.sort_by_key(|at| (packs[*at].marked_at.unwrap_or(Timestamp::MAX), packs[*at].written_at));
+    spare
+}
+
 pub fn pack_size(kind: BlobKind) -> usize {
     if kind == BlobKind::Data { PACK_SIZE } else { TREE_PACK_SIZE }
+}
+
+fn is_young(pack: &Usage, now: Timestamp) -> bool {
+    now.duration_since(pack.written_at) < GRACE
 }
 
 fn is_small(pack: &Usage) -> bool {
@@ -75,7 +92,23 @@ mod tests {
     const NOW: Timestamp = Timestamp::constant(1_000_000, 0);
 
     fn pack(used: u64, unused: u64) -> Usage {
-        Usage { kind: BlobKind::Data, used: used << 20, unused: unused << 20, blobs: 1, marked_at: None }
+        Usage {
+            kind: BlobKind::Data,
+            used: used << 20,
+            unused: unused << 20,
+            blobs: 1,
+            marked_at: None,
+            written_at: NOW,
+            is_after_snapshots: false,
+            is_damaged: false,
+        }
+    }
+
+    #[test]
+    fn a_young_pack_is_left_to_the_backup_that_may_still_name_it() {
+        let young = Usage { is_after_snapshots: true, ..pack(0, 8) };
+        let packs = [young, Usage { written_at: NOW - GRACE, ..young }];
+        assert_eq!((plan(&packs, NOW), spare(&packs, NOW)), (vec![Fate::Keep, Fate::Marked(NOW)], vec![1]));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use rustix::fs::OFlags;
 use skep_mirror::tree::{Attributes, Handle, Root, Shape, shown};
 
 use super::{not_set, set_attributes};
-use crate::format::{BlobKind, Index, Location, Node, PACK_SIZE, Unpacker};
+use crate::format::{BlobKind, Index, Location, Node, PACK_SIZE, TreeReader, Unpacker};
 use crate::session::Session;
 use crate::{Error, Progress};
 
@@ -78,12 +78,21 @@ impl<'a> Files<'a> {
     }
 
     fn write(&self, pieces: &[Piece<'_>], unpacker: &mut Unpacker<'_>) -> Result<(), Error> {
-        let (pack, start) = (self.index.pack(pieces[0].blob).0, u64::from(pieces[0].blob.offset));
+        let (pack, start) = (self.index.pack(pieces[0].blob).id, u64::from(pieces[0].blob.offset));
         let end = pieces.iter().map(|piece| piece.blob.end()).max().unwrap_or(start);
-        let bytes = self.session.read_pack(pack, start, end - start)?;
-        let mut open = None;
+        let bytes = self.session.read_pack(pack, start, end - start);
+        let (mut open, mut copies) = (None, None);
         for uses in pieces.chunk_by(|a, b| a.blob == b.blob) {
-            let content = unpacker.unpack(pack, start, &bytes, uses[0].blob)?;
+            let blob = uses[0].blob;
+            let content = match bytes.clone().and_then(|bytes| unpacker.unpack(pack, start, &bytes, blob)) {
+                Err(error) if error.is_damaged() => {
+                    let copies = copies.get_or_insert_with(|| TreeReader::new(self.session, self.index));
+                    Some(copies.blob(BlobKind::Data, blob.id)?)
+                        .filter(|copy| copy.len() as u64 == blob.size())
+                        .ok_or(error)?
+                }
+                content => content?,
+            };
             let is_hole = content.iter().all(|&byte| byte == 0);
             for piece in uses {
                 self.write_piece(piece, (!is_hole).then_some(&content[..]), &mut open)?;

@@ -20,7 +20,7 @@ use skep_proto::model::repository::Backup;
 use crate::error::shown;
 use crate::format::{FOLDER, Id, Index, MAX_BLOB, Node, TOP, TreeCursor, TreeReader};
 use crate::session::Session;
-use crate::{Error, Progress};
+use crate::{Error, Progress, backups};
 
 struct Restore<'a> {
     session: &'a Session<'a>,
@@ -41,13 +41,12 @@ struct Restore<'a> {
 
 /// After a failure, `into` is removed again.
 pub fn restore(session: &Session, id: &str, into: &Path, progress: &Progress) -> Result<Backup, Error> {
-    let found = Id::parse(id).map(|id| session.backup(id)).transpose()?.flatten();
-    let missing = || Error::NoBackup { repository: session.shown(), backup: tree::shown(id.as_bytes()) };
-    let (backup, tree) = found.ok_or_else(missing)?;
-    progress.set_size(backup.size);
-    let index = Index::load(session)?;
-    DirBuilder::new().mode(0o700).create(into).map_err(|cause| Error::disk("create", shown(into), cause))?;
-    fill(session, &index, tree, into, progress).inspect_err(|_| _ = fs::remove_dir_all(into))?;
+    let (backup, tree) = backups::find(session, id)?;
+    Index::with(session, |index| {
+        progress.begin(backup.size);
+        DirBuilder::new().mode(0o700).create(into).map_err(|cause| Error::disk("create", shown(into), cause))?;
+        fill(session, index, tree, into, progress).inspect_err(|_| _ = fs::remove_dir_all(into))
+    })?;
     Ok(backup)
 }
 

@@ -3,6 +3,7 @@
 pub mod chunker;
 mod content;
 mod previous;
+mod run;
 pub mod upload;
 mod walk;
 
@@ -12,41 +13,43 @@ use std::path::Path;
 
 use content::ContentReader;
 use previous::Previous;
+pub use run::run;
 use skep_mirror::Pass;
 use skep_mirror::tree::{self, Attributes, Entry, Root, Rules, Shape, Status};
 use skep_proto::model::repository::Backup;
 use walk::Walk;
 
+use crate::backups::Snapshots;
 use crate::error::shown;
 use crate::format::{DUMP, FOLDER, Id, Index, Node, Snapshot, Summary, TOP, TreeBuilder, TreeReader};
 use crate::session::Session;
 use crate::store::Kind;
 use crate::{Error, Progress, Save, Stability};
 
-pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Backup, Error> {
-    let mut backups = session.backups()?;
-    if let Some((backup, _)) = backups.iter().rfind(|(backup, _)| backup.sequence == request.sequence) {
-        return Ok(backup.clone());
-    }
+fn save(
+    session: &Session,
+    request: &Save,
+    earlier: &Snapshots,
+    index: &Index,
+    progress: &Progress,
+) -> Result<Backup, Error> {
     let root = Root::open(&request.folder)?;
     let dump = request.dump.as_deref().map(find_dump).transpose()?;
-    session.create()?;
-    let index = Index::load(session)?;
-    let (parent, parent_tree) = backups.pop().map(|(backup, tree)| (Id::parse(&backup.id), tree)).unzip();
+    let (parent, parent_tree) = earlier.backups().pop().map(|(backup, tree)| (Id::parse(&backup.id), tree)).unzip();
 
     let entries = tree::scan(&root, if request.stability == Stability::Fixed { Pass::Last } else { Pass::Live })?;
     let sizes = entries.iter().chain(dump.iter().map(|(_, entry)| entry)).map(|entry| entry.stamp.size);
-    progress.set_size(sizes.fold(0, u64::saturating_add));
+    progress.begin(sizes.fold(0, u64::saturating_add));
     let rules = Rules::of(&root)?;
     rules.prepare(&root, entries.iter());
-    let ((tree, mut summary), added) = upload::upload(session, &index, |uploader| {
+    let ((tree, mut summary), added) = upload::upload(session, index, |uploader| {
         let mut walk = Walk {
             session,
-            index: &index,
+            index,
             progress,
             stability: request.stability,
             uploader,
-            trees: TreeReader::new(session, &index),
+            trees: TreeReader::new(session, index),
             content: ContentReader::new(&session.cipher, progress),
             rules,
             linked: HashMap::new(),
@@ -54,7 +57,7 @@ pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Ba
         };
         let mut previous = parent_tree;
         for name in [TOP, FOLDER] {
-            let node = Previous::open(previous, &index, &mut walk.trees)?.take(session, name)?;
+            let node = Previous::open(previous, &mut walk.trees)?.take(session, name)?;
             previous = node.and_then(|node| node.subtree);
         }
         let mut nodes = vec![walk.folder(&root, &entries, previous)?];
@@ -70,7 +73,8 @@ pub fn save(session: &Session, request: &Save, progress: &Progress) -> Result<Ba
         dump.map_or(Ok(()), |(folder, entry)| check_unchanged(&folder, &[entry]))?;
     }
     summary.data_added_packed = added;
-    let snapshot = Snapshot::new(request, parent.flatten(), tree, summary)?;
+    let mut snapshot = Snapshot::new(request, parent.flatten(), tree, summary)?;
+    snapshot.set_after(earlier.damaged.keys());
     let id = session.write(Kind::Snapshot, &snapshot)?;
     Ok(snapshot.backup(id).expect("it has the tag"))
 }

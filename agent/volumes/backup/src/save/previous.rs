@@ -1,7 +1,7 @@
 //! A folder as the previous backup has it.
 
 use crate::Error;
-use crate::format::{BlobKind, Id, Index, Node, TreeCursor, TreeReader};
+use crate::format::{Id, Node, TreeCursor, TreeReader};
 use crate::session::Session;
 
 /// The default is a folder that the previous backup lacks.
@@ -13,10 +13,12 @@ pub struct Previous {
 }
 
 impl Previous {
-    /// A tree whose pack is missing counts as empty. A damaged one is an error, since the new backup would share it.
-    pub fn open(tree: Option<Id>, index: &Index, trees: &mut TreeReader<'_>) -> Result<Self, Error> {
-        let tree = tree.filter(|id| index.find(BlobKind::Tree, id).is_some());
-        Ok(Self { cursor: tree.map(|id| trees.open(id)).transpose()?, ahead: None })
+    /// A tree that is missing or damaged counts as empty, and the new backup stores it again.
+    pub fn open(tree: Option<Id>, trees: &mut TreeReader<'_>) -> Result<Self, Error> {
+        match tree.map(|id| trees.open(id)).transpose() {
+            Err(error) if error.is_damaged() => Ok(Self::default()),
+            cursor => Ok(Self { cursor: cursor?, ahead: None }),
+        }
     }
 
     /// The names of successive calls must ascend.

@@ -103,7 +103,7 @@ impl Uploader<'_> {
     }
 
     fn is_new(&mut self, kind: BlobKind, id: Id) -> bool {
-        self.index.find(kind, &id).is_none() && self.new.insert((kind, id))
+        !self.index.can_reuse(self.output.session, kind, id) && self.new.insert((kind, id))
     }
 
     fn send(&mut self) -> Result<(), Error> {
@@ -141,10 +141,9 @@ impl Output<'_> {
         if pack.is_empty() {
             return Ok(());
         }
-        let (content, blobs) = pack.finish(&self.session.cipher);
-        self.bytes.fetch_add(content.len() as u64, Relaxed);
-        let id = self.session.put(Kind::Pack, content.into())?;
-        self.unindexed.lock().unwrap_or_else(PoisonError::into_inner).push(IndexedPack::new(id, blobs));
+        let entry = self.session.write_pack(pack)?;
+        self.bytes.fetch_add(entry.expected_size(), Relaxed);
+        self.unindexed.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
         // A backup that is interrupted keeps the packs that an index names.
         self.write_index(INDEX_BLOBS)
     }

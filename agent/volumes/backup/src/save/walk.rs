@@ -72,8 +72,9 @@ impl Walk<'_, '_> {
 
     /// The node of anything but a folder. `None` if it has vanished.
     fn leaf(&mut self, root: &Root, entry: &Entry, name: &[u8], previous: Option<Node>) -> Result<Option<Node>, Error> {
-        let is_stored =
-            |node: &Node| node.content.iter().flatten().all(|id| self.index.find(BlobKind::Data, id).is_some());
+        let is_stored = |node: &Node| {
+            node.content.iter().flatten().all(|id| self.index.can_reuse(self.session, BlobKind::Data, *id))
+        };
         let linked = self.linked.get(&entry.stamp.identity).filter(|(stamp, _)| *stamp == entry.stamp);
         let previous = previous.filter(|node| entry.shape == Shape::File && node.is_current(&entry.stamp));
         let node = if let Some(node) = linked.map(|(_, node)| node.clone()).or(previous.filter(is_stored)) {
@@ -127,7 +128,7 @@ impl Walk<'_, '_> {
     }
 
     fn enter<'e>(&mut self, path: &'e [u8], node: Node, previous: Option<Id>) -> Result<Level<'e>, Error> {
-        let previous = Previous::open(previous, self.index, &mut self.trees)?;
+        let previous = Previous::open(previous, &mut self.trees)?;
         Ok(Level { path, node, tree: TreeBuilder::new(), previous })
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Kind, MAX_FILE, Name, Store, too_large};
+use super::{Kind, Listed, MAX_FILE, Name, Store, too_large};
 use crate::Error;
 use crate::error::shown;
 use crate::format::Id;
@@ -93,7 +93,7 @@ impl Store for Folder {
         self.write(name, |file| file.write_all(&content))
     }
 
-    fn list(&self, kind: Kind) -> Result<Vec<(Id, u64)>, Error> {
+    fn list(&self, kind: Kind) -> Result<Vec<Listed>, Error> {
         let Some(top) = kind.folder().map(|folder| self.path.join(folder)) else { return Ok(Vec::new()) };
         let list = || {
             let mut folders = vec![top.clone()];
@@ -104,7 +104,10 @@ impl Store for Folder {
             for folder in folders {
                 for entry in entries(&folder)? {
                     let id = entry.file_name().to_str().and_then(Id::parse);
-                    files.extend(id.zip(unless_missing(entry.metadata())?.map(|status| status.len())));
+                    if let Some((id, status)) = id.zip(unless_missing(entry.metadata())?) {
+                        let written_at = status.modified()?.try_into().unwrap_or_default();
+                        files.push(Listed { id, size: status.len(), written_at });
+                    }
                 }
             }
             io::Result::Ok(files)

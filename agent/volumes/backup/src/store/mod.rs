@@ -27,13 +27,25 @@ pub trait Store: Send + Sync {
     fn get(&self, name: Name, range: Option<Range<u64>>) -> Result<Option<Bytes>, Error>;
     /// The file appears whole or not at all, and is durable on return.
     fn put(&self, name: Name, content: Bytes) -> Result<(), Error>;
-    /// Ids and sizes, for a kind that has a folder.
-    fn list(&self, kind: Kind) -> Result<Vec<(Id, u64)>, Error>;
+    /// For a kind that has a folder. It may repeat a file, lack one, or name one that is gone: only `get` is sure.
+    fn list(&self, kind: Kind) -> Result<Vec<Listed>, Error>;
     /// Succeeds if the file does not exist.
     fn remove(&self, name: Name) -> Result<(), Error>;
+    /// Whether it knows [`Kind::Lock`]. A node of release 0.4.0 that serves a folder does not.
+    fn has_locks(&self) -> bool {
+        true
+    }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Listed {
+    pub id: Id,
+    pub size: u64,
+    /// By the store's clock. The epoch if the store does not say.
+    pub written_at: jiff::Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     Config,
     Key,
@@ -41,10 +53,11 @@ pub enum Kind {
     Index,
     Pack,
     Probe,
+    Lock,
 }
 
 /// A file of a repository. It is displayed as its path in restic's layout, which cannot leave the repository.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Name {
     pub kind: Kind,
     pub id: Id,
@@ -82,6 +95,7 @@ impl Kind {
             Self::Snapshot => Some("snapshots"),
             Self::Index => Some("index"),
             Self::Pack => Some("data"),
+            Self::Lock => Some("locks"),
         }
     }
 }
@@ -101,7 +115,7 @@ impl fmt::Display for Name {
             Kind::Config => f.write_str("config"),
             Kind::Probe => write!(f, "probe-{id}"),
             Kind::Pack => write!(f, "{folder}/{:02x}/{id}", id.0[0]),
-            Kind::Key | Kind::Snapshot | Kind::Index => write!(f, "{folder}/{id}"),
+            Kind::Key | Kind::Snapshot | Kind::Index | Kind::Lock => write!(f, "{folder}/{id}"),
         }
     }
 }

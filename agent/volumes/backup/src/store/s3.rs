@@ -17,7 +17,7 @@ use skep_proto::model::backup::BUCKET_IN_HOST;
 use skep_proto::model::repository::Bucket;
 use tokio::runtime::{self, Runtime};
 
-use super::{Kind, MAX_FILE, Name, Store, too_large};
+use super::{Kind, Listed, MAX_FILE, Name, Store, too_large};
 use crate::Error;
 use crate::error::printable;
 use crate::format::Id;
@@ -92,7 +92,7 @@ impl S3 {
     fn wait<T>(&self, kind: Kind, call: impl AsyncFn() -> object_store::Result<T>) -> Result<Option<T>, Error> {
         // Every job reads the configuration first, so a server that is away is noticed soon.
         let (limit, repeats) = match kind {
-            Kind::Config | Kind::Probe => (self.request_timeout, 0),
+            Kind::Config | Kind::Probe | Kind::Lock => (self.request_timeout, 0),
             Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => (2 * TRANSFER_TIMEOUT, REPEATS),
         };
         let repeated = async {
@@ -172,11 +172,17 @@ impl Store for S3 {
         self.found(self.wait(name.kind, put)?).map(drop)
     }
 
-    fn list(&self, kind: Kind) -> Result<Vec<(Id, u64)>, Error> {
+    fn list(&self, kind: Kind) -> Result<Vec<Listed>, Error> {
         let Some(folder) = kind.folder() else { return Ok(Vec::new()) };
         let files = async || {
             let objects = self.client.list(Some(&self.path(folder))).try_filter_map(|object| async move {
-                Ok(object.location.filename().and_then(Id::parse).map(|id| (id, object.size)))
+                let written_at =
+                    jiff::Timestamp::from_millisecond(object.last_modified.timestamp_millis()).unwrap_or_default();
+                Ok(object.location.filename().and_then(Id::parse).map(|id| Listed {
+                    id,
+                    size: object.size,
+                    written_at,
+                }))
             });
             objects.try_collect().await
         };

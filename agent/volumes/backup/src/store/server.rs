@@ -1,5 +1,6 @@
 //! Serves a folder of repositories to the worker of another node.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use skep_mirror::tree::shown;
 
 use super::folder::Folder;
 use super::wire::{self, FORMAT, Hello, Request, Response};
-use super::{MAX_FILE, Store, check_path};
+use super::{Kind, MAX_FILE, Store, check_path};
 use crate::Error;
 
 /// Bytes per read of a file's content.
@@ -23,16 +24,27 @@ pub fn serve(root: &Path, allowed: &dyn Fn(&str) -> bool, stream: &mut (impl Rea
         wire::send(stream, &Response::Failed(reason.clone()), &[])?;
         return Err(Error::Refused { reason });
     }
-    wire::send(stream, &Response::Done(0), &[])?;
-    let folder = Folder::new(root.join(&hello.repository));
-    while let Some(request) = wire::receive(stream)? {
-        answer(&folder, request, stream)?;
-    }
-    Ok(())
+    let content: &[u8] = if hello.extended { &[1] } else { &[] };
+    wire::send(stream, &Response::Done(content.len() as u64), content)?;
+    let (folder, mut locks) = (Folder::new(root.join(&hello.repository)), BTreeSet::new());
+    let mut answer_all = || {
+        while let Some(request) = wire::receive(stream)? {
+            match request {
+                Request::Put { name, .. } if name.kind == Kind::Lock => _ = locks.insert(name),
+                Request::Remove(name) => _ = locks.remove(&name),
+                Request::Put { .. } | Request::Get { .. } | Request::List(_) => {}
+            }
+            answer(&folder, request, hello.extended, stream)?;
+        }
+        Ok(())
+    };
+    let answered = answer_all();
+    // A job connects once, so it has ended.
+    answered.and(locks.into_iter().try_for_each(|name| folder.remove(name)))
 }
 
 fn admit(hello: &Hello, allowed: &dyn Fn(&str) -> bool) -> Result<(), String> {
-    let Hello { format, repository } = hello;
+    let Hello { format, repository, .. } = hello;
     if *format != FORMAT {
         return Err(format!("it reads format {FORMAT} and was sent format {format}; upgrade the older node"));
     }
@@ -44,7 +56,7 @@ fn admit(hello: &Hello, allowed: &dyn Fn(&str) -> bool) -> Result<(), String> {
 }
 
 /// A failure of the disk is sent to the client. Only a failure of the stream is returned.
-fn answer(folder: &Folder, request: Request, stream: &mut (impl Read + Write)) -> Result<(), Error> {
+fn answer(folder: &Folder, request: Request, is_extended: bool, stream: &mut (impl Read + Write)) -> Result<(), Error> {
     let result = match request {
         Request::Get { name, range } => match folder.reader(name, range) {
             Ok(Some(reader)) => {
@@ -64,13 +76,12 @@ fn answer(folder: &Folder, request: Request, stream: &mut (impl Read + Write)) -
             copy(content, &mut io::sink(), rest).map_err(wire::broken)?;
             written.map(|()| Vec::new())
         }
-        Request::List(kind) => folder
-            .list(kind)
-            .map(|files| files.iter().flat_map(|(id, size)| id.0.into_iter().chain(size.to_le_bytes())).collect()),
+        Request::List(kind) => folder.list(kind).map(|files| wire::encode_list(&files, is_extended)),
         Request::Remove(name) => folder.remove(name).map(|()| Vec::new()),
     };
     match result {
         Ok(content) => wire::send(stream, &Response::Done(content.len() as u64), &content),
+        Err(Error::Full { path }) if is_extended => wire::send(stream, &Response::Full(path), &[]),
         Err(error) => wire::send(stream, &Response::Failed(error.to_string()), &[]),
     }
 }

@@ -10,29 +10,36 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::wire::{self, FORMAT, Hello, LISTED, Request, Response};
-use super::{Kind, MAX_FILE, Name, Store, too_large};
+use super::wire::{self, FORMAT, Hello, Request, Response};
+use super::{Kind, Listed, MAX_FILE, Name, Store, too_large};
 use crate::Error;
 use crate::error::printable;
-use crate::format::Id;
 
-/// After a failure the stream may be within a message, so the error takes its place.
-pub struct Socket(Mutex<Result<UnixStream, Error>>);
+pub struct Socket {
+    /// After a failure the stream may be within a message, so the error takes its place.
+    stream: Mutex<Result<UnixStream, Error>>,
+    is_extended: bool,
+}
 
 impl Socket {
     pub fn connect(socket: &Path, repository: &str, request_timeout: Duration) -> Result<Self, Error> {
-        let stream = UnixStream::connect(socket).map_err(wire::broken)?;
+        let mut stream = UnixStream::connect(socket).map_err(wire::broken)?;
         stream.set_read_timeout(Some(request_timeout)).map_err(wire::broken)?;
         stream.set_write_timeout(Some(request_timeout)).map_err(wire::broken)?;
-        let client = Self(Mutex::new(Ok(stream)));
-        client.call(&Hello { format: FORMAT, repository: repository.into() }, &[])?;
-        Ok(client)
+        let hello = Hello { format: FORMAT, repository: repository.into(), extended: true };
+        let is_extended = exchange(&mut stream, &hello, &[])?.is_some_and(|content| !content.is_empty());
+        Ok(Self { stream: Mutex::new(Ok(stream)), is_extended })
     }
 
     fn call(&self, request: &impl Serialize, content: &[u8]) -> Result<Option<Bytes>, Error> {
-        let mut state = self.0.lock().map_err(|_| Error::worker("a thread panicked"))?;
+        let mut state = self.stream.lock().map_err(|_| Error::worker("a thread panicked"))?;
         let stream = state.as_mut().map_err(|error| error.clone())?;
-        exchange(stream, request, content).inspect_err(|error| *state = Err(error.clone()))
+        exchange(stream, request, content).inspect_err(|error| {
+            // These two are whole answers.
+            if !matches!(error, Error::Refused { .. } | Error::Full { .. }) {
+                *state = Err(error.clone());
+            }
+        })
     }
 }
 
@@ -49,14 +56,17 @@ impl Store for Socket {
         self.call(&Request::Put { name, length }, &content)?.map(drop).ok_or_else(|| wire::invalid("a wrong answer"))
     }
 
-    fn list(&self, kind: Kind) -> Result<Vec<(Id, u64)>, Error> {
-        let list = self.call(&Request::List(kind), &[])?.filter(|list| list.len().is_multiple_of(LISTED));
-        let file = |bytes: &[u8]| Some((Id(*bytes.first_chunk()?), u64::from_le_bytes(*bytes.last_chunk()?)));
-        Ok(list.ok_or_else(|| wire::invalid("a list cannot be decoded"))?.chunks(LISTED).filter_map(file).collect())
+    fn list(&self, kind: Kind) -> Result<Vec<Listed>, Error> {
+        let list = self.call(&Request::List(kind), &[])?.and_then(|list| wire::decode_list(&list, self.is_extended));
+        list.ok_or_else(|| wire::invalid("a list cannot be decoded"))
     }
 
     fn remove(&self, name: Name) -> Result<(), Error> {
         self.call(&Request::Remove(name), &[]).map(drop)
+    }
+
+    fn has_locks(&self) -> bool {
+        self.is_extended
     }
 }
 
@@ -69,6 +79,7 @@ fn exchange(stream: &mut UnixStream, request: &impl Serialize, content: &[u8]) -
             stream.read_exact(&mut content).map_err(wire::broken)?;
             Ok(Some(content.into()))
         }
+        Response::Full(path) => Err(Error::Full { path: printable(&path) }),
         Response::Missing => Ok(None),
         Response::Failed(reason) => Err(Error::Refused { reason: printable(&reason) }),
     }

@@ -6,14 +6,13 @@ use std::ops::Range;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Name};
+use super::{Kind, Listed, Name};
 use crate::Error;
+use crate::format::Id;
 
 pub const FORMAT: u32 = 1;
 /// Limit on a frame in bytes. The content of a file follows its frame.
 const MAX_FRAME: usize = 16 << 10;
-/// Bytes for each file of a list: its id, and its size as a `u64`.
-pub const LISTED: usize = 40;
 
 /// The first frame. Every later format must keep `format`.
 #[derive(Serialize, Deserialize)]
@@ -21,6 +20,9 @@ pub struct Hello {
     pub format: u32,
     #[serde(default)]
     pub repository: String,
+    /// Asks for locks, times in lists and [`Response::Full`]. A server that has them answers with one byte of content.
+    #[serde(default)]
+    pub extended: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,6 +39,8 @@ pub enum Response {
     Done(u64),
     Missing,
     Failed(String),
+    /// No space is left for this path.
+    Full(String),
 }
 
 pub fn send(stream: &mut impl Write, message: &impl Serialize, content: &[u8]) -> Result<(), Error> {
@@ -59,6 +63,29 @@ pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> Result<Option<T>,
     let mut json = vec![0; length];
     stream.read_exact(&mut json).map_err(broken)?;
     serde_json::from_slice(&json).map(Some).map_err(|_| invalid("a frame cannot be decoded"))
+}
+
+pub fn encode_list(files: &[Listed], is_extended: bool) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for file in files {
+        bytes.extend(file.id.0);
+        bytes.extend(file.size.to_le_bytes());
+        if is_extended {
+            bytes.extend(file.written_at.as_millisecond().to_le_bytes());
+        }
+    }
+    bytes
+}
+
+pub fn decode_list(bytes: &[u8], is_extended: bool) -> Option<Vec<Listed>> {
+    let file = |bytes: &[u8]| {
+        let (id, rest) = bytes.split_first_chunk()?;
+        let (size, rest) = rest.split_first_chunk()?;
+        let milliseconds = if is_extended { i64::from_le_bytes(*rest.first_chunk()?) } else { 0 };
+        let written_at = jiff::Timestamp::from_millisecond(milliseconds).ok()?;
+        Some(Listed { id: Id(*id), size: u64::from_le_bytes(*size), written_at })
+    };
+    bytes.chunks(if is_extended { 48 } else { 40 }).map(file).collect()
 }
 
 pub fn broken(error: impl Into<io::Error>) -> Error {

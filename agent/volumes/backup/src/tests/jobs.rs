@@ -1,7 +1,7 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use skep_proto::model::repository::{Bucket, Retention};
+use skep_proto::model::repository::Bucket;
 
 use super::*;
 use crate::format::{DUMP, Index, TOP, TreeReader};
@@ -19,7 +19,7 @@ impl<F: Fn(Name) -> Result<(), Error> + Send + Sync> Store for Watched<F> {
         self.1(name).and_then(|()| self.0.put(name, content))
     }
 
-    fn list(&self, kind: Kind) -> Result<Vec<(Id, u64)>, Error> {
+    fn list(&self, kind: Kind) -> Result<Vec<Listed>, Error> {
         self.0.list(kind)
     }
 
@@ -29,15 +29,16 @@ impl<F: Fn(Name) -> Result<(), Error> + Send + Sync> Store for Watched<F> {
 }
 
 fn before_each_pack(world: &World, call: impl Fn() -> Result<(), Error> + Send + Sync + 'static) -> Session<'_> {
-    let session = world.session();
+    let mut session = world.session();
     let watch = move |name: Name| if name.kind == Kind::Pack { call() } else { Ok(()) };
-    Session { store: Arc::new(Watched(session.store.clone(), watch)), ..session }
+    session.store = Arc::new(Watched(session.store, watch));
+    session
 }
 
 #[test]
 fn a_missing_repository_is_empty_and_stays_missing() {
     let world = World::new().over_socket();
-    assert_eq!(world.run(Job::List), Ok(Outcome::Listed(Vec::new())));
+    assert_eq!(world.run(LIST), Ok(listed(Vec::new())));
     assert_eq!(world.run(Job::Forget { keep: Retention::default(), lineage: "own".into() }), Ok(Outcome::Done));
     assert!(matches!(world.verify(), Err(Error::NoRepository { .. })));
     assert!(!world.at("target").join(PATH).exists());
@@ -47,7 +48,7 @@ fn a_missing_repository_is_empty_and_stays_missing() {
 fn a_probe_ties_the_place_to_its_password() {
     let mut world = World::new().over_socket();
     assert_eq!(world.run(Job::Probe), Ok(Outcome::Done));
-    assert_eq!(world.run(Job::List), Ok(Outcome::Listed(Vec::new())));
+    assert_eq!(world.run(LIST), Ok(listed(Vec::new())));
     world.repository.key = password(2).key(PATH);
     assert!(matches!(world.run(Job::Probe), Err(Error::WrongKey { .. })));
 }
@@ -61,7 +62,7 @@ fn a_sequence_is_saved_once_and_orders_the_list() {
     assert_eq!(later, Backup { sequence: 10, at, files: 1, size: 5, labels, ..later.clone() });
     world.write("other", "x");
     assert_eq!(world.save(10), later);
-    assert_eq!(world.run(Job::List), Ok(Outcome::Listed(vec![earlier, later])));
+    assert_eq!(world.run(LIST), Ok(listed(vec![earlier, later])));
 }
 
 #[test]
@@ -70,7 +71,8 @@ fn a_dump_is_stored_beside_the_folder() {
     fs::write(world.at("output"), "select 1").unwrap();
     world.run(Job::Save(Save { dump: Some(world.at("output")), ..world.request(1) })).unwrap();
     let session = world.session();
-    let ((backup, tree), index) = (session.backups().unwrap().remove(0), Index::load(&session).unwrap());
+    let ((backup, tree), index) =
+        (Snapshots::load(&session).unwrap().backups().remove(0), Index::load(&session).unwrap());
     let mut trees = TreeReader::new(&session, &index);
     let top = trees.open(tree).unwrap().find(&session, TOP).unwrap().unwrap().subtree.unwrap();
     let dump = trees.open(top).unwrap().find(&session, DUMP).unwrap().unwrap();
@@ -120,7 +122,7 @@ fn a_change_during_a_backup_fails_it_unless_it_is_live() {
     for (stability, is_changed) in [(Stability::Fixed, true), (Stability::Live, false)] {
         let path = world.write("file", format!("{stability:?}"));
         let session = before_each_pack(&world, move || fs::write(&path, "longer than before").map_err(Error::worker));
-        let result = crate::save::save(&session, &Save { stability, ..world.request(1) }, &Progress::default());
+        let result = crate::save::run(&session, &Save { stability, ..world.request(1) }, &Progress::default());
         assert_eq!(result.is_err_and(|error| error.is_changed()), is_changed);
         assert_eq!(world.files(Kind::Snapshot).len(), usize::from(!is_changed));
     }
@@ -132,8 +134,8 @@ fn a_failed_upload_ends_the_backup_with_its_error() {
     world.write("file", "content");
     let full = || Error::Full { path: "disk".into() };
     let session = before_each_pack(&world, move || Err(full()));
-    assert_eq!(crate::save::save(&session, &world.request(1), &Progress::default()), Err(full()));
-    assert_eq!(world.run(Job::List), Ok(Outcome::Listed(Vec::new())));
+    assert_eq!(crate::save::run(&session, &world.request(1), &Progress::default()), Err(full()));
+    assert_eq!(world.run(LIST), Ok(listed(Vec::new())));
 }
 
 #[test]
@@ -157,7 +159,7 @@ fn forgotten_data_is_deleted_only_after_the_grace_and_foreign_snapshots_stay() {
     fs::create_dir(world.at("source/empty")).unwrap();
     world.save(1);
     let session = world.session();
-    let tree = session.backups().unwrap()[0].1;
+    let tree = Snapshots::load(&session).unwrap().backups()[0].1;
     let foreign = serde_json::json!({"time": "2001-01-01T00:00:00+01:00", "tree": tree, "paths": ["/x"]});
     session.write(Kind::Snapshot, &foreign).unwrap();
     world.write("file", noise(1, 300_000));
@@ -173,9 +175,9 @@ fn forgotten_data_is_deleted_only_after_the_grace_and_foreign_snapshots_stay() {
         );
         assert!(forgotten.exists());
     }
-    assert_eq!(world.run(Job::List), Ok(Outcome::Listed(vec![last.clone()])));
+    assert_eq!(world.run(LIST), Ok(listed(vec![last.clone()])));
     assert_eq!(world.files(Kind::Snapshot).len(), 2);
-    crate::prune::prune(&session, jiff::Timestamp::now() + crate::prune::GRACE).unwrap();
+    prune_after(1, &mut world.session()).unwrap();
     assert!(!forgotten.exists());
     world.assert_restores(&last);
     world.assert_valid();

@@ -1,10 +1,15 @@
+mod bucket;
 mod damage;
 mod fidelity;
 mod hostile;
 mod jobs;
+mod listings;
+mod locks;
 mod prune;
 mod rustic;
+mod seeded;
 mod server;
+mod space;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -21,15 +26,22 @@ use skep_identity::recovery::RecoveryPassword;
 use skep_mirror::Pass;
 use skep_mirror::tree::{self, Attributes, Root, Shape};
 use skep_proto::model::Timestamp;
-use skep_proto::model::repository::Backup;
+use skep_proto::model::repository::{Backup, Catalog, Removal, Retention};
 use tempfile::TempDir;
 
+use crate::backups::Snapshots;
 use crate::format::Id;
-use crate::session::Session;
-use crate::store::{Kind, Name};
-use crate::{Error, Job, Outcome, Progress, Repository, Save, Stability, Storage, run, serve};
+use crate::job::run_in;
+use crate::lock::{Purpose, hold};
+use crate::prune::{GRACE, Haste, Pruned};
+use crate::session::{Clock, Session};
+use crate::store::{Kind, Listed, Name};
+use crate::{Error, Job, Outcome, Progress, Repository, Save, Stability, Storage, serve};
 
 const PATH: &str = "volumes/db";
+const LIST: Job = Job::List { latest: String::new() };
+const VERIFY: Job = Job::Verify { part: 0, parts: 1 };
+const NO_PAUSES: Clock = Clock { first_pause: Duration::ZERO, ..Clock::REAL };
 
 /// A folder `source`, and a repository below `target`.
 struct World {
@@ -70,12 +82,13 @@ impl World {
     }
 
     fn run(&self, job: Job) -> Result<Outcome, Error> {
-        run(&self.repository, &job, &Progress::default())
+        run_in(&self.open()?, &job, &Progress::default())
     }
 
     fn request(&self, sequence: u64) -> Save {
         Save {
             lineage: "own".into(),
+            keep: Retention::default(),
             folder: self.at("source"),
             sequence,
             at: Timestamp(1_700_000_000_123 + sequence),
@@ -87,10 +100,7 @@ impl World {
     }
 
     fn save(&self, sequence: u64) -> Backup {
-        match self.run(Job::Save(self.request(sequence))).unwrap() {
-            Outcome::Saved(backup) => backup,
-            other => panic!("{other:?}"),
-        }
+        saved(self.run(Job::Save(self.request(sequence))))
     }
 
     fn restore(&self, backup: &str) -> Result<Outcome, Error> {
@@ -104,7 +114,7 @@ impl World {
     }
 
     fn verify(&self) -> Result<Outcome, Error> {
-        self.run(Job::Verify { part: 0, parts: 1 })
+        self.run(VERIFY)
     }
 
     /// By rustic_core, which shares no code with our writer.
@@ -115,15 +125,46 @@ impl World {
     }
 
     fn session(&self) -> Session<'_> {
-        Session::open(&self.repository, Duration::from_secs(60), Arc::default()).unwrap()
+        self.open().unwrap()
+    }
+
+    fn open(&self) -> Result<Session<'_>, Error> {
+        let mut session = Session::open(&self.repository, Duration::from_secs(60), Arc::default())?;
+        session.clock = NO_PAUSES;
+        Ok(session)
     }
 
     /// From the largest to the smallest.
     fn files(&self, kind: Kind) -> Vec<PathBuf> {
         let mut files = self.session().store.list(kind).unwrap();
-        files.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
-        files.iter().map(|&(id, _)| self.at("target").join(PATH).join(Name { kind, id }.to_string())).collect()
+        files.sort_by_key(|file| std::cmp::Reverse(file.size));
+        files
+            .iter()
+            .map(|&Listed { id, .. }| self.at("target").join(PATH).join(Name { kind, id }.to_string()))
+            .collect()
     }
+}
+
+#[track_caller]
+fn saved(outcome: Result<Outcome, Error>) -> Backup {
+    match outcome {
+        Ok(Outcome::Saved(backup)) => backup,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn listed(backups: Vec<Backup>) -> Outcome {
+    Outcome::Listed(Catalog { backups, damaged: Vec::new() })
+}
+
+fn removal(backup: &Backup) -> Removal {
+    Removal { id: backup.id.clone(), latest: String::new(), all_nodes_lock: true }
+}
+
+fn prune_after(days: i32, session: &mut Session) -> Result<(), Error> {
+    session.clock.offset = GRACE * days;
+    let pruned = hold(session, Purpose::Delete, |lock| crate::prune::prune(session, lock, Haste::None));
+    pruned.map(|pruned| assert_eq!(pruned, Pruned::Done))
 }
 
 fn password(seed: u64) -> RecoveryPassword {

@@ -74,7 +74,7 @@ impl ReadBackend for Backend {
             Kind::Config => {
                 Ok(Vec::from_iter(store.get(Name::CONFIG, None)?.map(|file| (Id::default(), file.len() as u64))))
             }
-            kind => store.list(kind),
+            kind => Ok(store.list(kind)?.iter().map(|file| (file.id, file.size)).collect()),
         })?;
         Ok(files.iter().map(|&(id, size)| (rustic_core::Id::new(id.0), size.try_into().unwrap_or(u32::MAX))).collect())
     }

@@ -40,7 +40,8 @@ async fn a_worker_reports_progress_and_its_result() {
 #[tokio::test]
 async fn an_error_keeps_its_kind_and_a_crash_becomes_one() {
     let world = World::new();
-    let run = |script| worker::run(shell(script), &world.repository, &Job::List, |_, _| {});
+    let job = LIST;
+    let run = |script| worker::run(shell(script), &world.repository, &job, |_, _| {});
     assert!(run(r#"echo '{"Ended":{"Err":{"Changed":{"path":"a"}}}}'"#).await.unwrap_err().is_changed());
     let message = "the backup process failed: it ended without a result (exit status: 3): oh";
     assert_eq!(run("echo oh >&2; exit 3").await.unwrap_err().to_string(), message);
@@ -53,7 +54,7 @@ async fn a_worker_ends_when_its_input_closes() {
     // It never answers, so the job would wait for minutes.
     let _listener = UnixListener::bind(world.at("socket")).unwrap();
     world.repository.storage = Storage::Socket(world.at("socket"));
-    fs::write(world.at("order"), serde_json::to_vec(&(&world.repository, Job::List)).unwrap()).unwrap();
+    fs::write(world.at("order"), serde_json::to_vec(&(&world.repository, LIST)).unwrap()).unwrap();
     let child = command().stdin(fs::File::open(world.at("order")).unwrap()).stdout(Stdio::piped()).spawn().unwrap();
     let output = child.wait_with_output().await.unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("it was cancelled"));
@@ -62,5 +63,5 @@ async fn a_worker_ends_when_its_input_closes() {
 #[test]
 fn the_future_can_be_spawned() {
     fn is_send(_: impl Send) {}
-    is_send(worker::run(command(), &World::new().repository, &Job::List, |_, _| {}));
+    is_send(worker::run(command(), &World::new().repository, &LIST, |_, _| {}));
 }

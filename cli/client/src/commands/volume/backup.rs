@@ -6,7 +6,7 @@ use http::Method;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{BackupList, BackupRequest, BackupStatus};
-use skep_proto::model::repository::Backup;
+use skep_proto::model::repository::{Backup, DamagedBackup, check_latest};
 use skep_proto::model::volume::VolumeCopy;
 use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
@@ -119,11 +119,13 @@ pub async fn list(client: &Client, volume: &str, target: Option<&str>) -> anyhow
     client.get(&format!("/skep/volumes/{}/backups?target={}", encode(volume), encode(target.unwrap_or_default()))).await
 }
 
-/// Removes nothing unless each id names a backup of `all`, whose route is `path`. A damaged one is not listed, and is
-/// named by its whole id.
+/// Removes nothing unless each id names a backup of `all`, whose route is `path`. A whole id need not be listed:
+/// managers of release 0.4.0 leave damaged backups out.
 pub async fn remove(client: &Client, path: &str, all: &BackupList, ids: &[String]) -> anyhow::Result<()> {
+    let damaged = all.damaged.iter().map(|damaged| Backup { id: damaged.id.clone(), ..Backup::default() });
+    let known = Vec::from_iter(damaged.chain(all.backups.iter().cloned()));
     let whole = |id: &String| {
-        let listed = choose(&all.backups, Some(id), None)?.map(|backup| backup.id.clone());
+        let listed = choose(&known, Some(id), None)?.map(|backup| backup.id.clone());
         let found = listed.or_else(|| (is_id(id) && id.len() == 64).then(|| id.clone()));
         found.with_context(|| format!("{} has no backup {}; nothing was removed", all.target, printable(id)))
     };
@@ -147,6 +149,10 @@ pub fn print(list: BackupList, format: Option<&str>) -> anyhow::Result<()> {
         ]);
     }
     table.print_as(format.map(Format::parse).transpose()?.as_ref())?;
+    for damaged in &list.damaged {
+        let age = if damaged.before.is_none() { " It may be the latest one." } else { "" };
+        eprintln!("Backup {} is damaged, and cannot be restored.{age}", short(&damaged.id));
+    }
     if format.is_none() && !list.backups.is_empty() {
         let place = if list.node.is_empty() { String::new() } else { format!(" on node {}", list.node) };
         let command = format!("restic --repo {} restore ID:/data --sparse --target FOLDER", quote(&list.repository));
@@ -171,8 +177,27 @@ pub fn larger_before<'a>(all: &'a [Backup], chosen: &Backup) -> Option<&'a Backu
         .filter(|other| other.size > chosen.size)
 }
 
+/// The backup to restore. A damaged one is never passed over unless `id` names another, which `option` does.
+pub fn choose_intact<'a>(
+    backups: &'a [Backup],
+    damaged: &[DamagedBackup],
+    id: Option<&str>,
+    at: Option<&str>,
+    option: &str,
+) -> anyhow::Result<Option<&'a Backup>> {
+    let chosen = choose(backups, id, at)?;
+    match id {
+        Some(id) => ensure!(
+            !damaged.iter().any(|other| is_id(id) && other.id.starts_with(id)),
+            "backup {id} is damaged: choose another"
+        ),
+        None => check_latest(chosen, damaged, option).map_err(|why| anyhow::anyhow!("{}", printable(&why)))?,
+    }
+    Ok(chosen)
+}
+
 /// The backup whose id begins with `id`, or else the latest one, which must not be later than `at`.
-pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>, at: Option<&str>) -> anyhow::Result<Option<&'a Backup>> {
+fn choose<'a>(backups: &'a [Backup], id: Option<&str>, at: Option<&str>) -> anyhow::Result<Option<&'a Backup>> {
     let at = at.map(parse_time).transpose()?;
     let mut fitting = backups.iter().rev().filter(|backup| {
         id.is_none_or(|id| is_id(id) && backup.id.starts_with(id))

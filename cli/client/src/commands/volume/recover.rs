@@ -122,7 +122,8 @@ async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRe
         }
     }
     let list = backup::list(client, &volume, args.target.as_deref()).await?;
-    let found = backup::choose(&list.backups, args.from.as_deref(), args.at.as_deref())?;
+    let found =
+        backup::choose_intact(&list.backups, &list.damaged, args.from.as_deref(), args.at.as_deref(), "--from")?;
     let found =
         found.with_context(|| format!("{} has no such backup: see `skep volume backup ls {volume}`", list.target))?;
     if let Some(other) = backup::larger_before(&list.backups, found).filter(|_| args.from.is_none()) {

@@ -1,0 +1,120 @@
+//! Stores that list wrongly, or lose what they have accepted.
+
+use std::sync::Mutex;
+
+use super::bucket::{Bucket, Call};
+use super::*;
+use crate::format::Index;
+use crate::store::Store;
+
+#[test]
+fn a_file_that_is_listed_twice_is_one_file() {
+    let bucket = Bucket::new().listing(|_| 2);
+    saved(bucket.save(1, 1, "daily=7,weekly=4"));
+    let backup = saved(bucket.save(2, 2, "daily=7,weekly=4"));
+    bucket.assert_has(&backup, 2);
+    assert_eq!(bucket.run(LIST), Ok(listed(vec![backup])));
+}
+
+#[test]
+fn snapshots_and_packs_that_no_listing_has_are_found_by_their_names() {
+    let bucket = Bucket::new();
+    let blind = bucket.listing(|name| usize::from(!matches!(name.kind, Kind::Snapshot | Kind::Pack)));
+    let first = saved(bucket.save(1, 1, "all"));
+    let second = saved(bucket.save(2, 2, "all"));
+    assert_eq!(blind.run(Job::List { latest: second.id.clone() }), Ok(listed(vec![first.clone(), second.clone()])));
+    bucket.prune().unwrap();
+    let third = saved(blind.save(3, 3, "last=9"));
+    for client in [blind, bucket.listing(|name| usize::from(name.kind != Kind::Snapshot))] {
+        for _ in 0..2 {
+            bucket.pass(GRACE);
+            client.prune().unwrap();
+        }
+    }
+    [first, second, third].iter().for_each(|backup| bucket.assert_has(backup, backup.sequence));
+}
+
+#[test]
+fn a_file_that_is_stored_wrongly_fails_the_backup_and_blocks_no_other() {
+    for kind in [Kind::Pack, Kind::Index, Kind::Snapshot] {
+        let bucket = Bucket::new();
+        let first = saved(bucket.save(1, 1, "all"));
+        let (old, disk) = (bucket.names(kind), bucket.clone());
+        let faulty = bucket.before(move |call| {
+            if let Call::Get(name) = call
+                && name.kind == kind
+                && !old.contains(&name)
+            {
+                disk.state().files.entry(name).and_modify(|file| *file = vec![0; file.len()].into());
+            }
+            Ok(())
+        });
+        assert!(matches!(faulty.save(2, 2, "last=1"), Err(Error::NotStored { .. })), "{kind:?}");
+        assert_eq!(bucket.run(LIST), Ok(listed(vec![first])));
+        bucket.assert_has(&saved(bucket.save(2, 2, "last=1")), 2);
+    }
+}
+
+#[test]
+fn a_backup_whose_data_vanishes_meanwhile_fails_and_expires_no_other() {
+    for kind in [Kind::Pack, Kind::Index] {
+        let bucket = Bucket::new();
+        let first = saved(bucket.save(1, 1, "all"));
+        let old = bucket.names(kind);
+        let client = bucket
+            .before_writing(Kind::Snapshot, move |other| old.iter().for_each(|name| other.remove(*name).unwrap()));
+        assert!(matches!(client.save(2, 1, "last=1"), Err(Error::Damaged { .. })), "{kind:?}");
+        assert_eq!(bucket.run(LIST), Ok(listed(vec![first])));
+    }
+}
+
+#[test]
+fn a_backup_is_read_back_after_its_prune() {
+    for kind in [Kind::Pack, Kind::Index, Kind::Snapshot] {
+        let bucket = Bucket::new();
+        saved(bucket.save(1, 1, "all"));
+        let (other, last_step) = (bucket.clone(), Call::Remove(bucket.names(Kind::Index)[0]));
+        let client = bucket.before(move |call| {
+            if call == last_step {
+                other.names(kind).into_iter().try_for_each(|name| other.remove(name))
+            } else {
+                Ok(())
+            }
+        });
+        assert!(matches!(client.save(2, 2, "last=1"), Err(Error::Damaged { .. } | Error::NoBackup { .. })), "{kind:?}");
+    }
+}
+
+#[test]
+fn a_backup_and_a_removal_without_locks_leave_no_needed_pack_marked() {
+    for is_backup_last in [true, false] {
+        let bucket = Bucket::new().without_locks();
+        let remove = Job::Remove(removal(&saved(bucket.save(1, 1, "all"))));
+        if is_backup_last {
+            saved(
+                bucket
+                    .before_writing(Kind::Snapshot, move |other| drop(other.run(remove.clone()).unwrap()))
+                    .save(2, 1, "all"),
+            );
+        } else {
+            bucket.before_writing(Kind::Index, |other| drop(saved(other.save(2, 1, "all")))).run(remove).unwrap();
+        }
+        let (session, blob) = (bucket.session(), Id::of(&noise(1, 20_000)));
+        assert!(Index::load(&session).unwrap().can_reuse(&session, crate::format::BlobKind::Data, blob));
+    }
+}
+
+#[test]
+fn reading_back_reads_no_old_file_again() {
+    let bucket = Bucket::new();
+    bucket.world.write("folder/large", noise(9, 100_000));
+    (1..4).for_each(|number| drop(saved(bucket.save(number, number, "all"))));
+    let old = [Kind::Pack, Kind::Index, Kind::Snapshot].map(|kind| bucket.names(kind)).concat();
+    let has_saved = Mutex::new(false);
+    let strict = bucket.denying(move |call| {
+        let mut has_saved = has_saved.lock().unwrap();
+        *has_saved |= matches!(call, Call::Put(Name { kind: Kind::Snapshot, .. }));
+        *has_saved && matches!(call, Call::Get(name) if old.contains(&name))
+    });
+    saved(strict.save(4, 4, "all"));
+}
