@@ -13,7 +13,9 @@ fn a_file_that_is_listed_twice_is_one_file() {
     saved(bucket.save(1, 1, "daily=7,weekly=4"));
     let backup = saved(bucket.save(2, 2, "daily=7,weekly=4"));
     bucket.assert_has(&backup, 2);
-    assert_eq!(bucket.run(LIST), Ok(listed(vec![backup])));
+    assert_eq!(bucket.run(LIST), Ok(listed(vec![backup.clone()])));
+    saved(bucket.save(3, 3, "last=2"));
+    bucket.assert_has(&backup, 2);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use jiff::SignedDuration;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::bucket::{Bucket, Content};
+use super::bucket::{Bucket, Call, Content};
 use super::*;
 
 const ROUNDS: usize = 10;
@@ -19,7 +19,7 @@ const KEPT: usize = 2;
 struct Trial {
     bucket: Bucket,
     rng: StdRng,
-    /// Otherwise half of the jobs neither write nor read locks.
+    /// Otherwise most jobs neither write nor read locks.
     all_nodes_lock: bool,
     sequence: u64,
     /// Reported as saved, and neither removed nor expired.
@@ -59,7 +59,7 @@ fn a_backup_that_was_reported_as_saved_can_be_restored() {
 
 impl Trial {
     fn round(&mut self) {
-        let count = self.rng.random_range(1..4);
+        let count = *[1, 2, 2, 3].choose(&mut self.rng).unwrap();
         let queue = Mutex::new(((0..count).collect(), StdRng::from_rng(&mut self.rng)));
         let turns = Arc::new(Turns { queue, changed: Condvar::new() });
         let jobs = Vec::from_iter((0..count).map(|number| (self.client(&turns, number), self.job())));
@@ -93,10 +93,14 @@ impl Trial {
 
     fn client(&mut self, turns: &Arc<Turns>, number: usize) -> Bucket {
         let (turns, requests_left) = (turns.clone(), Mutex::new(self.rng.random_range(0..400)));
-        let client = self.bucket.before(move |_| {
-            turns.wait(number);
+        let dies_in_prune = self.rng.random_bool(0.3);
+        let client = self.bucket.before(move |call| {
+            turns.wait(number, call);
             let mut left = requests_left.lock().unwrap();
             *left -= 1;
+            if dies_in_prune && matches!(call, Call::Remove(Name { kind: Kind::Index, id }) if id != Id::default()) {
+                *left = 1.min(*left);
+            }
             if *left < 0 { Err(Error::Connection { cause: "killed".into() }) } else { Ok(()) }
         });
         // A name is missing from one of the job's listings at most.
@@ -106,7 +110,7 @@ impl Trial {
             if rng.random_bool(0.15) && omitted.insert(name) { 0 } else { rng.random_range(1..3) }
         });
         client.lag = *[0, 0, 3, 30].choose(&mut self.rng).unwrap();
-        client.has_locks = self.all_nodes_lock || self.rng.random();
+        client.has_locks = self.all_nodes_lock || self.rng.random_bool(0.3);
         client.skew = SignedDuration::from_mins(self.rng.random_range(-14..15));
         client
     }
@@ -115,7 +119,7 @@ impl Trial {
         let keep = Retention { last: KEPT as u32, ..Retention::default() };
         match self.rng.random_range(0..7) {
             0 => return (Job::Forget { keep, lineage: "own".into() }, Content::new()),
-            1..4 if !self.promised.is_empty() => {
+            1..5 if !self.promised.is_empty() => {
                 let (backup, _) = self.promised.remove(self.rng.random_range(0..self.promised.len()));
                 return (
                     Job::Remove(Removal { all_nodes_lock: self.all_nodes_lock, ..removal(&backup) }),
@@ -126,7 +130,7 @@ impl Trial {
         }
         // Few contents, so that a backup needs what a removed one had.
         let content =
-            Content::from_iter((0..3).map(|name| (name.to_string(), noise(self.rng.random_range(0..6), 2000))));
+            Content::from_iter((0..3).map(|name| (name.to_string(), noise(self.rng.random_range(0..4), 2000))));
         content
             .iter()
             .for_each(|(name, bytes)| _ = self.bucket.world.write(&format!("{}/{name}", self.sequence), bytes));
@@ -164,9 +168,15 @@ impl Trial {
 }
 
 impl Turns {
-    fn wait(&self, job: usize) {
+    fn wait(&self, job: usize, call: Call) {
+        // Mostly between a job's decision and the change that follows from it.
+        let chance = match call {
+            Call::Put(Name { kind: Kind::Index | Kind::Snapshot, .. })
+            | Call::Remove(Name { kind: Kind::Pack, .. }) => 0.6,
+            Call::Get(_) | Call::Put(_) | Call::List(_) | Call::Remove(_) => 0.02,
+        };
         let mut queue = self.changed.wait_while(self.queue.lock().unwrap(), |(jobs, _)| jobs[0] != job).unwrap();
-        if queue.1.random_bool(0.08) {
+        if queue.1.random_bool(chance) {
             queue.0.rotate_left(1);
             self.changed.notify_all();
             drop(self.changed.wait_while(queue, |(jobs, _)| jobs[0] != job));
