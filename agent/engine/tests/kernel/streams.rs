@@ -38,7 +38,8 @@ async fn exec(node: &Node, id: ContainerId, script: &str) -> Attached {
 #[ignore = "needs root"]
 async fn a_process_waits_for_the_client_that_started_it() {
     let node = Node::new().await;
-    let write = format!("head -c {LARGE} /dev/zero");
+    // By its path: the shell's built-in one drops a buffer when SIGCHLD interrupts a write.
+    let write = format!("/bin/head -c {LARGE} /dev/zero");
     let id = create(&node, &write, "none", &[]).await;
     let first = node.containers.attach(id, OUTPUT).await.unwrap();
     node.start(id).await;
