@@ -12,6 +12,8 @@ mod nodes;
 mod outage;
 mod placement;
 mod protection;
+#[cfg(test)]
+mod reference;
 pub(crate) mod repositories;
 mod routes;
 mod services;
@@ -20,15 +22,16 @@ mod split;
 mod standbys;
 mod volumes;
 
+pub(crate) use health::code_of_check;
 pub(crate) use nodes::no_leader;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::model::ServiceId;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Finding, Subject};
-use skep_proto::model::{ClusterVolume, ServiceId};
+use skep_proto::model::finding::{Code, Finding, Object, Subject};
 
-use crate::overview::{Overview, ServiceOverview};
+use crate::overview::{NodeOverview, Overview, ServiceOverview};
 use skep_proto::quantity::{count, number};
 
 pub use dependencies::waits_for;
@@ -37,9 +40,6 @@ pub use nodes::find_managers;
 
 /// The last lines of services that keep failing.
 pub type Outputs = BTreeMap<ServiceId, Vec<String>>;
-
-/// The beginning of the topics of findings about a volume. Their subject is the cluster, which all clients can read.
-const VOLUME_TOPIC: &str = "volume-";
 
 /// All findings, the worst first.
 pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
@@ -64,21 +64,21 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.into_iter().map(Finding::printable).collect()
 }
 
-pub fn is_about_volume(finding: &Finding) -> bool {
-    finding.subject == Subject::Cluster && finding.topic.starts_with(VOLUME_TOPIC)
+/// `topic` distinguishes the problems that a volume can have at the same time.
+fn about_volume(code: Code, name: &str, topic: &str) -> Finding {
+    Finding { topic: volume_topic(name, topic), ..Finding::new(code, Object::Volume(name.to_owned())) }
 }
 
-pub fn is_about_repository(finding: &Finding, stack: &str) -> bool {
-    repositories::topics(stack).contains(&finding.topic)
+fn volume_topic(name: &str, topic: &str) -> String {
+    format!("volume-{name}:{topic}")
 }
 
-/// The volume that a finding calls split.
-pub fn split_volume(finding: &Finding) -> Option<&str> {
-    finding.topic.strip_prefix(VOLUME_TOPIC)?.strip_suffix(":split")
+fn about_service(code: Code, service: &ServiceOverview) -> Finding {
+    Finding::new(code, Object::Service(service.name().to_owned()))
 }
 
-fn volume_topic(record: &ClusterVolume, what: &str) -> String {
-    format!("{VOLUME_TOPIC}{}:{what}", record.name())
+fn about_node(code: Code, node: &NodeOverview) -> Finding {
+    Finding::new(code, Object::Node(node.name().to_owned()))
 }
 
 /// Failed tasks whose output explains a finding.
@@ -102,9 +102,10 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let are = |n: usize| if n == 1 { "is" } else { "are" };
     let has_leader = overview.nodes.iter().any(|node| node.manager.is_some_and(|manager| manager.leader));
     let needs = if failing == 1 { "needs" } else { "need" };
-    let is_about_data = |f: &Finding| is_about_volume(f) || f.topic.starts_with("state-");
+    let is_about_data = |f: &Finding| matches!(f.object, Object::Volume(_) | Object::ManagerState);
     let is_data_at_risk = found.iter().any(|f| f.outcome == Outcome::Failed && is_about_data(f));
-    let has_bad_route = found.iter().any(|finding| finding.topic.starts_with(gateway::CLOSED_TOPIC));
+    let has_bad_route =
+        found.iter().any(|finding| matches!(finding.code, Code::RouteClosed | Code::IngressGuardIgnored));
     let unreadable = overview.documents.unreadable.len();
     let of_all = |n: usize| format!("{} of {}", number(n), count(services, "service"));
     let of_nodes = [(down, "down"), (silent, "silent")].into_iter().filter(|(n, _)| *n > 0);

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::Finding;
 use skep_proto::model::load::LoadReport;
 use skep_proto::model::{NodeId, TaskId, TaskState};
 
@@ -130,8 +131,21 @@ pub fn of_cluster(snapshot: &Snapshot, own: Option<NodeId>) -> String {
         (vec![("outcome", word.to_owned())], count)
     });
     text.metric(Kind::Gauge, "skep_findings", "Problems that the dashboard and skep doctor show.", findings);
+    write_findings(&mut text, &snapshot.findings);
     protection::write(&mut text, overview);
     text.0
+}
+
+/// Findings are counted: two may have the same labels, and a series must not appear twice.
+fn write_findings(text: &mut Text, findings: &[Finding]) {
+    let mut counts = BTreeMap::<_, u64>::new();
+    for finding in findings {
+        let (kind, name) = finding.object.kind_and_name();
+        let outcome = if finding.outcome == Outcome::Failed { "failed" } else { "warning" };
+        let labels = [("code", finding.code.as_str()), ("kind", kind), ("name", name), ("outcome", outcome)];
+        *counts.entry(Vec::from(labels.map(|(key, value)| (key, value.to_owned())))).or_default() += 1;
+    }
+    text.metric(Kind::Gauge, "skep_finding", "Present problems, by code and object.", counts);
 }
 
 /// What happened to tasks since this manager started.
@@ -184,6 +198,7 @@ fn service_of(container: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::model::finding::{Code, Object};
     use skep_proto::model::load::{ContainerLoad, LoadPoint};
 
     use super::*;
@@ -239,5 +254,19 @@ mod tests {
         let name = format!("skep_container_cpu_seconds_total{{name=\"a.b.1.{task}\",service=\"a.b\"}} 1.500000000");
         assert!(text.contains(&name), "{text}");
         assert!(text.contains("skep_container_memory_bytes{name=\"plain\\\"one\"} 7"), "{text}");
+    }
+
+    #[test]
+    fn findings_have_one_series_for_each_code_and_object() {
+        let mut snapshot = Snapshot::of(World::new(&["m1"]).overview());
+        snapshot.findings = vec![Finding::new(Code::NodeSuperseded, Object::Node("w1".into())); 2];
+        assert_eq!(
+            Vec::from_iter(of_cluster(&snapshot, None).lines().filter(|line| line.starts_with("skep_finding"))),
+            [
+                r#"skep_findings{outcome="failed"} 2"#,
+                r#"skep_findings{outcome="warning"} 0"#,
+                r#"skep_finding{code="NodeSuperseded",kind="Node",name="w1",outcome="failed"} 2"#,
+            ]
+        );
     }
 }

@@ -82,8 +82,8 @@ pub struct Memory(BTreeMap<String, (bool, Timestamp)>);
 /// Problems that are settled: by key, whether they exist.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Settled {
-    /// Problems that have lasted, with their text.
-    pub present: BTreeMap<String, String>,
+    /// Problems that have lasted.
+    pub present: BTreeMap<String, Finding>,
     /// All problems that exist, or have existed until shortly.
     pub recent: Vec<String>,
 }
@@ -107,30 +107,29 @@ impl Memory {
         self.0.retain(|_, (exists, since)| *exists || now.since(*since) < SETTLED);
         let lasting = |(key, finding): (&String, &&Finding)| {
             let (_, since) = self.0.get(key)?;
-            (now.since(*since) >= SETTLED).then(|| (key.clone(), finding.problem.clone()))
+            (now.since(*since) >= SETTLED).then(|| (key.clone(), (*finding).clone()))
         };
         Settled { present: failed.iter().filter_map(lasting).collect(), recent: self.0.keys().cloned().collect() }
     }
 }
 
 /// The next message for a webhook, and what it has reported then. `None` when it knows everything.
-pub fn next(webhook: &Webhook, settled: &Settled) -> Option<(Value, Webhook)> {
-    let new: Vec<(&String, &String)> =
-        settled.present.iter().filter(|(key, _)| !webhook.open.contains_key(*key)).collect();
-    let over: Vec<(&String, &String)> = webhook.open.iter().filter(|(key, _)| !settled.recent.contains(key)).collect();
+/// `others` counts the open problems that are recorded elsewhere.
+pub fn next(webhook: &Webhook, settled: &Settled, others: usize) -> Option<(Value, Webhook)> {
+    let new = Vec::from_iter(settled.present.values().filter(|finding| !webhook.open.contains_key(&finding.key())));
+    let (mut open, over): (BTreeMap<_, _>, _) =
+        webhook.open.clone().into_iter().partition(|(key, _)| settled.recent.contains(key));
     if new.is_empty() && over.is_empty() {
         return None;
     }
-    let mut open = webhook.open.clone();
-    open.retain(|key, _| !over.iter().any(|(gone, _)| *gone == key));
-    open.extend(new.iter().map(|(key, problem)| ((*key).clone(), (*problem).clone())));
-    let texts = |list: &[(&String, &String)]| list.iter().map(|(_, problem)| (*problem).clone()).collect::<Vec<_>>();
-    let message = message(&texts(&new), &texts(&over), open.len());
-    Some((message, Webhook { open, ..webhook.clone() }))
+    open.extend(new.iter().map(|finding| (finding.key(), finding.problem.clone())));
+    Some((message(&new, &over, open.len() + others), Webhook { open, ..webhook.clone() }))
 }
 
 /// The body of a message. Slack and Mattermost show `text`, Discord `content`.
-pub fn message(problems: &[String], resolved: &[String], open: usize) -> Value {
+fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Value {
+    let headlines = Vec::from_iter(new.iter().map(|finding| finding.headline()));
+    let resolved = Vec::from_iter(over.values().cloned());
     let listed = |word: &str, list: &[String]| {
         let mut lines: Vec<String> = list.iter().take(LISTED).map(|problem| format!("{word}: {problem}")).collect();
         if list.len() > LISTED {
@@ -138,29 +137,47 @@ pub fn message(problems: &[String], resolved: &[String], open: usize) -> Value {
         }
         lines
     };
-    let mut lines = [listed("Problem", problems), listed("Resolved", resolved)].concat();
+    let mut lines = [listed("Problem", &headlines), listed("Resolved", &resolved)].concat();
     if open == 0 && !resolved.is_empty() {
         lines.push("No problems are left.".into());
     }
     let text = lines.join("\n");
-    json!({"text": text, "content": text, "problems": problems, "resolved": resolved, "open": open})
+    let problems = Vec::from_iter(new.iter().map(|finding| &finding.problem));
+    let findings = Vec::from_iter(new.iter().map(|finding| {
+        let (kind, name) = finding.object.kind_and_name();
+        json!({"key": finding.key(), "code": finding.code, "kind": kind, "name": name})
+    }));
+    json!({
+        "text": text, "content": text, "problems": problems, "resolved": resolved, "open": open,
+        "findings": findings, "resolved_keys": Vec::from_iter(over.keys()),
+    })
 }
 
 /// The regular message, for a receiver that raises an alarm when it stays away.
 pub fn alive(open: usize) -> Value {
     let text = format!("The cluster is alive, with {}.", skep_proto::quantity::count(open, "open problem"));
-    json!({"text": text, "content": text, "problems": [], "resolved": [], "open": open, "alive": true})
+    let mut message = notice(&text, open);
+    message["alive"] = true.into();
+    message
+}
+
+/// A message that reports no change, with all fields of one that does.
+pub fn notice(text: &str, open: usize) -> Value {
+    json!({
+        "text": text, "content": text, "problems": [], "resolved": [], "open": open,
+        "findings": [], "resolved_keys": [],
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::finding::Subject;
+    use skep_proto::model::finding::{Code, Object};
 
     use super::*;
 
     fn finding(name: &str) -> Finding {
-        let subject = Subject::Service(name.into());
-        Finding { outcome: Outcome::Failed, subject, problem: format!("{name} keeps crashing"), ..Finding::default() }
+        let object = Object::Service(name.into());
+        Finding { problem: format!("{name} keeps crashing"), ..Finding::new(Code::ServiceCrashing, object) }
     }
 
     /// The texts that a webhook gets, with findings every ten seconds.
@@ -169,7 +186,7 @@ mod tests {
         let (mut memory, mut texts) = (Memory::default(), Vec::new());
         for (i, findings) in seen.iter().enumerate() {
             let settled = memory.see(findings, Timestamp(1_000_000 + i as u64 * 10_000));
-            if let Some((message, reported)) = next(&webhook, &settled) {
+            if let Some((message, reported)) = next(&webhook, &settled, 0) {
                 texts.push(message["text"].as_str().unwrap().to_owned());
                 webhook = reported;
             }
@@ -184,7 +201,7 @@ mod tests {
         seen.extend([&[][..]; 6]);
         assert_eq!(
             texts(&seen),
-            ["Problem: web keeps crashing", "Resolved: web keeps crashing\nNo problems are left."]
+            ["Problem: web keeps crashing [ServiceCrashing]", "Resolved: web keeps crashing\nNo problems are left."]
         );
     }
 
@@ -204,5 +221,21 @@ mod tests {
         let found = texts(&[&all[..]; 5]);
         assert_eq!(found.len(), 1);
         assert!(found[0].lines().count() == 11 && found[0].ends_with("Problem: 2 more"), "{}", found[0]);
+    }
+
+    #[test]
+    fn a_message_has_codes_and_continues_what_a_release_without_them_has_reported() {
+        let open = ["db", "old"].map(|name| (format!("finding-service-{name}"), format!("{name} has failed")));
+        let webhook = Webhook { url: "https://x/".into(), open: open.into(), every: 0 };
+        let (mut memory, found) = (Memory::default(), [finding("db"), finding("web")]);
+        memory.see(&found, Timestamp(0));
+        let (message, _) = next(&webhook, &memory.see(&found, Timestamp(0).after(SETTLED)), 0).unwrap();
+        let text = "Problem: web keeps crashing [ServiceCrashing]\nResolved: old has failed";
+        let expected = json!({
+            "text": text, "content": text, "problems": ["web keeps crashing"], "resolved": ["old has failed"],
+            "findings": [{"key": "finding-service-web", "code": "ServiceCrashing", "kind": "Service", "name": "web"}],
+            "resolved_keys": ["finding-service-old"], "open": 2,
+        });
+        assert_eq!(message, expected);
     }
 }

@@ -69,7 +69,7 @@ impl Leading {
         let settled = self.memory.see(found, now);
         for (document, webhook) in webhooks {
             // Sends first: a message that arrives twice is better than one that never does.
-            if let Some((message, reported)) = notifications::next(webhook, &settled)
+            if let Some((message, reported)) = notifications::next(webhook, &settled, 0)
                 && deliver(document, webhook, &message).await
                 && let Err(error) = notifications::store(control, document, &reported).await
             {
@@ -100,14 +100,8 @@ impl Leaderless {
         for (document, stored) in webhooks {
             let open = self.open.entry(document.id).or_default();
             let own = Webhook { open: open.clone(), ..stored.clone() };
-            let Some((_, reported)) = notifications::next(&own, &settled) else { continue };
-            let added = |to: &Webhook, from: &Webhook| {
-                Vec::from_iter(to.open.iter().filter(|(key, _)| !from.open.contains_key(*key)).map(|(_, p)| p.clone()))
-            };
-            let all = stored.open.len() + reported.open.len();
-            if deliver(document, stored, &notifications::message(&added(&reported, &own), &added(&own, &reported), all))
-                .await
-            {
+            let Some((message, reported)) = notifications::next(&own, &settled, stored.open.len()) else { continue };
+            if deliver(document, stored, &message).await {
                 *open = reported.open;
             }
         }

@@ -111,6 +111,7 @@ fn a_crashing_service_is_explained_everywhere(lab: &Lab, browser: &Visitor) {
     eventually("the overview names the problem", || {
         let page = browser.page("/")?;
         ensure!(page.contains(problem) && page.contains("1 of 2 services needs attention"), "{page}");
+        ensure!(page.contains("<code>ServiceCrashing</code>"), "{page}");
         Ok(())
     });
     assert!(lab.skep("m1", "top").unwrap().contains(problem));

@@ -196,8 +196,7 @@ async fn add_webhook(
 ) -> Result<StatusCode, ApiError> {
     let control = dashboard.observer.backend().control()?;
     notifications::add(&*control, &new.name, &new.url, new.every).await?;
-    let text = "This webhook receives problems of a skep cluster.";
-    let message = json!({"text": text, "content": text, "problems": [], "resolved": [], "open": 0});
+    let message = notifications::notice("This webhook receives problems of a skep cluster.", 0);
     if let Err(error) = (dashboard.shared.send)(new.url, message).await {
         notifications::remove(&*control, &new.name).await?;
         return Err(ApiError(StatusCode::BAD_GATEWAY, format!("the test message was not accepted: {error}")));

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use skep_observe::findings;
 use skep_observe::overview::{Condition, NodeOverview, Overview, ServiceOverview};
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::finding::{Advice, Finding, Object, Subject};
 use skep_proto::model::role::Role;
 use skep_proto::quantity::{count, number};
 
@@ -81,7 +81,7 @@ fn managers(overview: &Overview) -> String {
 /// The page about the object of a finding.
 fn link(finding: &Finding) -> String {
     match &finding.subject {
-        Subject::Cluster if findings::is_about_volume(finding) => "/storage".into(),
+        Subject::Cluster if matches!(finding.object, Object::Volume(_) | Object::HostPath(_)) => "/storage".into(),
         Subject::Cluster => "/nodes".into(),
         Subject::Node(name) => format!("/nodes#{name}"),
         Subject::Service(name) => format!("/services/{name}"),
@@ -90,12 +90,13 @@ fn link(finding: &Finding) -> String {
 
 pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Markup {
     let key = one.key();
+    let logs = if let Subject::Service(name) = &one.subject { Some(Advice::logs(name)) } else { None };
     let look = if one.outcome == Outcome::Failed { "bad" } else { "wait" };
     piece(
         &key,
         &html! {
             details.finding #(key) open[is_open] {
-                summary { h2 { i.cell.(look) {} " " a href=(link(one)) { (one.problem) } " " small { (when(one.since)) } } }
+                summary { h2 { i.cell.(look) {} " " a href=(link(one)) { (one.problem) } " " small { code { (one.code.as_str()) } " " (when(one.since)) } } }
                 @if !one.cause.is_empty() { p { (one.cause) } }
                 @if !one.output.is_empty() { pre { @for line in &one.output { (line) "\n" } } }
                 ul {
@@ -103,7 +104,7 @@ pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Markup {
                         li {
                             span { (advice.text) }
                             @if let Some(action) = advice.action.as_ref().filter(|_| cx.may(Role::Operator)) { (button("Run", action)) }
-                            @if advice.command.starts_with("docker service logs ") { a.button href={ (link(one)) "#logs" } { "Open" } }
+                            @if logs.as_ref() == Some(advice) { a.button href={ (link(one)) "#logs" } { "Open" } }
                             @if !advice.command.is_empty() { (command(&advice.command)) }
                         }
                     }

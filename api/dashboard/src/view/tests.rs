@@ -4,7 +4,7 @@ use skep_manifest::plan::Wanted;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::testing::{Observed, World};
 use skep_proto::model::backup::BackupStatus;
-use skep_proto::model::finding::Finding;
+use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
 use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, LoadSeries, Origin};
 use skep_proto::model::standby::StandbyStatus;
@@ -187,7 +187,7 @@ fn storage_names_images_counts_layers_once_and_flags_a_split_volume() {
     let volumes = vec![StoredVolume { name: "media".into(), driver: "local".into(), size: None, containers }];
     let images = vec![image("a"), image("b")];
     let report = StorageReport { images, layers_size: Some(1 << 30), volumes, ..StorageReport::default() };
-    let split = Finding { topic: "volume-media:split".into(), ..Finding::default() };
+    let split = Finding::new(Code::StorageSplit, Object::Volume("media".into()));
     let page = storage::page(&vec![("m1".into(), Ok(report))], &[], &[split]).0;
     for text in ["Images use 1 GiB", "<code>shop-web</code>", "<small>shop_web.1</small>", "split: "] {
         assert!(page.contains(text), "{text}: {page}");

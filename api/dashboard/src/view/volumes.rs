@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use skep_observe::findings::split_volume;
 use skep_observe::volumes::{activity, progress, standbys};
 use skep_proto::model::backup::BackupStatus;
-use skep_proto::model::finding::Finding;
+use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::storage::StoredVolume;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::quantity::{bytes, count};
@@ -23,7 +22,13 @@ struct Row<'a> {
 }
 
 pub fn section(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> Markup {
-    let split: BTreeSet<&str> = findings.iter().filter_map(split_volume).collect();
+    let split: BTreeSet<&str> = findings
+        .iter()
+        .filter_map(|finding| match (&finding.code, &finding.object) {
+            (Code::StorageSplit, Object::Volume(name)) => Some(name.as_str()),
+            _ => None,
+        })
+        .collect();
     let mut rows: BTreeMap<(&str, &str), Row<'_>> = BTreeMap::new();
     for copy in copies {
         rows.entry((&copy.name, &copy.node)).or_default().copy.get_or_insert(copy);

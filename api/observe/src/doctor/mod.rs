@@ -8,14 +8,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use skep_proto::model::doctor::{Check, Diagnosis, Member, NodeDiagnosis, Outcome, Question, Report};
-use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{NodeId, NodeState};
 
 use self::findings::{
     StoredState, StoredTask, compare_clocks, compare_with_store, merge_checks_of_down_nodes, unreachable,
 };
-use crate::findings::no_leader;
+use crate::findings::{code_of_check, no_leader};
 use crate::observer::current_findings;
 use skep_backend::control::{NodeStatus, Reference, TaskFilter};
 use skep_backend::{ControlError, ControlPlane, RemoteError};
@@ -25,7 +25,7 @@ use skep_operations::{Backend, BackendError};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks whose newest result replaces the one that a node has reported.
-const LEVELS: [&str; 4] = ["storage", "inodes", "memory", "clock"];
+const LEVELS: [Code; 4] = [Code::NodeStorageLow, Code::NodeInodesLow, Code::NodeMemoryLow, Code::NodeClockSkewed];
 
 /// A node's report, with the manager's clock before and after the request, in milliseconds.
 struct Answer {
@@ -131,18 +131,13 @@ fn sample(mut nodes: Vec<NodeStatus>, seed: u64) -> Vec<NodeStatus> {
 /// Whether the checks have just found the same. They say more than the finding. A check that passes once does not
 /// disprove a fault that comes and goes.
 fn repeats_checks(finding: &Finding, nodes: &[NodeDiagnosis]) -> bool {
-    match &finding.subject {
-        Subject::Node(name) => {
-            let topic = finding.topic.as_str();
-            let mut checks = nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.checks);
-            checks.any(|check| check.name == topic && (check.outcome != Outcome::Ok || LEVELS.contains(&topic)))
-        }
-        Subject::Cluster => {
-            let mut checks = nodes.iter().flat_map(|node| &node.checks);
-            checks.any(|check| check.name == finding.topic && check.outcome != Outcome::Ok)
-        }
-        Subject::Service(_) => false,
+    // Several checks may have one code.
+    let is_same = |check: &&Check| check.name == finding.topic && code_of_check(&check.name) == finding.code;
+    if let Object::Node(name) = &finding.object {
+        let checks = nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.checks);
+        return checks.filter(is_same).any(|check| check.outcome != Outcome::Ok || LEVELS.contains(&finding.code));
     }
+    nodes.iter().flat_map(|node| &node.checks).filter(is_same).any(|check| check.outcome != Outcome::Ok)
 }
 
 /// The findings of this node alone. It knows other managers by address, and other nodes by id only.
@@ -212,9 +207,8 @@ mod tests {
     #[test]
     fn a_node_keeps_the_findings_that_its_checks_do_not_repeat() {
         let of = |node: &str, topic: &str| Finding {
-            subject: Subject::Node(node.into()),
             topic: topic.into(),
-            ..Finding::default()
+            ..Finding::new(code_of_check(topic), Object::Node(node.into()))
         };
         let node = |name: &str, checks| NodeDiagnosis { id: name.into(), name: name.into(), checks };
         let nodes = [
@@ -227,7 +221,8 @@ mod tests {
 
     #[test]
     fn a_problem_of_many_nodes_is_not_reported_beside_their_checks() {
-        let of_many = |topic: &str| Finding { subject: Subject::Cluster, topic: topic.into(), ..Finding::default() };
+        let of_many =
+            |topic: &str| Finding { topic: topic.into(), ..Finding::new(code_of_check(topic), Object::Cluster) };
         let checks = vec![Check::warning("storage", "1 GiB is free", "remove images"), Check::ok("memory", "enough")];
         let nodes = [NodeDiagnosis { id: "1".into(), name: "m1".into(), checks }];
         let repeated = ["storage", "memory", "down", ""].map(|topic| repeats_checks(&of_many(topic), &nodes));

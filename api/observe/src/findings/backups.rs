@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_proto::command_line::quote;
 use skep_proto::model::backup::{BackupHistory, StateBackups};
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::schedule::Times;
 use skep_proto::model::{ClusterVolume, Timestamp};
 use skep_proto::quantity::count;
@@ -23,6 +23,7 @@ const CANCELLED: &str = "it was cancelled";
 
 /// What is backed up.
 struct Source<'a> {
+    object: Object,
     /// `the volume data`.
     name: String,
     history: &'a BackupHistory,
@@ -37,6 +38,7 @@ pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     let Some(history) = &record.backups else { return Vec::new() };
     let (volume, schedule) = (quote(record.name()), record.protection().schedule);
     let source = Source {
+        object: Object::Volume(record.name().to_owned()),
         name: format!("the volume {}", record.name()),
         history,
         schedule: &schedule,
@@ -51,16 +53,18 @@ pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
                 Advice::command("If it is stuck, end it", format!("{} --cancel", source.save)),
             ];
         }
-        Finding { topic: volume_topic(record, "backup"), ..finding }
+        Finding { topic: volume_topic(record.name(), "backup"), ..finding }
     });
     let verify = Advice::command("Verify all backups again", format!("skep volume backup verify {volume}"));
-    let damaged = source.damaged(verify).map(|finding| Finding { topic: volume_topic(record, "damage"), ..finding });
+    let damaged =
+        source.damaged(verify).map(|finding| Finding { topic: volume_topic(record.name(), "damage"), ..finding });
     missed.into_iter().chain(damaged).collect()
 }
 
 pub fn of_state(overview: &Overview) -> Vec<Finding> {
     let Some(StateBackups { target, schedule, history, .. }) = &overview.state_backups else { return Vec::new() };
     let source = Source {
+        object: Object::ManagerState,
         name: "the managers' state".into(),
         history,
         schedule,
@@ -92,8 +96,9 @@ impl Source<'_> {
         // An operator who asked for a backup has seen it fail.
         let is_unattended = !self.schedule.is_empty() && failure.is_some_and(|failure| failure.attempts > 0);
         let outcome = if is_unattended || overdue_at.is_some() { Outcome::Failed } else { Outcome::Warning };
+        let code = if failure.is_some() { Code::BackupFailed } else { Code::BackupOverdue };
         let advice = vec![self.check(), Advice::command("Make a backup now", &self.save)];
-        Some(Finding { outcome, problem, cause, advice, since, ..Finding::default() })
+        Some(Finding { outcome, problem, cause, advice, since, ..Finding::new(code, self.object.clone()) })
     }
 
     fn overdue_at(&self) -> Option<Timestamp> {
@@ -119,7 +124,7 @@ impl Source<'_> {
                 ),
             ],
             since: self.history.verified_at,
-            ..Finding::default()
+            ..Finding::new(Code::BackupVerificationFailed, self.object.clone())
         })
     }
 

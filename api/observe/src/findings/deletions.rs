@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_proto::command_line::quote;
 use skep_proto::model::Document;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 
 use crate::overview::Overview;
 
@@ -39,7 +39,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
             cause: "A controller has to clean up and remove it, and has not done so for ten minutes.".into(),
             advice: vec![Advice::text("Start that controller"), Advice::command("Or give its cleanup up", patch)],
             since,
-            ..Finding::default()
+            ..Finding::new(Code::DeletionBlocked, Object::Document(oldest.path.clone()))
         })
     };
     waiting.into_iter().filter_map(finding).collect()

@@ -4,10 +4,11 @@ use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
 use skep_proto::model::dependency::{self, Dependency};
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding};
 use skep_proto::model::release::PreDeployRun;
 use skep_proto::model::{ServiceMode, Task, TaskState};
 
+use super::about_service;
 use super::outage::{GRACE, is_absent, own_tasks};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 
@@ -28,10 +29,18 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     }
     let (name, awaited) = (service.name(), waits_for(overview, service)?);
     let is_down = is_absent(overview, service);
-    let (problem, cause) = if is_down || update.is_none() {
-        (format!("{name} waits for {awaited}"), "Its tasks start when the conditions of depends_on hold.")
+    let (code, problem, cause) = if is_down || update.is_none() {
+        (
+            Code::ServiceAwaitsDependency,
+            format!("{name} waits for {awaited}"),
+            "Its tasks start when the conditions of depends_on hold.",
+        )
     } else {
-        (format!("The update of {name} waits for {awaited}"), "The tasks of the previous version continue to run.")
+        (
+            Code::UpdateAwaitsDependency,
+            format!("The update of {name} waits for {awaited}"),
+            "The tasks of the previous version continue to run.",
+        )
     };
     let other = &first.service;
     let mut advice = vec![match overview.service(other) {
@@ -48,7 +57,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         advice.push(Advice::action("Or roll back to the previous version", Action::Rollback { service: name.into() }));
     }
     let outcome = if is_down || service.is_paused() { Outcome::Failed } else { Outcome::Warning };
-    Some(Finding { outcome, problem, cause: cause.into(), advice, since, ..Finding::default() })
+    Some(Finding { outcome, problem, cause: cause.into(), advice, since, ..about_service(code, service) })
 }
 
 fn is_prepared(task: &Task) -> bool {

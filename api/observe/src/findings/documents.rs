@@ -4,7 +4,7 @@ use skep_proto::command_line::quote;
 use skep_proto::model::Document;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::{Cause, Kind};
-use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::kube::data;
 
 use crate::overview::Overview;
@@ -12,22 +12,23 @@ use crate::overview::Overview;
 pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
     overview.documents.unreadable.iter().map(|(document, cause)| {
         let (path, (effect, afterwards)) = (&document.path, consequences(document));
-        let upgrade = match cause {
-            Cause::Damaged => None,
-            Cause::LaterVersion(_) => Some(Advice::text("Upgrade the managers to the release that wrote it")),
+        let (code, upgrade) = match cause {
+            Cause::Damaged => (Code::DocumentDamaged, None),
+            Cause::LaterVersion(_) => {
+                (Code::DocumentTooNew, Some(Advice::text("Upgrade the managers to the release that wrote it")))
+            }
         };
         let discard = if upgrade.is_some() { "Or discard it" } else { "Discard it" };
         let discard =
             Advice::command(&format!("{discard}{afterwards}"), format!("skep doctor --discard {}", quote(path)));
         Finding {
             outcome: Outcome::Failed,
-            subject: Subject::Cluster,
             topic: format!("document-{path}"),
             problem: format!("The stored document {path} {cause}"),
             cause: effect.into(),
             advice: upgrade.into_iter().chain([discard]).collect(),
             since: document.meta.updated_at,
-            ..Finding::default()
+            ..Finding::new(code, Object::Document(path.clone()))
         }
     })
 }

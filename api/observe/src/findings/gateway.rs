@@ -6,23 +6,20 @@ use std::collections::BTreeSet;
 use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
-use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::finding::{Advice, Code, Finding, Object, Subject};
 use skep_proto::model::gateway::CertificateStatus;
 use skep_proto::model::route::ingress::IngressRoutes;
 use skep_proto::model::route::{self, Tls};
 
+use super::about_node;
 use super::outage::GRACE;
 use crate::overview::Overview;
-
-/// The beginning of the topics of findings about routes that lack something.
-pub const CLOSED_TOPIC: &str = "routes-";
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let broken =
         overview.nodes.iter().filter(|node| node.is_ready() && !node.node.description.gateway_error.is_empty());
     let of_nodes = broken.map(|node| Finding {
         outcome: Outcome::Failed,
-        subject: Subject::Node(node.name().to_owned()),
         topic: "gateway".into(),
         problem: format!("The gateway of {} does not run: {}", node.name(), node.node.description.gateway_error),
         advice: vec![
@@ -30,7 +27,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
             Advice::command("Or leave the node out", format!("skep gateway update --nodes node.id!={}", node.node.id)),
         ],
         since: node.node.meta.updated_at,
-        ..Finding::default()
+        ..about_node(Code::GatewayDown, node)
     });
     let of_routes = own_certificates(overview).chain(closed_routes(overview)).chain(ignored_guards(overview));
     of_nodes.chain(certificates(overview)).chain(of_routes).collect()
@@ -57,11 +54,11 @@ fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
         Some(Finding {
             outcome: Outcome::Failed,
             subject,
-            topic: format!("{CLOSED_TOPIC}{}", status.ingress),
+            topic: format!("routes-{}", status.ingress),
             problem: format!("The route {} answers 503: {why}", status.route),
             advice: vec![advice],
             since: since.unwrap_or_default(),
-            ..Finding::default()
+            ..Finding::new(Code::RouteClosed, Object::Route(status.route.clone()))
         })
     })
 }
@@ -72,12 +69,11 @@ fn ignored_guards(overview: &Overview) -> impl Iterator<Item = Finding> {
         let name = format!("{}/{}", document.namespace(), document.name());
         (!ignored_guard.is_empty()).then(|| Finding {
             outcome: Outcome::Failed,
-            subject: Subject::Cluster,
-            topic: format!("{CLOSED_TOPIC}guard-{name}"),
+            topic: format!("routes-guard-{name}"),
             problem: format!("The Ingress {name} may be open to anybody: {ignored_guard}"),
             advice: vec![Advice::text("Replace it by a guard that skep has (docs/routes.md), or remove it")],
             since: document.meta.updated_at,
-            ..Finding::default()
+            ..Finding::new(Code::IngressGuardIgnored, Object::Document(format!("ingresses.networking.k8s.io/{name}")))
         })
     })
 }
@@ -89,11 +85,11 @@ fn own_certificates(overview: &Overview) -> impl Iterator<Item = Finding> {
         let CertificateStatus { host, expires, error, .. } =
             status.certificate.as_ref().filter(|one| one.source == "secret" && seen.insert(&one.host))?;
         let hours = expires.unwrap_or_default().since(overview.now).as_secs() / 3600;
+        let is_valid = error.is_empty() && expires.is_some_and(|end| end > overview.now);
+        let code = if is_valid { Code::CertificateExpiring } else { Code::CertificateInvalid };
         let (outcome, problem) = match hours {
             _ if !error.is_empty() => (Outcome::Failed, format!("{host} has no valid certificate: {error}")),
-            _ if expires.is_none_or(|end| end <= overview.now) => {
-                (Outcome::Failed, format!("The certificate of {host} has expired"))
-            }
+            _ if !is_valid => (Outcome::Failed, format!("The certificate of {host} has expired")),
             ..72 => (Outcome::Failed, format!("The certificate of {host} ends in {hours} hours")),
             72..336 => (Outcome::Warning, format!("The certificate of {host} ends in {} days", hours / 24)),
             _ => return None,
@@ -108,7 +104,7 @@ fn own_certificates(overview: &Overview) -> impl Iterator<Item = Finding> {
                 Advice::text("Give the route a secret with a new certificate"),
                 Advice::text("Or let skep order one: remove the option tls, or delete the Secret of the Ingress"),
             ],
-            ..Finding::default()
+            ..Finding::new(code, Object::Certificate(host.clone()))
         })
     })
 }
@@ -143,7 +139,7 @@ fn certificates(overview: &Overview) -> Vec<Finding> {
                     Advice::command("See the state of all certificates", "skep route ls"),
                 ],
                 since: failure.since,
-                ..Finding::default()
+                ..Finding::new(Code::CertificateOrderFailed, Object::Certificate(host.clone()))
             });
         }
     }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::finding::{Advice, Code, Finding, Object, Subject};
 use skep_proto::model::node::NodeProblem;
 
+use super::about_node;
 use super::nodes::{SINGLE, list};
 use crate::overview::{NodeOverview, Overview};
 use skep_proto::quantity::count;
@@ -38,19 +39,35 @@ pub fn lags(node: &NodeOverview) -> bool {
     node.manager.is_some_and(|manager| manager.reachable && manager.lags)
 }
 
+/// Nodes report a check by its name, which is the same in all releases.
+pub fn code_of_check(name: &str) -> Code {
+    match name {
+        "storage" => Code::NodeStorageLow,
+        "inodes" => Code::NodeInodesLow,
+        "memory" => Code::NodeMemoryLow,
+        "disk" => Code::NodeDiskSlow,
+        "kernel" | "overlayfs" | "cgroups" => Code::NodeKernelUnsuitable,
+        "clock" => Code::NodeClockSkewed,
+        "certificate" => Code::NodeCertificateExpiring,
+        "link" => Code::NodeLinkUnstable,
+        "identity" => Code::NodeCloned,
+        "membership" | "history" => Code::HostRefused,
+        _ => Code::NodeCheckFailed,
+    }
+}
+
 fn of_node(node: &NodeOverview, problem: &NodeProblem) -> Finding {
     let NodeProblem { check, failed, seen, advice } = problem;
     let is_full = node.node.description.health.as_ref().is_some_and(|health| health.disk_full);
     let is_about_disk = matches!(check.as_str(), "storage" | "inodes");
     Finding {
         outcome: if *failed { Outcome::Failed } else { Outcome::Warning },
-        subject: Subject::Node(node.name().to_owned()),
         topic: check.clone(),
         problem: format!("Node {}, {check}: {seen}", node.name()),
         cause: if is_full && is_about_disk { "It takes no new tasks until there is room." } else { "" }.into(),
-        output: Vec::new(),
         advice: vec![Advice::text(advice)],
         since: node.node.meta.updated_at,
+        ..about_node(code_of_check(check), node)
     }
 }
 
@@ -59,6 +76,8 @@ fn of_several(problems: &[(&NodeOverview, &NodeProblem)]) -> Finding {
     let (node, first) = problems[0];
     let nodes: Vec<&NodeOverview> = problems.iter().map(|(node, _)| *node).collect();
     Finding {
+        object: Object::Cluster,
+        affected: nodes.iter().map(|node| Object::Node(node.name().to_owned())).collect(),
         subject: Subject::Cluster,
         problem: format!("{}, {}: {} on {}", count(nodes.len(), "node"), first.check, first.seen, node.name()),
         cause: format!("The nodes are {}.", list(&nodes)),
@@ -70,13 +89,12 @@ fn lagging(node: &NodeOverview) -> Finding {
     let name = node.name();
     Finding {
         outcome: Outcome::Failed,
-        subject: Subject::Node(name.to_owned()),
         topic: "replication".into(),
         problem: format!("Manager {name} lags behind the leader"),
         cause: "It answers, but lacks changes from over ten seconds ago, so it cannot stand in for another manager."
             .into(),
         advice: vec![Advice::text("Check its disk and its link; it catches up by itself once they are fast enough")],
-        ..Finding::default()
+        ..about_node(Code::ManagerLagging, node)
     }
 }
 

@@ -1,12 +1,13 @@
 //! Findings about nodes and managers.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 
+use super::about_node;
 use crate::overview::{NodeOverview, Overview};
 use skep_proto::quantity::{count, number};
 
@@ -31,14 +32,13 @@ pub fn find_managers(overview: &Overview) -> Option<Finding> {
     }
     Some(Finding {
         outcome: Outcome::Failed,
-        subject: Subject::Cluster,
         problem: format!("{of_all}, no further one may fail"),
         cause: "If another one fails, containers continue to run, but nothing can be changed.".into(),
         advice: vec![
             Advice::text("Start the missing managers again"),
             Advice::command("Or make another node a manager", "docker node promote NODE"),
         ],
-        ..Finding::default()
+        ..Finding::new(Code::QuorumAtRisk, Object::Cluster)
     })
 }
 
@@ -46,7 +46,6 @@ pub fn find_managers(overview: &Overview) -> Option<Finding> {
 pub fn no_leader(reachable: Option<&str>) -> Finding {
     Finding {
         outcome: Outcome::Failed,
-        subject: Subject::Cluster,
         problem: format!(
             "The managers have no leader{}",
             reachable.map_or_else(String::new, |text| format!(", {text}"))
@@ -60,7 +59,7 @@ pub fn no_leader(reachable: Option<&str>) -> Finding {
                 "skep swarm init --force-new-cluster",
             ),
         ],
-        ..Finding::default()
+        ..Finding::new(Code::NoLeader, Object::Cluster)
     }
 }
 
@@ -93,7 +92,6 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
 fn one_silent(node: &NodeOverview) -> Finding {
     Finding {
         outcome: Outcome::Warning,
-        subject: Subject::Node(node.name().to_owned()),
         topic: "silent".into(),
         problem: format!("Node {} is silent", node.name()),
         cause: "The leader receives no heartbeats from it, but was just elected or may be cut off itself. The node \
@@ -101,14 +99,13 @@ fn one_silent(node: &NodeOverview) -> Finding {
             .into(),
         advice: vec![Advice::command("If it lasts, check the connections between the nodes", "skep doctor")],
         since: node.node.meta.updated_at,
-        ..Finding::default()
+        ..about_one(Code::NodeSilent, node)
     }
 }
 
 fn several_silent(overview: &Overview, silent: &[&NodeOverview]) -> Finding {
     Finding {
         outcome: Outcome::Failed,
-        subject: Subject::Cluster,
         topic: "silent".into(),
         problem: format!("{} of {} are silent", number(silent.len()), count(overview.nodes.len(), "node")),
         cause: format!(
@@ -118,7 +115,7 @@ fn several_silent(overview: &Overview, silent: &[&NodeOverview]) -> Finding {
         ),
         advice: vec![Advice::command("Check the managers' network and firewall", "skep doctor")],
         since: silent.iter().map(|node| node.node.meta.updated_at).max().unwrap_or(Timestamp(0)),
-        ..Finding::default()
+        ..about_several(Code::NodeSilent, silent)
     }
 }
 
@@ -132,14 +129,7 @@ fn down(node: &NodeOverview, has_rejoined: bool) -> Finding {
         0 => "Its tasks were replaced on other nodes.".to_owned(),
         n => format!("{} still assigned to it.", if n == 1 { "1 task is".into() } else { format!("{n} tasks are") }),
     };
-    let description = &node.node.description;
-    let volumes = description.volumes.iter().chain(&description.local_volumes);
-    let volumes: Vec<&str> = volumes.filter(|name| !description.is_volume_empty(name)).map(String::as_str).collect();
-    let volumes = match volumes.len() {
-        0 => String::new(),
-        1..=NAMES => format!(" It has the data of the volumes {}.", volumes.join(", ")),
-        n => format!(" It has the data of {n} volumes."),
-    };
+    let volumes = data_sentence("It has", &[node]);
     let log = node.node.address.map_or_else(
         || "journalctl -u skep -n 50".to_owned(),
         |address| format!("ssh {address} journalctl -u skep -n 50"),
@@ -161,14 +151,13 @@ fn down(node: &NodeOverview, has_rejoined: bool) -> Finding {
     }
     Finding {
         outcome: Outcome::Failed,
-        subject: Subject::Node(name.to_owned()),
         problem: format!("{} {name} is down", if has_rejoined { "An old node named" } else { "Node" }),
         cause: format!("The managers receive no heartbeats from it. {tasks}{volumes}"),
         // A host can have several old nodes.
         topic: if has_rejoined { format!("former-{}", node.node.id) } else { String::new() },
-        output: Vec::new(),
         advice,
         since: node.node.meta.updated_at,
+        ..about_one(if has_rejoined { Code::NodeSuperseded } else { Code::NodeDown }, node)
     }
 }
 
@@ -186,11 +175,13 @@ fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
     };
     Finding {
         outcome: Outcome::Failed,
-        subject: Subject::Cluster,
         problem: format!("{} of {} are down", number(lost.len()), count(overview.nodes.len(), "node")),
-        cause: format!("The managers receive no heartbeats from {}.{hosts}", list(lost)),
+        cause: format!(
+            "The managers receive no heartbeats from {}.{hosts}{}",
+            list(lost),
+            data_sentence("They have", lost)
+        ),
         topic: "down".into(),
-        output: Vec::new(),
         advice: vec![
             Advice::command("Check the connections between the nodes", "skep doctor"),
             Advice::command(
@@ -199,6 +190,37 @@ fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
             ),
         ],
         since: lost.iter().map(|node| node.node.meta.updated_at).max().unwrap_or(Timestamp(0)),
+        ..about_several(Code::NodeDown, lost)
+    }
+}
+
+fn about_one(code: Code, node: &NodeOverview) -> Finding {
+    Finding { affected: volumes_on(&[node]).into_iter().map(Object::Volume).collect(), ..about_node(code, node) }
+}
+
+fn about_several(code: Code, nodes: &[&NodeOverview]) -> Finding {
+    let names = nodes.iter().map(|node| Object::Node(node.name().to_owned()));
+    let affected = names.chain(volumes_on(nodes).into_iter().map(Object::Volume)).collect();
+    Finding { affected, ..Finding::new(code, Object::Cluster) }
+}
+
+/// The names of the volumes that have data.
+fn volumes_on(nodes: &[&NodeOverview]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for description in nodes.iter().map(|node| &node.node.description) {
+        let all = description.volumes.iter().chain(&description.local_volumes);
+        names.extend(all.filter(|name| !description.is_volume_empty(name)).cloned());
+    }
+    names
+}
+
+/// With a leading space; empty for nodes without data.
+fn data_sentence(beginning: &str, nodes: &[&NodeOverview]) -> String {
+    let volumes = Vec::from_iter(volumes_on(nodes));
+    match volumes.len() {
+        0 => String::new(),
+        1..=NAMES => format!(" {beginning} the data of the volumes {}.", volumes.join(", ")),
+        n => format!(" {beginning} the data of {n} volumes."),
     }
 }
 
@@ -297,5 +319,18 @@ mod tests {
         world.node("w3").state = NodeState::Down;
         let found = find_nodes(&world.overview());
         assert_eq!((found.len(), found[0].problem.as_str()), (1, "3 of 4 nodes are down"));
+    }
+
+    #[test]
+    fn lost_nodes_name_their_volumes_however_many_they_are() {
+        let mut world = World::new(&["m1", "w1", "w2", "w3"]);
+        world.node("w1").description.local_volumes.push("data".into());
+        for name in ["w1", "w2", "w3"] {
+            world.node(name).state = NodeState::Down;
+            let found = find_nodes(&world.overview()).remove(0);
+            assert_eq!(found.code, Code::NodeDown);
+            assert!(found.concerns(&Object::Node("w1".into())) && found.concerns(&Object::Volume("data".into())));
+            assert!(found.cause.ends_with("the data of the volumes data."), "{}", found.cause);
+        }
     }
 }

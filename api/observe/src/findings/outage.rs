@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding};
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{Availability, ServiceMode, Task, TaskState, Timestamp, release};
 
 use super::failure::end_of;
-use super::{nodes, routes};
+use super::{about_service, nodes, routes};
 use crate::overview::{Condition, NodeOverview, Overview, ServiceOverview, is_live, place_of};
 
 /// An ordinary deploy or restart is over in this time.
@@ -75,7 +75,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
             cause: "They keep their traffic, but a task that fails there is not noticed.".into(),
             advice: vec![Advice::command("Check the nodes", "skep doctor"), see_tasks],
             since,
-            ..Finding::default()
+            ..about_service(Code::ServiceMayNotBeRunning, service)
         });
     }
     let mut reasons = own_tasks(service).filter(|task| is_live(task)).map(|task| &task.status.reason);
@@ -83,9 +83,9 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     Some(Finding {
         outcome: if ends_by_itself { Outcome::Warning } else { Outcome::Failed },
         problem: format!("{name} is not running: {}", explain(overview, service, attempts)),
-        advice: vec![see_tasks, Advice::command("Read its logs", format!("docker service logs --tail 50 {word}"))],
+        advice: vec![see_tasks, Advice::logs(name)],
         since,
-        ..Finding::default()
+        ..about_service(Code::ServiceNotRunning, service)
     })
 }
 

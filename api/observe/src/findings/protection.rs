@@ -4,18 +4,14 @@ use skep_proto::command_line::quote;
 use skep_proto::labels::BACKUP_TARGET_LABEL;
 use skep_proto::model::ClusterVolume;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::volume::Failover;
 
-use super::{VOLUME_TOPIC, volume_topic};
+use super::about_volume;
 use crate::overview::Overview;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
-    let of_record = |record: &ClusterVolume| {
-        let all =
-            [("target", target(overview, record)), ("lease", lease(overview, record)), ("failover", failover(record))];
-        all.map(|(what, found)| Some(Finding { topic: volume_topic(record, what), ..found? }))
-    };
+    let of_record = |record: &ClusterVolume| [target(overview, record), lease(overview, record), failover(record)];
     let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten();
     paused(overview).into_iter().chain(unrecorded(overview)).chain(of_records).collect()
 }
@@ -29,7 +25,7 @@ fn paused(overview: &Overview) -> Option<Finding> {
         cause: "It may be a drill, so it writes to no target until a former worker is back.".into(),
         advice: vec![Advice::command("If it has replaced the old cluster", "skep backup-target resume")],
         since,
-        ..Finding::default()
+        ..Finding::new(Code::BackupsPaused, Object::ManagerState)
     })
 }
 
@@ -41,21 +37,25 @@ fn target(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     let last = history.usual_target().and_then(|target| all.get_key_value(target));
     let only = all.iter().next().filter(|_| all.len() == 1);
     let set = format!("skep volume set {} {BACKUP_TARGET_LABEL}=TARGET", quote(name));
-    let (outcome, problem) = match if named.is_empty() { last.or(only) } else { all.get_key_value(&named) } {
-        Some((target, node)) if *node == Some(record.owner) => {
-            (Outcome::Warning, format!("The backups of the volume {name} are on its own node, in the target {target}"))
-        }
+    let (code, problem) = match if named.is_empty() { last.or(only) } else { all.get_key_value(&named) } {
+        Some((target, node)) if *node == Some(record.owner) => (
+            Code::BackupOnSameNode,
+            format!("The backups of the volume {name} are on its own node, in the target {target}"),
+        ),
         Some(_) => return None,
-        None if all.is_empty() => {
-            (Outcome::Failed, format!("The volume {name} has a schedule, but the cluster has no backup target"))
-        }
-        None if named.is_empty() => {
-            (Outcome::Failed, format!("The volume {name} has a schedule, but names none of the backup targets"))
-        }
-        None => (Outcome::Failed, format!("The backup target {named} of the volume {name} does not exist")),
+        None if all.is_empty() => (
+            Code::BackupTargetMissing,
+            format!("The volume {name} has a schedule, but the cluster has no backup target"),
+        ),
+        None if named.is_empty() => (
+            Code::BackupTargetMissing,
+            format!("The volume {name} has a schedule, but names none of the backup targets"),
+        ),
+        None => (Code::BackupTargetMissing, format!("The backup target {named} of the volume {name} does not exist")),
     };
+    let outcome = if code == Code::BackupOnSameNode { Outcome::Warning } else { Outcome::Failed };
     let advice = vec![Advice::command("Add a target", "skep backup-target add"), Advice::command("Name a target", set)];
-    Some(Finding { outcome, problem, advice, since: history.scheduled_since, ..Finding::default() })
+    Some(Finding { outcome, problem, advice, since: history.scheduled_since, ..about_volume(code, name, "target") })
 }
 
 /// A lease comes from the leader, or from all standbys.
@@ -71,7 +71,13 @@ fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
         }
     };
     let advice = vec![Advice::command("Have three managers", "docker node promote NODE")];
-    Some(Finding { outcome: Outcome::Warning, problem, advice, since: record.meta.updated_at, ..Finding::default() })
+    Some(Finding {
+        outcome: Outcome::Warning,
+        problem,
+        advice,
+        since: record.meta.updated_at,
+        ..about_volume(Code::VolumeLeaseAtRisk, name, "lease")
+    })
 }
 
 fn failover(record: &ClusterVolume) -> Option<Finding> {
@@ -85,7 +91,7 @@ fn failover(record: &ClusterVolume) -> Option<Finding> {
             Advice::command("End this finding", format!("skep volume failover {} --acknowledge", quote(name))),
         ],
         since: *at,
-        ..Finding::default()
+        ..about_volume(Code::VolumeFailedOver, name, "failover")
     })
 }
 
@@ -104,7 +110,6 @@ fn unrecorded(overview: &Overview) -> impl Iterator<Item = Finding> {
         let other = others.find(|other| other.node.description.has_volume(name))?;
         Some(Finding {
             outcome: Outcome::Failed,
-            topic: format!("{VOLUME_TOPIC}{name}:labels-{}", node.node.id),
             problem: format!(
                 "The labels of the volume {name} on {} protect nothing: {} has a volume of that name too",
                 node.name(),
@@ -112,7 +117,7 @@ fn unrecorded(overview: &Overview) -> impl Iterator<Item = Finding> {
             ),
             advice: vec![Advice::text("Give each of them a name of its own")],
             since: node.node.meta.updated_at,
-            ..Finding::default()
+            ..about_volume(Code::VolumeNameAmbiguous, name, &format!("labels-{}", node.node.id))
         })
     })
 }

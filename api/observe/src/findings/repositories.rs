@@ -4,7 +4,7 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::follow::Follow;
 
 use crate::overview::Overview;
@@ -15,28 +15,22 @@ pub fn stored(state: &dyn ClusterState) -> Vec<(String, Timestamp, Follow)> {
     all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.meta.updated_at, one.read().ok()?))).collect()
 }
 
-/// Of a repository that cannot be read, and of a commit that failed.
-pub fn topics(stack: &str) -> [String; 2] {
-    [format!("repository-{stack}"), format!("commit-{stack}")]
-}
-
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let mut found = Vec::new();
     for (stack, changed_at, follow) in &overview.follows {
-        let [unreachable, commit] = topics(stack);
         found.extend(follow.unreachable.iter().map(|why| Finding {
             outcome: Outcome::Warning,
-            topic: unreachable.clone(),
+            topic: format!("repository-{stack}"),
             problem: format!("The stack {stack} gets no commits: {} cannot be read", follow.source.url),
             cause: format!("{}. The leader keeps trying.", why.trim_end_matches('.')),
             advice: vec![Advice::command("Show its key and its state", format!("skep stack following {stack}"))],
             since: *changed_at,
-            ..Finding::default()
+            ..Finding::new(Code::RepositoryUnreadable, Object::Stack(stack.clone()))
         }));
         let failed = follow.last.iter().filter_map(|last| Some((last, last.failure.as_ref()?)));
         found.extend(failed.map(|(last, failure)| Finding {
             outcome: Outcome::Failed,
-            topic: commit.clone(),
+            topic: format!("commit-{stack}"),
             problem: format!("Commit {} of the stack {stack} was not deployed", last.commit.short_id()),
             cause: format!(
                 "{}. It is not tried again.",
@@ -47,7 +41,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
                 "Push a commit that mends it, or run `skep stack follow` again to repeat this one",
             )],
             since: last.at,
-            ..Finding::default()
+            ..Finding::new(Code::CommitNotDeployed, Object::Stack(stack.clone()))
         }));
     }
     found

@@ -1,19 +1,18 @@
 //! Routes whose requests fail.
 
-use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::finding::{Advice, Code, Finding, Object, Subject};
 use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::{ServiceMode, route};
 use skep_proto::quantity::count;
 
 use super::outage::is_absent;
-use super::services::{has_other_task_spec, rollback};
+use super::services::{explains_outage, has_other_task_spec, rollback};
 use crate::overview::{Overview, ServiceOverview};
 
 /// Fewer failures may be one client with one bad request.
 const MIN_FAILURES: u64 = 5;
-/// Less than one broken task of four causes.
+/// Low enough to notice one broken task among four.
 const MIN_PERCENT: u64 = 20;
 
 /// Of the routes that its tasks answer.
@@ -27,7 +26,8 @@ pub fn find(overview: &Overview, of_services: &[Finding]) -> Vec<Finding> {
     let of_route = |status: &RouteStatus| {
         let service = overview.service(&status.service)?;
         let finding = failing(service, status);
-        let is_explained = is_absent(overview, service) && of_services.iter().any(|one| one.subject == finding.subject);
+        let is_explained = is_absent(overview, service)
+            && of_services.iter().any(|one| one.subject == finding.subject && explains_outage(&one.code));
         (!is_explained).then_some(finding)
     };
     overview.routes.iter().filter(|status| fails(status)).filter_map(of_route).collect()
@@ -41,8 +41,7 @@ fn fails(status: &RouteStatus) -> bool {
 fn failing(service: &ServiceOverview, status: &RouteStatus) -> Finding {
     let (name, recent) = (service.name(), &status.traffic.recent);
     let requests = count(usize::try_from(recent.requests()).unwrap_or(usize::MAX), "recent request");
-    let logs = format!("docker service logs --tail 50 {}", quote(name));
-    let mut advice = vec![Advice::command("Read its logs", logs), Advice::command("See all routes", "skep route ls")];
+    let mut advice = vec![Advice::logs(name), Advice::command("See all routes", "skep route ls")];
     advice.extend(has_other_task_spec(service).then(|| rollback(name)));
     let (outcome, cause) = if service.service.spec.mode == (ServiceMode::Replicated { replicas: 0 }) {
         (Outcome::Warning, "The service is scaled to 0.".to_owned())
@@ -56,7 +55,7 @@ fn failing(service: &ServiceOverview, status: &RouteStatus) -> Finding {
         problem: format!("The route {} of {name} fails: {} of {requests} got 5xx", status.route, recent.failures()),
         cause,
         advice,
-        ..Finding::default()
+        ..Finding::new(Code::RouteFailing, Object::Route(status.route.clone()))
     }
 }
 
@@ -98,5 +97,14 @@ mod tests {
         let mut world = World::new(&["m1"]);
         world.add_service("web", 1).failed(1, "m1", 1, 5);
         assert_eq!(findings::find(&with_requests(&world, 0, 70), &Outputs::new()).len(), 1);
+    }
+
+    #[test]
+    fn an_earlier_rollback_does_not_hide_that_requests_fail() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("web", 1).task(1, "m1", TaskState::Starting);
+        let rolled_back = Finding::new(Code::UpdateRolledBack, Object::Service("web".into()));
+        let [found] = &find(&with_requests(&world, 0, 70), &[rolled_back])[..] else { panic!("one finding") };
+        assert_eq!((&found.code, &found.object), (&Code::RouteFailing, &Object::Route("a.test".into())));
     }
 }

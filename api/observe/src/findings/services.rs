@@ -1,18 +1,19 @@
 //! Findings about services: tasks without a node, images that cannot be pulled, tasks that fail, updates that stopped.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::status::Reason;
 use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
 use super::failure::{is_stuck, summary};
-use super::{Outputs, dependencies, outage, placement, routes, volumes};
+use super::{Outputs, about_service, dependencies, outage, placement, routes, volumes};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 
@@ -22,20 +23,40 @@ const ROLLBACK_SHOWN: Duration = Duration::from_secs(3600);
 const COUNTED: Duration = Duration::from_secs(600);
 
 pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
-    let mut found = unplaced(overview, service)
-        .or_else(|| failing(overview, service, outputs))
-        .or_else(|| dependencies::find(overview, service))
-        .or_else(|| stopped_update(overview, service).filter(|finding| finding.outcome == Outcome::Failed))
-        .or_else(|| recovering(overview, service))
-        .or_else(|| outage::find(overview, service))
-        .or_else(|| stopped_update(overview, service))?;
+    let outage = recovering(overview, service).or_else(|| outage::find(overview, service));
+    let candidates = [
+        unplaced(overview, service),
+        failing(overview, service, outputs),
+        dependencies::find(overview, service),
+        outage_or_update(outage, stopped_update(overview, service)),
+    ];
+    // The first of the worst, so that a warning hides no failure.
+    let mut found = candidates.into_iter().flatten().min_by_key(|finding| Reverse(finding.outcome))?;
     let addresses = routes::addresses(service);
     let can_answer = |task| outage::serves(overview, task) || outage::may_serve(overview, task);
     if !addresses.is_empty() && service.counts.desired > 0 && !outage::own_tasks(service).any(can_answer) {
         let cause = format!("{} No task answers the requests for {}.", found.cause, addresses.join(", "));
         found.cause = cause.trim_start().to_owned();
     }
-    Some(Finding { subject: Subject::Service(service.name().to_owned()), ..found })
+    Some(found)
+}
+
+/// Whether a service's main finding can be the reason why none of its tasks serves.
+pub fn explains_outage(code: &Code) -> bool {
+    !matches!(code, Code::UpdateRolledBack | Code::ServiceBlocksDrain)
+}
+
+/// The outage comes first: the finding of a paused update says that the other tasks keep running.
+fn outage_or_update(outage: Option<Finding>, update: Option<Finding>) -> Option<Finding> {
+    match (outage, update) {
+        (Some(outage), Some(paused)) if paused.outcome == Outcome::Failed => Some(Finding {
+            outcome: Outcome::Failed,
+            cause: format!("{} {}.", outage.cause, paused.problem).trim_start().to_owned(),
+            advice: [outage.advice, paused.advice].concat(),
+            ..outage
+        }),
+        (outage, update) => outage.or(update),
+    }
 }
 
 /// The newest failed task of a service that is failing, if it ran at all.
@@ -70,18 +91,26 @@ fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         is_drained && is_live(task) && task.status.state == TaskState::Running
     };
     let kept: BTreeSet<u32> = service.tasks.iter().filter(|task| is_kept(task)).map(|t| t.slot).collect();
-    let (outcome, what) = if waiting.iter().all(|task| kept.contains(&task.slot)) {
-        (Outcome::Warning, "cannot leave a drained node")
+    let volume = match &first.status.reason {
+        Some(Reason::VolumeUnavailable { volume, .. } | Reason::VolumeMoveInterrupted { volume, .. }) => {
+            Some(Object::Volume(volume.clone()))
+        }
+        _ => None,
+    };
+    let (code, outcome, what) = if waiting.iter().all(|task| kept.contains(&task.slot)) {
+        (Code::ServiceBlocksDrain, Outcome::Warning, "cannot leave a drained node")
     } else {
-        (Outcome::Failed, "cannot be placed")
+        let code = if volume.is_some() { Code::ServiceVolumeUnavailable } else { Code::ServiceUnplaced };
+        (code, Outcome::Failed, "cannot be placed")
     };
     Some(Finding {
         outcome,
         problem: format!("{}: {} {what}, {}", service.name(), count(waiting.len(), "task"), reason.short),
         cause: reason.cause,
         advice: reason.advice,
+        affected: volume.into_iter().collect(),
         since: waiting.iter().map(|task| task.meta.created_at).min().unwrap_or_default(),
-        ..Finding::default()
+        ..about_service(code, service)
     })
 }
 
@@ -92,7 +121,15 @@ fn recovering(overview: &Overview, service: &ServiceOverview) -> Option<Finding>
         let Some(Reason::VolumeRecovering { volume, is_failover }) = &task.status.reason else { return None };
         let placement::Diagnosis { short, cause, advice } = volumes::explain_recovery(overview, volume, *is_failover);
         let (problem, since) = (format!("{} waits, {short}", service.name()), task.meta.created_at);
-        Some(Finding { outcome: Outcome::Warning, problem, cause, advice, since, ..Finding::default() })
+        Some(Finding {
+            outcome: Outcome::Warning,
+            problem,
+            cause,
+            advice,
+            since,
+            affected: vec![Object::Volume(volume.clone())],
+            ..about_service(Code::ServiceVolumeRecovering, service)
+        })
     })
 }
 
@@ -110,9 +147,9 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
     }
     let node = last.node.and_then(|id| overview.node_of(id)).map(|node| node.name());
     let reason = last.status.reason.as_ref();
-    let (problem, cause) = if let Some(Reason::ImageUnavailable { detail, .. }) = reason {
+    let (code, problem, cause) = if let Some(Reason::ImageUnavailable { detail, .. }) = reason {
         advice.push(Advice::command("Use another image", format!("docker service update --image IMAGE {word}")));
-        (format!("{name}: {}", summary(last)), format!("{detail}."))
+        (Code::ServiceImageUnavailable, format!("{name}: {}", summary(last)), format!("{detail}."))
     } else if let Some(Reason::BindSourceMissing { path }) = reason {
         let place = node.map_or_else(|| "its node".to_owned(), |node| format!("node {node}"));
         let constrain = format!("docker service update --constraint-add node.hostname==NODE {word}");
@@ -124,25 +161,33 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
             Advice::command("Or run the service on a node that has it", constrain),
         ]);
         let cause = "A bind mount uses a path of the node on which the task runs.";
-        (format!("{name} cannot start: {} on {place}", summary(last)), cause.to_owned())
+        (Code::ServiceBindSourceMissing, format!("{name} cannot start: {} on {place}", summary(last)), cause.to_owned())
     } else if last.status.state != TaskState::Failed {
-        (format!("{name} cannot start: {}", last.status.error()), String::new())
+        (Code::ServiceCannotStart, format!("{name} cannot start: {}", last.status.error()), String::new())
     } else {
         if reason.is_some_and(Reason::is_out_of_memory) {
             let raise = format!("docker service update --limit-memory 512M {word}");
             advice.push(Advice::command("Raise its memory limit", raise));
         }
-        advice.push(Advice::command("Read its logs", format!("docker service logs --tail 50 {word}")));
+        advice.push(Advice::logs(name));
         let end = summary(last);
         let problem = match recent.len() {
             1 => format!("{name} has failed: {end}"),
             n => format!("{name} keeps crashing: {end}, {n} times in the last {}", span(overview.now, first)),
         };
-        (problem, node.map(|node| format!("The last task ran on {node}.")).unwrap_or_default())
+        (Code::ServiceCrashing, problem, node.map(|node| format!("The last task ran on {node}.")).unwrap_or_default())
     };
     let output = outputs.get(&service.service.id).filter(|_| last.status.state == TaskState::Failed);
     let output = output.cloned().unwrap_or_default();
-    Some(Finding { outcome: Outcome::Failed, problem, cause, output, advice, since: first, ..Finding::default() })
+    Some(Finding {
+        outcome: Outcome::Failed,
+        problem,
+        cause,
+        output,
+        advice,
+        since: first,
+        ..about_service(code, service)
+    })
 }
 
 pub fn rollback(service: &str) -> Advice {
@@ -172,13 +217,13 @@ fn rolls_back_by_itself(service: &ServiceOverview) -> bool {
 fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let update = service.service.update_status.as_ref()?;
     let name = service.name();
-    let (outcome, what) = match update.state {
-        UpdateState::Paused => (Outcome::Failed, "update of"),
-        UpdateState::RollbackPaused => (Outcome::Failed, "rollback of"),
+    let (code, outcome, what) = match update.state {
+        UpdateState::Paused => (Code::UpdatePaused, Outcome::Failed, "update of"),
+        UpdateState::RollbackPaused => (Code::RollbackPaused, Outcome::Failed, "rollback of"),
         UpdateState::RollbackCompleted
             if overview.now.since(update.started_at) < ROLLBACK_SHOWN && rolls_back_by_itself(service) =>
         {
-            (Outcome::Warning, "")
+            (Code::UpdateRolledBack, Outcome::Warning, "")
         }
         UpdateState::Updating
         | UpdateState::Completed
@@ -194,7 +239,14 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
         (format!("{name} was rolled back{failure}"), Advice::command("See the errors of the new tasks", inspect))
     };
     let cause = "A task with the new configuration failed, so the others keep the old one.".to_owned();
-    Some(Finding { outcome, problem, cause, advice: vec![advice], since: update.started_at, ..Finding::default() })
+    Some(Finding {
+        outcome,
+        problem,
+        cause,
+        advice: vec![advice],
+        since: update.started_at,
+        ..about_service(code, service)
+    })
 }
 
 #[cfg(test)]
@@ -221,7 +273,7 @@ mod tests {
         let found = only(&world);
         assert_eq!(found.problem, "shop_mailer keeps crashing: exit code 1, 4 times in the last minute");
         assert_eq!(found.output, ["<b>fatal</b>"]);
-        assert_eq!(found.subject, Subject::Service("shop_mailer".into()));
+        assert_eq!((found.code, found.object), (Code::ServiceCrashing, Object::Service("shop_mailer".into())));
     }
 
     #[test]
@@ -312,5 +364,36 @@ mod tests {
         let update = UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() };
         world.services[0].spec.update = Some(update);
         assert_eq!(only(&world).problem, "web was rolled back");
+    }
+
+    #[test]
+    fn a_paused_update_does_not_hide_an_outage() {
+        let mut world = World::new(&["m1"]);
+        let status = UpdateStatus {
+            state: UpdateState::Paused,
+            started_at: world.now,
+            completed_at: None,
+            message: String::new(),
+        };
+        world.add_service("web", 1).with(|s| s.update_status = Some(status)).task(1, "m1", TaskState::Starting);
+        world.now.0 += 60_000;
+        let found = only(&world);
+        assert_eq!((found.code, &*found.cause), (Code::ServiceNotRunning, "The update of web is paused."));
+        assert_eq!(found.advice.last(), Some(&rollback("web")));
+    }
+
+    #[test]
+    fn a_task_that_blocks_a_drain_does_not_hide_one_that_crashes() {
+        let code = |crashes: bool| {
+            let mut world = World::new(&["m1", "w1"]);
+            world.node("w1").spec.availability = Availability::Drain;
+            let web = world.add_service("web", 2).task(1, "w1", TaskState::Running);
+            let web = web.waiting(1, "no suitable node (insufficient resources on 1 node)");
+            if crashes {
+                web.failed(2, "m1", 1, 5);
+            }
+            only(&world).code
+        };
+        assert_eq!([false, true].map(code), [Code::ServiceBlocksDrain, Code::ServiceCrashing]);
     }
 }

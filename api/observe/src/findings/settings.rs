@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding, Subject};
+use skep_proto::model::finding::{self, Advice, Code, Finding};
 use skep_proto::model::{Document, Timestamp};
 use skep_proto::settings::Object;
 use skep_proto::settings::mistakes::{self, MAX_REPORTED, Mistake};
@@ -12,12 +12,12 @@ use crate::overview::Overview;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let of_services = overview.services.iter().filter_map(|one| {
-        let subject = || Subject::Service(one.name().to_owned());
-        finding(mistakes::of_service(&one.service.spec), subject, one.name(), one.service.meta.updated_at)
+        let object = || finding::Object::Service(one.name().to_owned());
+        finding(mistakes::of_service(&one.service.spec), object, one.name(), one.service.meta.updated_at)
     });
     let of_nodes = overview.nodes.iter().filter_map(|one| {
         let found = mistakes::of_labels(&one.node.spec.annotations.labels, Object::Node);
-        finding(found, || Subject::Node(one.name().to_owned()), one.name(), one.node.meta.updated_at)
+        finding(found, || finding::Object::Node(one.name().to_owned()), one.name(), one.node.meta.updated_at)
     });
     of_services.chain(of_nodes).chain(overview.annotated.iter().filter_map(|one| of_object(one))).collect()
 }
@@ -43,14 +43,19 @@ fn of_object(document: &Document) -> Option<Finding> {
     }
     found.iter_mut().for_each(|mistake| mistake.is_unsafe = here == Object::Ingress && mistake.is_about_guard());
     let name = format!("{kind} {}/{}", document.namespace(), document.name());
-    let finding = finding(found.into_iter(), || Subject::Cluster, &name, document.meta.updated_at)?;
+    let finding = finding(
+        found.into_iter(),
+        || finding::Object::Document(document.path.clone()),
+        &name,
+        document.meta.updated_at,
+    )?;
     Some(Finding { topic: format!("settings-{}", document.path), ..finding })
 }
 
 /// One finding for all mistakes of an object. It fails if one leaves a route open.
 fn finding<'a>(
     found: impl Iterator<Item = Mistake<'a>>,
-    subject: impl FnOnce() -> Subject,
+    object: impl FnOnce() -> finding::Object,
     name: &str,
     since: Timestamp,
 ) -> Option<Finding> {
@@ -64,13 +69,12 @@ fn finding<'a>(
     });
     Some(Finding {
         outcome: if is_open(first) { Outcome::Failed } else { Outcome::Warning },
-        subject: subject(),
         topic: "settings".into(),
         problem: format!("{name}: {first}"),
         cause: Vec::from_iter(others).join(" "),
         advice: vec![Advice::text("Correct or remove it, in the file or command that has set it")],
         since,
-        ..Finding::default()
+        ..Finding::new(Code::SettingInvalid, object())
     })
 }
 

@@ -6,12 +6,12 @@ use skep_proto::command_line::quote;
 use skep_proto::labels::{PER_NODE_LABEL, STACK_LABEL, VOLUME_POLICY_LABEL};
 use skep_proto::model::container::Mount;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::service_storage::{is_spread, is_system_path};
 use skep_proto::model::volume::{EMPTY, MOVE};
 use skep_proto::model::{Service, TaskState, Timestamp};
 
-use super::VOLUME_TOPIC;
+use super::volume_topic;
 use crate::overview::Overview;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,30 +92,31 @@ fn finding(stack: &str, source: Source<'_>, users: &Users<'_>) -> Option<Finding
         Advice::command("Stop the services", format!("docker service scale {stop}")),
         Advice::text("Copy what you need into one of the copies"),
     ];
-    let (what, name) = match source {
+    let (what, name, object) = match source {
         Source::Volume(name) => {
             advice.extend([
                 Advice::command("Choose that copy", format!("skep volume use {} NODE", quote(name))),
                 Advice::command("Start them together", format!("skep apply --force --stack {}", quote(stack))),
                 Advice::text(&format!("Or, if each node is to have its own, label the volume {PER_NODE_LABEL}=true")),
             ]);
-            ("volume", name)
+            ("volume", name, Object::Volume(name.to_owned()))
         }
         Source::Path(path) => {
             advice.push(Advice::text("Give the services the constraint node.hostname==NODE, and apply the file"));
-            ("path", path)
+            ("path", path, Object::HostPath(path.to_owned()))
         }
     };
     Some(Finding {
         outcome: Outcome::Warning,
-        topic: format!("{VOLUME_TOPIC}{name}:split"),
+        topic: volume_topic(name, "split"),
+        affected: vec![Object::Stack(stack.to_owned())],
         problem: format!("The {what} {name} of the stack {stack} is split: {places}"),
         cause: "Each node has its own copy, so these services do not see each other's files. skep never merges or \
                 chooses copies."
             .into(),
         advice,
         since: users.since,
-        ..Finding::default()
+        ..Finding::new(Code::StorageSplit, object)
     })
 }
 

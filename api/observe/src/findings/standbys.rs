@@ -4,26 +4,27 @@ use skep_proto::command_line::quote;
 use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL};
 use skep_proto::model::ClusterVolume;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Advice, Finding};
+use skep_proto::model::finding::{Advice, Code, Finding};
 use skep_proto::model::standby::Standby;
 
-use super::{volume_topic, volumes};
+use super::{about_volume, volumes};
 use crate::overview::{NodeOverview, Overview};
 
 pub fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     // Without its owner, no standby is placed or updated. An owner that is down has a finding of its own.
-    let is_at_rest = !record.is_busy() && overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
+    let has_owner = overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
     let failing = || record.standbys.iter().find_map(|standby| failing(overview, record, standby));
     let down = || record.standbys.iter().find_map(|standby| down(overview, record, standby));
-    let standby = if is_at_rest { missing(record).or_else(failing).or_else(down) } else { orphaned(overview, record) };
-    let all = [("recovery", failed_recovery(overview, record)), ("standby", standby), ("no-backup", no_backup(record))];
-    all.into_iter().filter_map(|(what, found)| Some(Finding { topic: volume_topic(record, what), ..found? })).collect()
+    let standby = if has_owner { missing(record).or_else(failing).or_else(down) } else { orphaned(overview, record) };
+    [failed_recovery(overview, record), standby, no_backup(record)].into_iter().flatten().collect()
 }
 
 /// The owner was removed. No other finding says so unless a task waits for the volume.
 fn orphaned(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
-    let is_recovering = record.is_busy() || record.recovery_failure.is_some();
-    if record.protection().standbys == 0 || overview.node_of(record.owner).is_some() || is_recovering {
+    if record.protection().standbys == 0
+        || overview.node_of(record.owner).is_some()
+        || record.recovery_failure.is_some()
+    {
         return None;
     }
     let (name, node) = (record.name(), &record.owner_name);
@@ -32,22 +33,26 @@ fn orphaned(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
         Advice::command("See which nodes have a copy", "skep volume ls --cluster"),
         Advice::command("If you no longer need it", format!("skep volume forget {}", quote(name))),
     ]);
+    if record.is_busy() {
+        advice = vec![Advice::command("See the progress of its recovery", "skep volume ls --cluster")];
+    }
     Some(Finding {
-        outcome: Outcome::Failed,
+        outcome: if record.is_busy() { Outcome::Warning } else { Outcome::Failed },
         problem: format!("The volume {name} is on node {node}, which was removed from the cluster"),
         cause: "No task can use it, and no standby is placed or updated.".into(),
         advice,
         since: record.meta.updated_at,
-        ..Finding::default()
+        ..about_volume(Code::VolumeNodeRemoved, name, "standby")
     })
 }
 
 fn missing(record: &ClusterVolume) -> Option<Finding> {
     let (name, wanted, present) = (record.name(), record.protection().standbys, record.standbys.len());
     let has = if present == 0 { "no standby".to_owned() } else { format!("{present} of {wanted} standbys") };
+    let why = if record.is_busy() { "none is placed while it is moved or restored" } else { "no suitable node" };
     (present < wanted).then(|| Finding {
         outcome: Outcome::Failed,
-        problem: format!("The volume {name} has {has}: no suitable node"),
+        problem: format!("The volume {name} has {has}: {why}"),
         cause: format!(
             "A standby needs another active node with the architecture of {}, on which the volume's tasks may run and \
              have room, and which has no volume of that name.",
@@ -59,11 +64,15 @@ fn missing(record: &ClusterVolume) -> Option<Finding> {
             Advice::text(&format!("Or lower the volume's label {STANDBY_LABEL}")),
         ],
         since: record.meta.updated_at,
-        ..Finding::default()
+        ..about_volume(Code::StandbyMissing, name, "standby")
     })
 }
 
 fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
+    // A move or a restore interrupts the copying.
+    if record.is_busy() {
+        return None;
+    }
     let node = overview.node_of(standby.node).filter(|node| node.is_ready())?;
     let error = node.standby_error(standby)?;
     Some(Finding {
@@ -75,20 +84,21 @@ fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Op
             Advice::command("Check the disks and the connections of the nodes", "skep doctor"),
         ],
         since: node.node.meta.updated_at,
-        ..Finding::default()
+        ..about_volume(Code::StandbyNotUpdated, record.name(), "standby")
     })
 }
 
-/// A warning, since the node is a failure already.
+/// A warning, since the node has a finding of its own.
 fn down(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
-    let node = overview.node_of(standby.node).filter(|node| node.is_lost())?;
+    let node = overview.node_of(standby.node).filter(|node| node.is_lost() || node.is_silent())?;
+    let state = if node.is_lost() { "down" } else { "silent" };
     Some(Finding {
         outcome: Outcome::Warning,
-        problem: format!("The standby of the volume {} is on node {}, which is down", record.name(), node.name()),
+        problem: format!("The standby of the volume {} is on node {}, which is {state}", record.name(), node.name()),
         cause: "It cannot take over. After ten minutes another node gets a copy, if one is suitable.".into(),
         advice: vec![Advice::text(&format!("Start node {} again: its copy then catches up", node.name()))],
         since: node.node.meta.updated_at,
-        ..Finding::default()
+        ..about_volume(Code::StandbyDown, record.name(), "standby")
     })
 }
 
@@ -107,7 +117,7 @@ fn no_backup(record: &ClusterVolume) -> Option<Finding> {
             ),
         ],
         since: record.meta.created_at,
-        ..Finding::default()
+        ..about_volume(Code::StandbyWithoutBackup, record.name(), "no-backup")
     })
 }
 
@@ -132,13 +142,14 @@ fn failed_recovery(overview: &Overview, record: &ClusterVolume) -> Option<Findin
         },
         advice,
         since: failure.at,
-        ..Finding::default()
+        ..about_volume(Code::VolumeRecoveryFailed, name, "recovery")
     })
 }
 
 #[cfg(test)]
 mod tests {
     use skep_proto::model::NodeState;
+    use skep_proto::model::recovery::{Origin, Recovery};
 
     use super::*;
     use crate::overview::testing::{Observed, World, failed_round, failure, volume};
@@ -198,5 +209,29 @@ mod tests {
         let problem = "Failed: The failover of the volume data has failed: no standby can take over";
         assert_eq!(problems(&world, &record), [problem]);
         assert!(find(&world.overview(), &record)[0].advice[0].text.starts_with("Start node m1 again"));
+    }
+
+    #[test]
+    fn a_silent_node_or_a_restore_does_not_hide_that_no_standby_can_take_over() {
+        let codes = |world: &World, record: &ClusterVolume| {
+            Vec::from_iter(find(&world.overview(), record).into_iter().map(|found| found.code))
+        };
+        let (mut world, mut record) = cluster();
+        world.node("w1").state = NodeState::Unknown;
+        assert_eq!(codes(&world, &record), [Code::StandbyDown]);
+        record.standbys.clear();
+        record.recovery = Some(Recovery {
+            group: record.id,
+            origin: Some(Origin::default()),
+            to: None,
+            is_last: false,
+            since: world.now,
+            requested: true,
+            accepts_loss: false,
+            is_node_off: false,
+        });
+        assert_eq!(codes(&world, &record), [Code::StandbyMissing]);
+        world.nodes.remove(0);
+        assert_eq!(codes(&world, &record), [Code::VolumeNodeRemoved]);
     }
 }

@@ -105,7 +105,7 @@ fn finding(finding: &Finding) -> Vec<String> {
     });
     let details = [&finding.cause].into_iter().chain(finding.output.last()).cloned().chain(advice);
     let details = details.filter(|line| !line.is_empty()).map(|line| format!("        {line}"));
-    let lines = [format!("{} {}", word(finding.outcome), finding.problem)].into_iter().chain(details);
+    let lines = [format!("{} {}", word(finding.outcome), finding.headline())].into_iter().chain(details);
     lines.map(|line| printable(&line).into_owned()).collect()
 }
 
@@ -118,6 +118,8 @@ fn line(node: &NodeDiagnosis, check: &Check) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::model::finding::{Code, Object};
+
     use super::*;
 
     fn diagnosis(checks: Vec<Check>) -> Diagnosis {
@@ -160,10 +162,10 @@ mod tests {
                 Advice::command("Read a log", "journalctl"),
                 Advice::command("Remove a node", "docker node rm NODE"),
             ],
-            ..Finding::default()
+            ..Finding::new(Code::NodeDown, Object::Cluster)
         };
         let lines = finding(&down);
-        assert_eq!(lines[0], "FAILED  3 of 4 nodes are down");
+        assert_eq!(lines[0], "FAILED  3 of 4 nodes are down [NodeDown]");
         assert!(lines[1].contains("from w1, w2, ") && !lines[1].contains('\x1b'), "{lines:?}");
         let advice = Vec::from_iter(lines[2..].iter().map(|line| line.trim_start()));
         assert_eq!(advice, ["Start them", "Read a log: journalctl", "Remove a node: docker node rm NODE"]);

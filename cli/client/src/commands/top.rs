@@ -77,7 +77,7 @@ fn render(top: &Top) -> Vec<String> {
 /// A problem, its first advice, and the first command that may help.
 fn finding(finding: &Finding) -> Vec<String> {
     let word = if finding.outcome == Outcome::Failed { "FAILED " } else { "warning" };
-    let mut lines = vec![format!("{word} {}", finding.problem)];
+    let mut lines = vec![format!("{word} {}", finding.headline())];
     lines.extend(finding.output.last().map(|line| format!("        {line}")));
     let advice = finding.advice.iter().find(|advice| !advice.command.is_empty());
     let first = finding.advice.first().filter(|first| first.command.is_empty());
@@ -115,7 +115,7 @@ fn percent(cpu: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::finding::Advice;
+    use skep_proto::model::finding::{Advice, Code, Object};
 
     use super::*;
 
@@ -136,7 +136,7 @@ mod tests {
             problem: "web keeps crashing: exit code 1, 4 times in the last minute".into(),
             output: vec!["no database".into()],
             advice: vec![Advice::command("Read its logs", "docker service logs web")],
-            ..Finding::default()
+            ..Finding::new(Code::ServiceCrashing, Object::Service("web".into()))
         };
         let service =
             TopService { name: "web".into(), condition: "failing".into(), desired: 1, ..TopService::default() };
@@ -151,7 +151,7 @@ mod tests {
             lines[..4],
             [
                 "1 of 1 service needs attention",
-                "FAILED  web keeps crashing: exit code 1, 4 times in the last minute",
+                "FAILED  web keeps crashing: exit code 1, 4 times in the last minute [ServiceCrashing]",
                 "        no database",
                 "        Read its logs: docker service logs web"
             ]

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
-use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::finding::{Finding, Object, Subject};
 use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, MissingNode, Origin};
 use skep_proto::quantity::count;
 use skep_stack::Revision;
@@ -47,7 +47,7 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
     let services = Vec::from_iter(cx.overview().services.iter().filter(|service| service.stack() == past.stack));
     let is_own = |finding: &&Finding| match &finding.subject {
         Subject::Service(name) => services.iter().any(|service| service.name() == name),
-        _ => skep_observe::findings::is_about_repository(finding, &past.stack),
+        Subject::Cluster | Subject::Node(_) => finding.concerns(&Object::Stack(past.stack.clone())),
     };
     let follow = cx.overview().follows.iter().find(|(stack, ..)| *stack == past.stack);
     html! {

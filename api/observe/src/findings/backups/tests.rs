@@ -61,7 +61,11 @@ fn a_failed_verification_is_a_finding_of_its_own() {
     let found = find(&overview, &Outputs::new());
     assert_eq!(found[1].problem, "The verification of the backups of the volume data has failed: a pack is missing");
     assert_eq!(found[1].advice[0].command, "skep volume backup verify data");
-    assert_ne!(found[0].key(), found[1].key());
+    assert_eq!([&found[0].code, &found[1].code], [&Code::BackupOverdue, &Code::BackupVerificationFailed]);
+    assert_eq!(
+        [found[0].key(), found[1].key()],
+        ["finding-cluster:volume-data:backup", "finding-cluster:volume-data:damage"]
+    );
 }
 
 #[test]
@@ -73,6 +77,7 @@ fn the_managers_state_has_the_same_findings() {
     let found = find(&overview, &Outputs::new());
     assert_eq!(found[0].problem, "The backup of the managers' state has failed: wrong key");
     assert_eq!(found[0].advice[1].command, "skep cluster backup --to far");
+    assert_eq!((&found[0].code, &found[0].object), (&Code::BackupFailed, &Object::ManagerState));
 }
 
 #[test]

@@ -1,0 +1,203 @@
+//! The codes of findings, from which `docs/findings.md` is generated. Alerts name them, so a code is never renamed or
+//! given another meaning.
+
+use serde::{Deserialize, Serialize};
+
+/// A row of the reference.
+#[derive(Debug)]
+pub struct Description {
+    pub code: Code,
+    pub section: &'static str,
+    /// Of the objects that it can be about.
+    pub kinds: &'static [&'static str],
+    pub outcome: &'static str,
+    /// Markdown.
+    pub meaning: &'static str,
+}
+
+macro_rules! codes {
+    ($($section:literal { $($(#[doc = $meaning:literal])+ $code:ident($($kind:ident),+): $outcome:literal,)+ })+) => {
+        /// What kind of problem a finding is.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(from = "String", into = "String")]
+        pub enum Code {
+            $($($(#[doc = $meaning])+ $code,)+)+
+            /// Only received: the code of a later release, or empty from a release without codes.
+            Unknown(String),
+        }
+
+        pub static DESCRIPTIONS: &[Description] = &[$($(Description {
+            code: Code::$code,
+            section: $section,
+            kinds: &[$(stringify!($kind)),+],
+            outcome: $outcome,
+            meaning: concat!($($meaning),+).trim_ascii_start(),
+        },)+)+];
+
+        impl Code {
+            pub fn as_str(&self) -> &str {
+                match self {
+                    $($(Self::$code => stringify!($code),)+)+
+                    Self::Unknown(code) => code,
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    "Managers and nodes" {
+        /// The managers have no leader. Containers run, but nothing can be changed.
+        NoLeader(Cluster): "failed",
+        /// Managers are missing, and no further one may fail.
+        QuorumAtRisk(Cluster): "failed",
+        /// A manager answers, but lacks changes from over ten seconds ago.
+        ManagerLagging(Node): "failed",
+        /// The managers receive no heartbeats from a node. The finding says whether its host still answers, and which
+        /// volumes it has.
+        NodeDown(Node, Cluster): "failed",
+        /// The leader has no heartbeats from a node, but does not replace its tasks yet.
+        NodeSilent(Node, Cluster): "warning; failed for more than two",
+        /// A node is down, and another one of its name is ready: the host has probably joined again.
+        NodeSuperseded(Node): "failed",
+    }
+    "Checks that nodes and the leader repeat" {
+        /// The check `storage`: little space is free below the daemon's root, or it cannot be read.
+        NodeStorageLow(Node, Cluster): "warning or failed",
+        /// The check `inodes`: few are free below the daemon's root.
+        NodeInodesLow(Node, Cluster): "warning or failed",
+        /// The check `memory`: little is available.
+        NodeMemoryLow(Node, Cluster): "warning or failed",
+        /// The check `disk`: flushes are [slow or hang](faults.md).
+        NodeDiskSlow(Node, Cluster): "warning; failed if a flush hangs",
+        /// The checks `kernel`, `overlayfs` and `cgroups`: the kernel lacks something that containers need.
+        NodeKernelUnsuitable(Node, Cluster): "warning or failed",
+        /// The check `clock`: it differs from the manager's.
+        NodeClockSkewed(Node, Cluster): "warning from 10 s; failed from 60 s",
+        /// The check `certificate`: the node has not renewed its own in time.
+        NodeCertificateExpiring(Node, Cluster): "warning or failed",
+        /// The check `link`: a node reaches its manager only by a detour, or loses its session again and again.
+        NodeLinkUnstable(Node, Cluster): "warning",
+        /// The check `identity`: another host has a copy of the node's disk, and is refused.
+        NodeCloned(Node, Cluster): "failed",
+        /// The checks `membership` and `history`: this manager refuses a host after a
+        /// [restore](backup.md#what-a-restore-does).
+        HostRefused(Node, Cluster): "failed",
+        /// A node of a later release reports a check that this manager does not know.
+        NodeCheckFailed(Node, Cluster): "warning or failed",
+    }
+    "Services" {
+        /// No node can take a task, for example because of constraints or reservations.
+        ServiceUnplaced(Service): "failed",
+        /// A task cannot run where its volume is, or no node has the volume.
+        ServiceVolumeUnavailable(Service): "failed",
+        /// A task waits for a failover or a restore.
+        ServiceVolumeRecovering(Service): "warning",
+        /// A task keeps running on a drained node, because no other node can take it.
+        ServiceBlocksDrain(Service): "warning",
+        /// An image cannot be pulled.
+        ServiceImageUnavailable(Service): "failed",
+        /// The source of a bind mount does not exist on the task's node.
+        ServiceBindSourceMissing(Service): "failed",
+        /// A node cannot start a task for another reason.
+        ServiceCannotStart(Service): "failed",
+        /// A task has failed, or tasks keep failing.
+        ServiceCrashing(Service): "failed",
+        /// Tasks have waited a minute for a condition of `depends_on`.
+        ServiceAwaitsDependency(Service): "failed; warning while a task serves",
+        /// A service that should run has had no ready task for a minute, and no other code says why.
+        ServiceNotRunning(Service): "failed; warning while its volume moves",
+        /// Its only running tasks are on nodes that are silent, or whose daemon is away.
+        ServiceMayNotBeRunning(Service): "warning",
+        /// An update has waited a minute for a dependency. The previous version serves.
+        UpdateAwaitsDependency(Service): "warning; failed once it is paused",
+        /// An update has stopped because a new task failed.
+        UpdatePaused(Service): "failed",
+        /// A rollback has stopped because a task failed.
+        RollbackPaused(Service): "failed",
+        /// The managers have undone a failed update within the last hour.
+        UpdateRolledBack(Service): "warning",
+    }
+    "Routes and certificates" {
+        /// A node's gateway does not run, for example because another program has its port.
+        GatewayDown(Node): "failed",
+        /// At least 5 requests, and 20 %, got 5xx in about the last minute.
+        RouteFailing(Route): "failed; warning if the service is scaled to 0",
+        /// A route answers 503 because it lacks something, such as a secret. Only the first route of a service or
+        /// Ingress is named.
+        RouteClosed(Route): "failed",
+        /// An Ingress has a guard that skep does not apply, so it may be open to anybody.
+        IngressGuardIgnored(Document): "failed",
+        /// A certificate could not be ordered or renewed.
+        CertificateOrderFailed(Certificate): "warning; failed with less than a week left",
+        /// A certificate from a secret, which skep does not renew, ends within two weeks.
+        CertificateExpiring(Certificate): "warning; failed with less than three days left",
+        /// A certificate from a secret has expired, or clients refuse it.
+        CertificateInvalid(Certificate): "failed",
+    }
+    "Volumes and standbys" {
+        /// Services of a stack mount one name on different nodes, and do not see each other's files.
+        StorageSplit(Volume, HostPath): "warning",
+        /// A volume's own labels protect nothing, because another node has a volume of that name.
+        VolumeNameAmbiguous(Volume): "failed",
+        /// A volume that is to have standbys is on a node that was removed from the cluster.
+        VolumeNodeRemoved(Volume): "failed; warning during a failover or restore",
+        /// A failover or a restore has failed.
+        VolumeRecoveryFailed(Volume): "failed; warning if the volume is still on its node",
+        /// A volume has failed over automatically, and may lack its last writes. It stays until it is acknowledged.
+        VolumeFailedOver(Volume): "warning",
+        /// Automatic failover depends on one machine: there are fewer than three managers, and one has the volume or
+        /// its standby.
+        VolumeLeaseAtRisk(Volume): "warning",
+        /// A volume has fewer standbys than it is to have.
+        StandbyMissing(Volume): "failed",
+        /// Copying to a standby fails.
+        StandbyNotUpdated(Volume): "failed",
+        /// A standby's node is down or silent. The node has a finding of its own.
+        StandbyDown(Volume): "warning",
+        /// A volume has a standby, but no backup. A standby also copies `DROP TABLE`.
+        StandbyWithoutBackup(Volume): "warning",
+    }
+    "Backups" {
+        /// The last backup has failed.
+        BackupFailed(Volume, ManagerState): "failed; warning for one that you asked for",
+        /// No backup has succeeded for the longest interval of the schedule and two hours.
+        BackupOverdue(Volume, ManagerState): "failed",
+        /// The backups are damaged, or the target was away when they were verified.
+        BackupVerificationFailed(Volume, ManagerState): "failed",
+        /// A volume has a schedule, but no target that exists.
+        BackupTargetMissing(Volume): "failed",
+        /// The target is on the volume's own node.
+        BackupOnSameNode(Volume): "warning",
+        /// The cluster was restored from a backup, and writes to no target.
+        BackupsPaused(ManagerState): "failed",
+    }
+    "Stacks, settings and stored documents" {
+        /// The [repository](git.md) that a stack follows cannot be read.
+        RepositoryUnreadable(Stack): "warning",
+        /// Deploying a commit has failed, and is not tried again.
+        CommitNotDeployed(Stack): "failed",
+        /// A label or annotation has a [mistake](settings.md#mistakes).
+        SettingInvalid(Service, Node, Document): "warning; failed if it leaves a route open",
+        /// A [stored document](troubleshoot.md#stored-documents) cannot be read.
+        DocumentDamaged(Document): "failed",
+        /// A stored document was written by a later release.
+        DocumentTooNew(Document): "failed",
+        /// A Kubernetes object has waited ten minutes for a finalizer. Only the oldest object of each finalizer is
+        /// named.
+        DeletionBlocked(Document): "warning",
+    }
+}
+
+impl From<String> for Code {
+    fn from(text: String) -> Self {
+        let known = DESCRIPTIONS.iter().find(|one| one.code.as_str() == text);
+        known.map_or(Self::Unknown(text), |one| one.code.clone())
+    }
+}
+
+impl From<Code> for String {
+    fn from(code: Code) -> Self {
+        code.as_str().to_owned()
+    }
+}
