@@ -115,6 +115,12 @@ impl Run<'_> {
             ensure!(ready == machines.len(), "{ready} nodes are ready");
             convergence::managers(world, state)
         })?;
+        // A manager must refuse. In the storm only workers leave, which meets a promotion very rarely.
+        let manager = &machines[scenario.managers - 1];
+        let has_answered = |_: &World| manager.is_idle().then_some(()).context("a request has no answer");
+        self.until(NAME, has_answered)?;
+        nodes::leave(&self.world, manager, works(manager.node().context("a manager has no node"))?);
+        self.until(NAME, has_answered)?;
         self.complete(Phase::Deploy)
     }
 

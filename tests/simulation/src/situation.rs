@@ -35,6 +35,9 @@ pub enum Situation {
     NewClusterVersion,
     StackApplied,
     BackupExpired,
+    OutageReported,
+    LostVolumeReported,
+    MissingStandbyReported,
 }
 
 impl Situation {

@@ -75,6 +75,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(one_host::OneHost),
         Box::new(cluster_version::ClusterVersion),
         Box::new(left_workers::LeftWorkers),
+        Box::new(applies::Applies),
         Box::new(progress::Progress),
         Box::<no_harm::NoHarm>::default(),
         Box::<true_findings::TrueFindings>::default(),

@@ -1,5 +1,7 @@
 //! Findings have no false negatives: they report a service that has not run for a minute, and a volume that has been
 //! without its standby or its only copy for that long. Nor do they report a node or service of a healthy cluster.
+//!
+//! Only a code that says what is wrong counts, not any finding about the same object.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,15 +12,16 @@ use skep_backend::Swarm;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::finding::{Finding, Subject};
+use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
 
 use super::Invariant;
 use crate::machine::containers::volumes_of;
 use crate::machine::lock;
 use crate::observed::Observed;
-use crate::sys;
+use crate::situation::Situation;
 use crate::world::World;
+use crate::{sys, trace};
 
 /// Between two looks at the findings.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -29,6 +32,21 @@ const SILENT: Duration = Duration::from_secs(75);
 const RETURN: Duration = Duration::from_secs(2);
 /// A cluster counts as healthy this long after its last fault.
 const HEALED: Duration = Duration::from_secs(20);
+
+/// The codes that say that tasks of a service do not run.
+const OUTAGE: [Code; 10] = [
+    Code::ServiceUnplaced,
+    Code::ServiceVolumeUnavailable,
+    Code::ServiceVolumeRecovering,
+    Code::ServiceImageUnavailable,
+    Code::ServiceBindSourceMissing,
+    Code::ServiceCannotStart,
+    Code::ServiceCrashing,
+    Code::ServiceAwaitsDependency,
+    Code::ServiceNotRunning,
+    Code::ServiceMayNotBeRunning,
+];
+const ABSENT_NODE: [Code; 3] = [Code::NodeDown, Code::NodeSilent, Code::NodeSuperseded];
 
 #[derive(Default)]
 pub struct TrueFindings {
@@ -41,8 +59,9 @@ pub struct TrueFindings {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {
-    Service(String),
-    Volume(String),
+    Outage { service: String },
+    LostVolume { volume: String },
+    MissingStandby { volume: String },
 }
 
 impl Invariant for TrueFindings {
@@ -57,13 +76,18 @@ impl Invariant for TrueFindings {
         }
         let Some(found) = lock(&self.answer).take() else { return Ok(()) };
         for (trouble, _) in self.troubles.iter().filter(|(_, since)| **since + SILENT < sys::elapsed()) {
-            ensure!(found.iter().any(|finding| trouble.is_named_by(finding)), "none names {trouble:?}: {found:?}");
+            let all = || Vec::from_iter(found.iter().map(|finding| (&finding.code, &finding.object)));
+            ensure!(
+                found.iter().any(|finding| trouble.is_named_by(finding, world)),
+                "none names {trouble:?}: {:?}",
+                all()
+            );
+            trace::reach(trouble.situation());
         }
-        let is_about_health = |finding: &&Finding| match &finding.subject {
-            Subject::Node(_) => true,
-            // One with a topic is about its certificate.
-            Subject::Service(name) => finding.topic.is_empty() && is_blameless(world, name),
-            Subject::Cluster => finding.topic.is_empty(),
+        let is_about_health = |finding: &&Finding| match &finding.object {
+            Object::Cluster | Object::Node(_) => true,
+            Object::Service(name) => is_blameless(world, name),
+            _ => false,
         };
         let failed = found.iter().filter(is_about_health).find(|finding| finding.outcome == Outcome::Failed);
         let is_healthy = || world.is_calm(HEALED) && world.is_settled;
@@ -88,14 +112,41 @@ impl TrueFindings {
 }
 
 impl Trouble {
-    fn is_named_by(&self, finding: &Finding) -> bool {
+    fn is_named_by(&self, finding: &Finding, world: &World) -> bool {
         match self {
-            Self::Service(name) => finding.subject == Subject::Service(name.clone()),
-            Self::Volume(name) => {
-                [&finding.problem, &finding.cause].iter().any(|text| text.contains("volume") && text.contains(name))
+            Self::Outage { service } => {
+                OUTAGE.contains(&finding.code) && finding.object == Object::Service(service.clone())
+            }
+            Self::LostVolume { volume } => reports_loss(finding, volume, world),
+            Self::MissingStandby { volume } => {
+                let is_of_standby =
+                    matches!(finding.code, Code::StandbyMissing | Code::StandbyDown | Code::StandbyNotUpdated);
+                // Without the volume's own node, no standby can be made.
+                (is_of_standby && finding.object == Object::Volume(volume.clone()))
+                    || reports_loss(finding, volume, world)
             }
         }
     }
+
+    fn situation(&self) -> Situation {
+        match self {
+            Self::Outage { .. } => Situation::OutageReported,
+            Self::LostVolume { .. } => Situation::LostVolumeReported,
+            Self::MissingStandby { .. } => Situation::MissingStandbyReported,
+        }
+    }
+}
+
+/// Whether the finding says that the node with the volume's data is away.
+fn reports_loss(finding: &Finding, volume: &str, world: &World) -> bool {
+    let mut records = world.state.iter().flat_map(|state| state.volumes_named(volume));
+    let is_of_owner = records.any(|record| finding.concerns(&Object::Node(record.owner_name.clone())));
+    finding.concerns(&Object::Volume(volume.to_owned()))
+        && match &finding.code {
+            Code::VolumeNodeRemoved => true,
+            Code::VolumeRecoveryFailed => finding.outcome == Outcome::Failed,
+            code => ABSENT_NODE.contains(code) && is_of_owner,
+        }
 }
 
 /// What is wrong on the machines, whatever the managers think.
@@ -111,12 +162,19 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     };
     let services = state.services().values().filter(is_missing);
     let is_lost = |node: NodeId| world.members().all(|(_, member)| member != node);
-    let volumes = state.volumes().values().filter(|record| {
-        let copies = record.standbys.iter().filter(|standby| !is_lost(standby.node)).count();
-        (is_lost(record.owner) && state.nodes().get(record.owner).is_some()) || copies < record.protection().standbys
-    });
-    let services = services.map(|service| Trouble::Service(service.spec.annotations.name.clone()));
-    services.chain(volumes.map(|record| Trouble::Volume(record.name().to_owned()))).collect()
+    let mut all =
+        Vec::from_iter(services.map(|service| Trouble::Outage { service: service.spec.annotations.name.clone() }));
+    for record in state.volumes().values() {
+        let wanted = record.protection().standbys;
+        // An operator who removes a node gives up its unprotected volumes.
+        if is_lost(record.owner) && (wanted > 0 || state.nodes().get(record.owner).is_some()) {
+            all.push(Trouble::LostVolume { volume: record.name().to_owned() });
+        }
+        if record.standbys.iter().filter(|standby| !is_lost(standby.node)).count() < wanted {
+            all.push(Trouble::MissingStandby { volume: record.name().to_owned() });
+        }
+    }
+    all
 }
 
 /// Whether the service has no data that it may have lost, and no failures that a finding may still remember.

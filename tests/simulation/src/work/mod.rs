@@ -20,7 +20,7 @@ use skep_proto::model::NodeId;
 pub use phases::Phase;
 
 use crate::invariants::acknowledged::Writes;
-use crate::invariants::applies::Applied;
+use crate::invariants::applies::{Applied, Failures};
 use crate::situation::Situation;
 use crate::trace;
 use crate::world::World;
@@ -75,6 +75,7 @@ pub struct Ledger {
     /// Whether the set of managers was asked to change.
     pub changes_roles: bool,
     pub apply: Option<Applied>,
+    pub failures: Failures,
     /// The managers may have forgotten moves and failovers of volumes.
     pub is_rewound: bool,
     /// When a write was last acknowledged.

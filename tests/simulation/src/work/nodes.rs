@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use skep_backend::control::{InitRequest, JoinRequest, Rotations};
 use skep_backend::{ControlError, Swarm};
-use skep_proto::model::{Availability, ClusterSpec, Node, NodeRole, NodeSpec};
+use skep_proto::model::{Availability, ClusterSpec, Node, NodeId, NodeRole, NodeSpec};
 
 use super::specs::pick;
 use super::{Client, report};
@@ -81,9 +81,14 @@ pub(super) fn leave_any(world: &World, rng: &mut StdRng) {
     }
     let workers = world.members().filter(|(machine, _)| machine.manager().is_none());
     let Some((machine, node)) = workers.choose(rng) else { return };
+    lock(&world.ledger).left.insert(machine.name.clone());
+    leave(world, machine, node);
+}
+
+/// `docker swarm leave`, without `--force`.
+pub fn leave(world: &World, machine: &Machine, node: NodeId) {
     let (label, ledger) = (format!("Leave {}", machine.name), Arc::clone(&world.ledger));
     trace::note(&label);
-    lock(&ledger).left.insert(machine.name.clone());
     machine.serve(|swarm| async move {
         let outcome = swarm.leave(false).await;
         lock(&ledger).gone.extend(outcome.is_ok().then_some(node));

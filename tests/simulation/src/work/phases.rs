@@ -146,7 +146,11 @@ impl Client {
         ];
         let doomed = doomed.map(|node| (specs::DOOMED, replicas(1), Some(format!("node.id=={node}"))));
         for (name, mode, constraint) in all.into_iter().chain(doomed) {
-            let spec = specs::plain(name, mode, constraint, &mut self.rng);
+            let mut spec = specs::plain(name, mode, constraint, &mut self.rng);
+            // A misspelt label gives it a warning, which must not pass for the report of its outage.
+            if name == specs::DOOMED {
+                spec.annotations.labels.insert("skep.rebalanse".into(), "auto".into());
+            }
             is_done(self.control.create_service(spec).await.map(drop))?;
         }
         Ok(())

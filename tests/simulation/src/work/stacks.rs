@@ -53,7 +53,7 @@ impl Client {
     pub(super) async fn await_apply(&mut self) -> Result<(), ControlError> {
         let last = self.stacks().progress(STACK, None, APPLY_TIMEOUT).await.map_err(refusal)?;
         let state = self.control.current_state().await?;
-        applies::check(lock(&self.ledger).apply.take(), last, &*state);
+        applies::check(&mut lock(&self.ledger), last, &*state);
         Ok(())
     }
 
