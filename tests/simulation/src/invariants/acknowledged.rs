@@ -49,7 +49,10 @@ impl Writes {
 /// any reason to refuse it for good.
 pub fn check_once(name: &str, outcome: &Result<(), ControlError>) {
     if let Err(
-        error @ (ControlError::NameConflict(_) | ControlError::NotFound { .. } | ControlError::FailedPrecondition(_)),
+        error @ (ControlError::NameConflict(_)
+        | ControlError::NotFound { .. }
+        | ControlError::FailedPrecondition(_)
+        | ControlError::InvalidArgument(_)),
     ) = outcome
     {
         trace::fail("a write takes effect once", format_args!("{name}: {error}"));
