@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::Path;
 
 use crate::protocol::CgroupValue;
@@ -11,6 +12,26 @@ pub(crate) fn join(dir: &str) -> io::Result<()> {
     // On version 1 a thread can move itself. Moving a process first stops all forks, which takes some 8 ms.
     let open = |name| fs::File::options().write(true).open(Path::new(dir).join(name));
     open("tasks").or_else(|_| open("cgroup.procs"))?.write_all(b"0")
+}
+
+/// Moves this process to the cgroup of a running container, whose first process has the pidfd `init`.
+///
+/// On version 2, a cgroup that enables controllers for its children takes no process. systemd and container engines do
+/// that; the process then joins the child in which the first process is.
+pub(crate) fn join_running(dir: &str, init: BorrowedFd<'_>) -> io::Result<()> {
+    let nested = || {
+        let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", init.as_raw_fd())).ok()?;
+        let pid = about.lines().find_map(|line| line.strip_prefix("Pid:"))?.trim();
+        child_of(dir, &fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+    };
+    join(dir).or_else(|error| join(&nested().ok_or(error)?))
+}
+
+/// The directory of a process's cgroup, if that is below `dir`. `process` is the content of its `/proc/PID/cgroup`.
+fn child_of(dir: &str, process: &str) -> Option<String> {
+    let path = process.lines().find_map(|line| line.strip_prefix("0::"))?;
+    let (_, name) = dir.rsplit_once('/')?;
+    Some(format!("{dir}/{}", path.split_once(&format!("/{name}/"))?.1))
 }
 
 /// Writes one limit.
@@ -36,6 +57,13 @@ pub fn write(limit: &CgroupValue) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_is_followed_only_into_children_of_its_containers_cgroup() {
+        let child = |process| child_of("/sys/fs/cgroup/skep/c1", process);
+        assert_eq!(child("1:cpu:/\n0::/skep/c1/a/c1/b\n").unwrap(), "/sys/fs/cgroup/skep/c1/a/c1/b");
+        assert_eq!(["0::/skep/c1\n", "0::/skep/c12/a\n", "0::/\n"].map(child), [None, None, None]);
+    }
 
     #[test]
     fn errors_name_file_and_value_and_optional_files_may_be_missing() {

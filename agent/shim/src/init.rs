@@ -1,29 +1,59 @@
 //! `docker run --init`: a pid 1 that starts the container's program, forwards signals to it, and reaps orphans. The
 //! kernel applies no default signal actions to pid 1, and makes it the parent of every orphan.
+//!
+//! Docker's is tini, so entry points call `docker-init` with tini's options and variables.
 
-use std::ffi::{CString, OsString};
-use std::os::unix::ffi::OsStringExt;
-use std::process::ExitCode;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, setpgid, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, getpid, set_child_subreaper, set_parent_process_death_signal, setpgid, wait,
+};
 
-use crate::launch::{LaunchError, find};
 use crate::sys::{self, AllSignals, Fork};
 
-/// Exit codes of shells: the program does not exist, or cannot be executed.
-const NOT_FOUND: i32 = 127;
-const NOT_EXECUTABLE: i32 = 126;
+const USAGE: &str = "usage: docker-init [-s] [-g] [-w] [-v] [-p SIGNAL] [-e CODE]... [--] PROGRAM [ARGUMENT]...";
 
-/// Runs the command `words`, which may begin with `--`, and returns its exit code.
+/// Those that `-p` takes.
+const SIGNALS: [(&str, Signal); 7] = [
+    ("SIGHUP", Signal::HUP),
+    ("SIGINT", Signal::INT),
+    ("SIGQUIT", Signal::QUIT),
+    ("SIGKILL", Signal::KILL),
+    ("SIGUSR1", Signal::USR1),
+    ("SIGUSR2", Signal::USR2),
+    ("SIGTERM", Signal::TERM),
+];
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Options<'a> {
+    is_subreaper: bool,
+    signals_group: bool,
+    reports_orphans: bool,
+    parent_death: Option<Signal>,
+    /// Exit codes of the program that become 0.
+    successes: Vec<u8>,
+    /// At least one word.
+    command: &'a [OsString],
+}
+
+/// Runs the command that follows the options in `words`, and returns its exit code.
 pub fn main(words: &[OsString]) -> ExitCode {
-    let words = match words.split_first() {
-        Some((first, rest)) if first == "--" => rest,
-        _ => words,
+    if words == ["--version"] {
+        println!("skep-shim version {}", env!("CARGO_PKG_VERSION"));
+        return ExitCode::SUCCESS;
+    }
+    let Some(mut options) = parse(words) else {
+        eprintln!("{USAGE}");
+        return ExitCode::FAILURE;
     };
-    let signals = AllSignals::block();
-    match sys::fork() {
-        Ok(Fork::Child) => sys::exit_now(become_program(words)),
-        Ok(Fork::Parent(child)) => ExitCode::from(supervise(child, &signals)),
+    options.is_subreaper |= std::env::var_os("TINI_SUBREAPER").is_some();
+    options.signals_group |= std::env::var_os("TINI_KILL_PROCESS_GROUP").is_some();
+    match run(&options) {
+        Ok(code) if options.successes.contains(&code) => ExitCode::SUCCESS,
+        Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("init: starting the program: {error}");
             ExitCode::FAILURE
@@ -31,57 +61,89 @@ pub fn main(words: &[OsString]) -> ExitCode {
     }
 }
 
-/// Returns the exit code for a failure; does not return on success.
+fn parse(mut words: &[OsString]) -> Option<Options<'_>> {
+    let mut options = Options::default();
+    while let Some(mut letters) = words.first()?.to_str().and_then(|word| word.strip_prefix('-')) {
+        words = &words[1..];
+        if letters == "-" {
+            break;
+        }
+        while !letters.is_empty() {
+            let letter;
+            (letter, letters) = letters.split_at_checked(1)?;
+            let mut value = || match std::mem::take(&mut letters) {
+                "" => words.split_off_first()?.to_str(),
+                rest => Some(rest),
+            };
+            match letter {
+                "s" => options.is_subreaper = true,
+                "g" => options.signals_group = true,
+                "w" | "v" => options.reports_orphans = true,
+                "e" => options.successes.push(value()?.parse().ok()?),
+                "p" => {
+                    let name = value()?;
+                    options.parent_death = Some(SIGNALS.iter().find(|(known, _)| *known == name)?.1);
+                }
+                _ => return None,
+            }
+        }
+    }
+    (!words.is_empty()).then_some(Options { command: words, ..options })
+}
+
+fn run(options: &Options<'_>) -> io::Result<u8> {
+    let signals = AllSignals::block();
+    if options.is_subreaper {
+        set_child_subreaper(Some(getpid()))?;
+    }
+    if options.parent_death.is_some() {
+        set_parent_process_death_signal(options.parent_death)?;
+    }
+    match sys::fork()? {
+        Fork::Child => sys::exit_now(become_program(options.command)),
+        Fork::Parent(child) => {
+            // The group must exist for the first signal. Fails if the child was faster.
+            let _ = setpgid(Some(child), Some(child));
+            Ok(supervise(child, &signals, options))
+        }
+    }
+}
+
+/// Returns a shell's exit code for a failure; does not return on success.
 fn become_program(words: &[OsString]) -> i32 {
     // The program gets its own process group in the terminal's foreground, so that only it receives signals from the
     // keyboard. Without a terminal these calls fail, which is harmless.
     let _ = setpgid(None, None);
-    let _ = rustix::termios::tcsetpgrp(rustix::stdio::stdin(), rustix::process::getpid());
+    let _ = rustix::termios::tcsetpgrp(rustix::stdio::stdin(), getpid());
     sys::reset_signals();
-    let env: Vec<(OsString, OsString)> = std::env::vars_os().collect();
-    let text: Vec<String> = env.iter().map(|(k, v)| format!("{}={}", k.display(), v.display())).collect();
-    let name = words.first().map(|word| word.to_string_lossy().into_owned()).unwrap_or_default();
-    let path = match find(&name, &text) {
-        Ok(path) => path,
-        Err(error) => {
-            eprintln!("init: {error}");
-            return match error {
-                LaunchError::NotInPath(_) | LaunchError::NoFile(_) => NOT_FOUND,
-                _ => NOT_EXECUTABLE,
-            };
-        }
-    };
-    // Arguments and variables come from execve(2), so they contain no zero byte.
-    let words: Vec<CString> = words.iter().filter_map(|word| CString::new(word.clone().into_vec()).ok()).collect();
-    let env: Vec<CString> = env
-        .into_iter()
-        .filter_map(|(key, value)| CString::new([key.into_vec(), value.into_vec()].join(&b'=')).ok())
-        .collect();
-    let Ok(file) = CString::new(path.into_os_string().into_vec()) else { return NOT_EXECUTABLE };
-    let Err(error) = sys::execve(&file, &words, &env);
-    eprintln!("init: exec {name}: {error}");
-    NOT_EXECUTABLE
+    // By execvp(3), which gives a script without `#!` to the shell.
+    let error = Command::new(&words[0]).args(&words[1..]).exec();
+    eprintln!("init: exec {}: {error}", words[0].display());
+    match error.kind() {
+        ErrorKind::NotFound => 127,
+        ErrorKind::PermissionDenied => 126,
+        _ => 1,
+    }
 }
 
 /// Forwards signals and reaps processes until `child` ends; returns its exit code.
-fn supervise(child: Pid, signals: &AllSignals) -> u8 {
+fn supervise(child: Pid, signals: &AllSignals, options: &Options<'_>) -> u8 {
+    let number = child.as_raw_nonzero().get();
     loop {
-        match signals.wait().and_then(Signal::from_named_raw) {
-            Some(Signal::CHILD) => {
+        match signals.wait() {
+            Some(libc::SIGCHLD) => {
                 while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-                    if pid == child
-                        && let Some(code) = code(status)
-                    {
-                        return code;
+                    match code(status) {
+                        Some(code) if pid == child => return code,
+                        _ if options.reports_orphans => eprintln!("init: reaped the orphan {}", pid.as_raw_nonzero()),
+                        _ => {}
                     }
                 }
             }
             // Job control signals to this process, which uses the terminal neither for input nor for output.
-            Some(Signal::TTIN | Signal::TTOU) | None => {}
-            Some(signal) => {
-                // Fails if the child has just ended; the next SIGCHLD reports that.
-                let _ = kill_process(child, signal);
-            }
+            Some(libc::SIGTTIN | libc::SIGTTOU) | None => {}
+            // Fails if the child has just ended; the next SIGCHLD reports that.
+            Some(signal) => drop(sys::kill(if options.signals_group { -number } else { number }, signal)),
         }
     }
 }
@@ -89,4 +151,28 @@ fn supervise(child: Pid, signals: &AllSignals) -> u8 {
 fn code(status: WaitStatus) -> Option<u8> {
     let code = status.exit_status().or_else(|| status.terminating_signal().map(|signal| 128 + signal))?;
     Some(u8::try_from(code).unwrap_or(u8::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_read_as_by_getopt_and_end_at_the_command() {
+        let words = |line: &str| Vec::from_iter(line.split_whitespace().map(OsString::from));
+        let expected = Options {
+            is_subreaper: true,
+            signals_group: true,
+            reports_orphans: false,
+            parent_death: Some(Signal::TERM),
+            successes: vec![143, 2],
+            command: &words("ls -w"),
+        };
+        for line in ["-sge143 -e 2 -p SIGTERM -- ls -w", "-s -g -e 143 -e2 -pSIGTERM ls -w"] {
+            assert_eq!(parse(&words(line)).as_ref(), Some(&expected), "{line}");
+        }
+        for wrong in ["", "--", "-s", "-e", "-e 256 ls", "-p NONE ls", "-x ls", "-ä ls"] {
+            assert_eq!(parse(&words(wrong)), None, "{wrong}");
+        }
+    }
 }

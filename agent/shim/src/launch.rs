@@ -1,7 +1,8 @@
 //! The last steps before a process of the container becomes its program, for its init and for exec sessions.
 //!
-//! The order matters: loading the filter without no_new_privs needs CAP_SYS_ADMIN. So the filter is loaded first, and
-//! capabilities that the container does not get are dropped afterwards, with calls that the filter allows.
+//! A process is confined before other processes of a container can see it. Only a client's own seccomp filter is loaded
+//! later, because it may forbid the calls in between. Loading a filter without no_new_privs needs
+//! CAP_SYS_ADMIN, which the process then keeps until that moment.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -14,14 +15,14 @@ use crate::protocol::Params;
 use caps::{CapSet, Capability, CapsHashSet};
 use libc::sock_filter;
 
-use crate::{apparmor, seccomp, sys};
+use crate::{seccomp, sys};
 
-/// The restrictions of a process: capabilities, seccomp filter, no_new_privs, AppArmor profile.
+/// The restrictions of a process: capabilities, seccomp filter, no_new_privs.
 pub struct Confinement {
     keep: CapsHashSet,
     filter: Option<Vec<sock_filter>>,
     no_new_privileges: bool,
-    apparmor: String,
+    has_own_filter: bool,
 }
 
 /// Why a program cannot be started. The texts are those of runc, which clients match.
@@ -39,6 +40,8 @@ pub enum LaunchError {
     NotInPath(String),
     #[error("exec: {0:?}: stat {0}: no such file or directory")]
     NoFile(String),
+    #[error("exec: {0:?}: stat {0}: not a directory")]
+    BelowFile(String),
     /// No execute permission for anyone.
     #[error("exec: {0:?}: permission denied")]
     NotExecutable(String),
@@ -59,23 +62,14 @@ impl Confinement {
             keep: process.iter().map(parse).collect::<Result<_, _>>()?,
             filter: params.seccomp.then(|| filter(params)).transpose()?,
             no_new_privileges: params.no_new_privileges,
-            apparmor: params.apparmor.clone(),
+            has_own_filter: params.seccomp && !params.seccomp_profile.is_empty(),
         })
     }
 
-    /// Applies the restrictions. The caller must have all capabilities in its effective set.
-    pub fn apply(&self) -> Result<(), LaunchError> {
-        let step = |step| move |source: io::Error| LaunchError::Step { step, source };
-        let caps_step =
-            |step| move |e: caps::errors::CapsError| LaunchError::Step { step, source: io::Error::other(e) };
-        if !self.apparmor.is_empty() {
-            apparmor::on_exec(&self.apparmor).map_err(step("choosing the AppArmor profile"))?;
-        }
+    /// Applies all but a client's own filter. The caller must have all capabilities in its effective set.
+    pub fn begin(&self) -> Result<(), LaunchError> {
         if self.no_new_privileges {
-            rustix::thread::set_no_new_privs(true).map_err(|e| step("forbidding new privileges")(e.into()))?;
-        }
-        if let Some(filter) = &self.filter {
-            sys::load_seccomp(filter).map_err(step("loading the seccomp filter"))?;
+            rustix::thread::set_no_new_privs(true).map_err(step("forbidding new privileges"))?;
         }
         for capability in caps::all() {
             // Capabilities that this kernel does not have return EINVAL.
@@ -86,11 +80,48 @@ impl Confinement {
         // A container has no inheritable capabilities (CVE-2022-24769), and therefore no ambient ones.
         caps::clear(None, CapSet::Ambient).map_err(caps_step("clearing ambient capabilities"))?;
         caps::clear(None, CapSet::Inheritable).map_err(caps_step("clearing inheritable capabilities"))?;
-        let permitted = caps::read(None, CapSet::Permitted).map_err(caps_step("reading capabilities"))?;
-        let keep = self.keep.intersection(&permitted).copied().collect();
-        caps::set(None, CapSet::Effective, &keep).map_err(caps_step("setting effective capabilities"))?;
-        caps::set(None, CapSet::Permitted, &keep).map_err(caps_step("setting permitted capabilities"))
+        let mut keep = self.keep.clone();
+        if !self.has_own_filter {
+            self.load_filter()?;
+        } else if !self.no_new_privileges {
+            keep.insert(Capability::CAP_SYS_ADMIN);
+        }
+        limit_capabilities(&keep)
     }
+
+    /// In the container's PID namespace: loads a client's filter that needs CAP_SYS_ADMIN, and drops that.
+    pub fn drop_admin(&self) -> Result<(), LaunchError> {
+        if self.has_own_filter && !self.no_new_privileges {
+            self.load_filter()?;
+            limit_capabilities(&self.keep)?;
+        }
+        Ok(())
+    }
+
+    /// Just before execve(2): loads a client's filter that needs no capability.
+    pub fn complete(&self) -> Result<(), LaunchError> {
+        if self.has_own_filter && self.no_new_privileges { self.load_filter() } else { Ok(()) }
+    }
+
+    fn load_filter(&self) -> Result<(), LaunchError> {
+        self.filter.as_deref().map_or(Ok(()), sys::load_seccomp).map_err(step("loading the seccomp filter"))
+    }
+}
+
+fn limit_capabilities(keep: &CapsHashSet) -> Result<(), LaunchError> {
+    let permitted = caps::read(None, CapSet::Permitted).map_err(caps_step("reading capabilities"))?;
+    let keep = keep.intersection(&permitted).copied().collect();
+    caps::set(None, CapSet::Effective, &keep).map_err(caps_step("setting effective capabilities"))?;
+    caps::set(None, CapSet::Permitted, &keep).map_err(caps_step("setting permitted capabilities"))
+}
+
+/// Names the step in which an error occurred.
+pub fn step<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> LaunchError {
+    move |error| LaunchError::Step { step, source: error.into() }
+}
+
+pub fn caps_step(step: &'static str) -> impl Fn(caps::errors::CapsError) -> LaunchError {
+    move |error| LaunchError::Step { step, source: io::Error::other(error) }
 }
 
 /// An executable file with its arguments and environment.
@@ -110,7 +141,7 @@ impl Program {
         Ok(Self { file, args: words(args)?, env: words(env)? })
     }
 
-    /// Replaces this process, which [`Confinement::apply`] has confined.
+    /// Replaces this process, which [`Confinement::complete`] has confined.
     pub fn exec(&self) -> Result<Infallible, LaunchError> {
         sys::execve(&self.file, &self.args, &self.env)
             .map_err(|source| LaunchError::Exec { path: self.file.to_string_lossy().into_owned(), source })
@@ -125,29 +156,23 @@ fn filter(params: &Params) -> Result<Vec<sock_filter>, LaunchError> {
 }
 
 /// Finds the program like a shell, with `PATH` in the process's own environment.
-pub fn find(name: &str, env: &[String]) -> Result<PathBuf, LaunchError> {
+fn find(name: &str, env: &[String]) -> Result<PathBuf, LaunchError> {
     if name.contains('/') {
         return check(Path::new(name)).map(|()| PathBuf::from(name)).map_err(|e| match e {
             Unusable::Missing => LaunchError::NoFile(name.to_owned()),
+            Unusable::BelowFile => LaunchError::BelowFile(name.to_owned()),
             Unusable::Directory => LaunchError::Directory(name.to_owned()),
             Unusable::Forbidden => LaunchError::NotExecutable(name.to_owned()),
         });
     }
     let path = env.iter().find_map(|e| e.strip_prefix("PATH=")).unwrap_or_default();
-    let mut forbidden = false;
-    for dir in path.split(':').filter(|_| !name.is_empty()) {
-        let candidate = Path::new(if dir.is_empty() { "." } else { dir }).join(name);
-        match check(&candidate) {
-            Ok(()) => return Ok(candidate),
-            Err(Unusable::Forbidden) => forbidden = true,
-            Err(Unusable::Missing | Unusable::Directory) => {}
-        }
-    }
-    Err(if forbidden { LaunchError::NotExecutable(name.to_owned()) } else { LaunchError::NotInPath(name.to_owned()) })
+    let mut candidates = path.split(':').map(|dir| Path::new(if dir.is_empty() { "." } else { dir }).join(name));
+    candidates.find(|candidate| check(candidate).is_ok()).ok_or_else(|| LaunchError::NotInPath(name.to_owned()))
 }
 
 enum Unusable {
     Missing,
+    BelowFile,
     Directory,
     Forbidden,
 }
@@ -158,6 +183,7 @@ fn check(path: &Path) -> Result<(), Unusable> {
         Ok(found) if found.permissions().mode() & 0o111 == 0 => Err(Unusable::Forbidden),
         Ok(_) => Ok(()),
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Err(Unusable::Forbidden),
+        Err(e) if e.kind() == io::ErrorKind::NotADirectory => Err(Unusable::BelowFile),
         Err(_) => Err(Unusable::Missing),
     }
 }

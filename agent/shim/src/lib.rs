@@ -1,9 +1,9 @@
 //! The parent and reaper of one container, and the program of the built-in image. [`main`] is the program `skep-shim`;
-//! the daemon uses only [`protocol`], [`cgroup`] and [`clock`].
+//! the daemon uses only [`protocol`], [`cgroup`], [`clock`] and [`send_signal`].
 //!
 //! ```text
 //! skep-shim run DIR          the shim of the container whose run directory is DIR
-//! skep-shim init -- WORD…    pid 1 of a container with `--init`: starts the command, reaps orphans
+//! docker-init -- WORD…       pid 1 of a container with `--init`: starts the command, reaps orphans
 //! skep-shim compress         compresses standard input, a rotated log file, to standard output
 //! skep-shim guard            kills a leased container when its shim dies
 //! skep-shim whoami [...]     an HTTP server that reports its own identity and its client
@@ -14,6 +14,7 @@ mod apparmor;
 pub mod cgroup;
 pub mod clock;
 mod devices;
+mod home;
 mod init;
 mod launch;
 pub mod protocol;
@@ -26,6 +27,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+pub use self::sys::send_signal;
+
 /// Exit code for a wrong command line (sysexits.h).
 const EX_USAGE: u8 = 64;
 
@@ -34,8 +37,11 @@ pub fn main() -> ExitCode {
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
     let words: Vec<OsString> = words.collect();
-    if Path::new(&program).file_name().is_some_and(|name| name == "sh") {
-        return whoami::shell(&words);
+    match Path::new(&program).file_name().and_then(|name| name.to_str()) {
+        Some("sh") => return whoami::shell(&words),
+        // A daemon up to 0.4.0 names the mode, and starts this program between its installation and the restart.
+        Some("docker-init") if !words.starts_with(&["init".into(), "--".into()]) => return init::main(&words),
+        _ => {}
     }
     let outcome = match words.split_first() {
         Some((mode, [dir])) if mode == "run" => run::run(Path::new(dir)).map_err(|e| e.to_string()),

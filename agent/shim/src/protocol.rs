@@ -300,6 +300,9 @@ pub struct Exec {
     /// Kill the process group if this connection ends before the process does.
     #[prost(bool, tag = "15")]
     pub kill_on_leave: bool,
+    /// Nobody has set `HOME`, so the shim looks it up. The value in `env` is for shims up to 0.4.0.
+    #[prost(bool, tag = "30")]
+    pub has_default_home: bool,
 }
 
 /// A resource limit (setrlimit(2)).

@@ -54,11 +54,46 @@ pub fn change_mount(
         propagation: propagation.bits().into(),
         userns_fd: 0,
     };
+    set_mount_attributes(mount, change, with_submounts)
+}
+
+fn set_mount_attributes(mount: &OwnedFd, change: libc::mount_attr, with_submounts: bool) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | if with_submounts { libc::AT_RECURSIVE } else { 0 };
     let (fd, size) = (mount.as_raw_fd(), size_of_val(&change));
     // SAFETY: the path and the struct outlive the call, which only reads them; the size is that of the struct.
     let rc = unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const change, size) };
     if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Lets programs of a mount run, whatever the mount that it is a copy of allows.
+pub fn allow_programs(mount: &OwnedFd) -> io::Result<()> {
+    let attr_clr = MountAttrFlags::MOUNT_ATTR_NOEXEC.bits().into();
+    set_mount_attributes(mount, libc::mount_attr { attr_set: 0, attr_clr, propagation: 0, userns_fd: 0 }, false)
+}
+
+/// Gives this process and its later children a session keyring of their own, without a name by which others could
+/// join it (session-keyring(7)).
+pub fn new_session_keyring() -> io::Result<()> {
+    // SAFETY: the null pointer stands for no name.
+    if unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, 0usize) } >= 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    // The kernel has no keys, or a seccomp filter that the container inherits forbids them.
+    if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) { Ok(()) } else { Err(error) }
+}
+
+/// Sends any signal to the process of a pidfd. rustix has no real-time signals.
+pub fn send_signal(process: &OwnedFd, signal: c_int) -> io::Result<()> {
+    // SAFETY: the null pointer stands for the signal information of kill(2).
+    let rc = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, 0usize, 0) };
+    if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// kill(2) with any signal. A negative `pid` is a process group.
+pub fn kill(pid: i32, signal: c_int) -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    if unsafe { libc::kill(pid, signal) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Ends this process at once, without running exit handlers.
@@ -166,8 +201,10 @@ pub fn load_seccomp(program: &[sock_filter]) -> io::Result<()> {
         // The kernel only reads the program.
         filter: program.as_ptr().cast_mut(),
     };
+    // Otherwise kernels before 5.16 slow every filtered process down with mitigations of speculative execution.
+    let flags = libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
     // SAFETY: the program lives until the call returns, and the kernel copies it.
-    let rc = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program) };
+    let rc = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program) };
     if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -231,7 +268,8 @@ impl AllSignals {
     pub fn block() -> Self {
         let faults =
             [libc::SIGFPE, libc::SIGILL, libc::SIGSEGV, libc::SIGBUS, libc::SIGABRT, libc::SIGTRAP, libc::SIGSYS];
-        let signals: Vec<c_int> = (1..=31).filter(|signal| !faults.contains(signal)).collect();
+        let all = (1..=31).chain(libc::SIGRTMIN()..=libc::SIGRTMAX());
+        let signals: Vec<c_int> = all.filter(|signal| !faults.contains(signal)).collect();
         set_mask(libc::SIG_BLOCK, &signals);
         Self(signal_set(&signals))
     }

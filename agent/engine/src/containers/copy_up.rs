@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use super::record::Record;
 use super::run::Paths;
 use crate::runtime::rootfs::{self, Overlay, OverlayApi};
+use crate::runtime::subpaths;
 
 /// Fills the container's empty volumes, except those with `no_copy`, and creates the working directory of a plain
 /// container, into which clients copy files before the start.
@@ -28,7 +29,11 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
     }
     let (upper, work, target) = (paths.upper(), paths.work(), paths.rootfs());
     Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &target }.mount(OverlayApi::default())?;
-    let copied = empty.iter().try_for_each(|m| copy_target(&target, Path::new(&m.target), &m.source));
+    let copied = empty.iter().try_for_each(|mount| {
+        let volume = subpaths::open_source(&record.config.spec, mount)?;
+        // With the dot, calls that follow no link reach the directory, too.
+        copy_target(&target, Path::new(&mount.target), &rootfs::path_of(&volume).join("."))
+    });
     if lacks_dir {
         // The start reports a file that is in the way.
         let _ = rootfs::make_dir_in(&target, dir);

@@ -188,6 +188,7 @@ impl Containers {
             id: exec.to_owned(),
             args: config.command.clone(),
             env: spec::process_env(&record.process, tty, &user.home, (&record.linked_env, &extra)),
+            has_default_home: environment::has_default_home(&record.process, &extra),
             dir,
             uid: user.uid,
             gid: user.gid,

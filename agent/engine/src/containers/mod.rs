@@ -23,6 +23,7 @@ mod lease;
 mod lifecycle;
 mod load;
 mod log;
+mod memory;
 mod network;
 mod rebind;
 mod record;

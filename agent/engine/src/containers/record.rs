@@ -52,6 +52,9 @@ pub struct Record {
     /// The last health status; `None` without a health check and before the first start.
     #[serde(default)]
     pub health: Option<HealthStatus>,
+    /// Processes of this run that were killed for lack of memory, and reported.
+    #[serde(default)]
+    pub oom_kills: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -98,6 +101,7 @@ impl Record {
             linked_env: Vec::new(),
             boot: String::new(),
             health: None,
+            oom_kills: 0,
         }
     }
 

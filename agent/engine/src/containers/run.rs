@@ -1,6 +1,6 @@
 //! One run of a container: what is created before its start and removed after its end. Blocking.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -22,7 +22,7 @@ use crate::runtime::resources::realtime;
 use crate::runtime::resources::settings::{Kernel, settings};
 use crate::runtime::rootfs::{self, Overlay};
 use crate::runtime::users::Accounts;
-use crate::runtime::{apparmor, cdi, devices, mounts, quota, seccomp, spec};
+use crate::runtime::{apparmor, cdi, devices, mounts, quota, seccomp, spec, subpaths};
 
 #[derive(Debug, Clone)]
 pub struct Paths {
@@ -58,6 +58,10 @@ impl Paths {
     /// Mount point of the shared memory that other containers may use (`--ipc shareable`).
     pub fn shm(&self) -> PathBuf {
         self.dir.join("shm")
+    }
+    /// Mount point of the subpaths of volumes, while another runtime creates the container.
+    pub fn subpaths(&self) -> PathBuf {
+        self.dir.join("subpaths")
     }
     /// The log, named as in Docker.
     pub fn log(&self, id: &str) -> PathBuf {
@@ -139,11 +143,17 @@ pub fn begin(
     }
     let limits = spec::limits(&record.config.spec.ulimits).map_err(|e| ContainerError::Invalid(e.to_string()))?;
     spec::can_be_set(&limits, may_raise_limits(), own_limit).map_err(|e| ContainerError::StartFailed(e.to_string()))?;
-    let mounts = record.mounts();
+    let mut mounts = record.mounts();
     check_subpaths(&record.config, &mounts)?;
     let given = files::write(&paths.files(), given).map_err(failed("writing secrets and configs"))?;
     let (secret_env, given) = files::split_variables(given);
-    let has_own_pids = !isolation.host_pid && isolation.pid_of.is_none();
+    let params = Params { secret_env, ..params(config, (cgroups, shims), record, paths)? };
+    if !params.runtime.is_empty() {
+        subpaths::pin(&record.config.spec, &mut mounts, &paths.subpaths()).map_err(failed("mounting a subpath"))?;
+    }
+    // As Docker: in the PID namespace of others the container's first process is not pid 1.
+    let has_init = record.config.spec.init == Some(true) && !isolation.host_pid && isolation.pid_of.is_none();
+    let init = has_init.then(|| shims.init()).transpose().map_err(failed("copying the init program"))?;
     let input = spec::Input {
         config: &record.config,
         process,
@@ -154,8 +164,7 @@ pub fn begin(
         device_env: &injected.env,
         linked_env: &record.linked_env,
         device_mounts: &injected.mounts,
-        // As Docker: in the PID namespace of others the container's first process is not pid 1.
-        init: (record.config.spec.init == Some(true) && has_own_pids).then_some(config.shim.as_path()),
+        init: init.as_deref(),
         etc: &paths.etc(),
         joined,
         cgroup: &cgroup,
@@ -166,7 +175,6 @@ pub fn begin(
     };
     let mut oci = spec::oci_spec(&input).map_err(|e| ContainerError::Invalid(e.to_string()))?;
     injected.process.apply(&mut oci);
-    let params = Params { secret_env, ..params(config, (cgroups, shims), record, paths)? };
     fs::write(run.join(SPEC), oci.to_string()).map_err(failed("writing the OCI configuration"))?;
     fs::write(run.join(PARAMS), params.encode_to_vec()).map_err(failed("writing the shim's parameters"))?;
     shims.spawn(&run).map_err(failed("starting the shim"))?;
@@ -174,12 +182,10 @@ pub fn begin(
 }
 
 /// The directories of subpaths were found at the last start by a client. Before a restart by its policy, the container
-/// may have replaced one with a link out of its volume.
+/// may have replaced one with a link out of its volume. This names the cause; what mounts them refuses links, too.
 fn check_subpaths(config: &ContainerConfig, mounts: &[ResolvedMount]) -> Result<(), ContainerError> {
-    let requested = config.spec.mounts.iter().filter(|m| m.volume.as_ref().is_some_and(|v| !v.subpath.is_empty()));
-    let targets: BTreeSet<&String> = requested.map(|mount| &mount.target).collect();
-    let is_moved = |mount: &&ResolvedMount| !mount.source.canonicalize().is_ok_and(|real| real == mount.source);
-    match mounts.iter().filter(|mount| targets.contains(&mount.target)).find(is_moved) {
+    let mut all = mounts.iter().filter(|mount| subpaths::is_subpath(&config.spec, mount));
+    match all.find(|mount| subpaths::open_source(&config.spec, mount).is_err()) {
         Some(mount) => Err(ContainerError::StartFailed(format!(
             "the subpath of volume {} for {} was removed or replaced by a link",
             mount.name, mount.target
@@ -255,6 +261,7 @@ pub fn end_processes(cgroups: &Cgroups, id: &str) -> io::Result<()> {
 /// node's mount table would become slower with each container.
 pub fn unmount_on_node(paths: &Paths) -> io::Result<()> {
     rootfs::detach(&paths.rootfs())?;
+    rootfs::detach(&paths.subpaths())?;
     rootfs::detach(&paths.files())
 }
 

@@ -1,17 +1,23 @@
 //! Starts shims.
 
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use super::Config;
 use crate::runtime::cgroups::Cgroups;
 use crate::runtime::mount_namespace::MountNamespace;
-use crate::runtime::{detached_cgroup, empty_mounts, run_apart};
+use crate::runtime::sealed::SealedShim;
+use crate::runtime::{detached_cgroup, empty_mounts};
 
 /// What all shims of a node have in common.
 pub struct Shims {
     program: PathBuf,
+    sealed: OnceLock<SealedShim>,
+    /// The directory of [`Self::init`], locked while it is filled. It has no record, so the next daemon removes it.
+    init_dir: Mutex<PathBuf>,
     /// Directory of the cgroup for shims; `None` if the daemon does not run in a service.
     pub cgroup: Option<PathBuf>,
     empty_mounts: Option<MountNamespace>,
@@ -24,6 +30,9 @@ impl Shims {
         });
         Self {
             program: config.shim.clone(),
+            // At once, because an upgrade may replace the file. After a failure each start tries again, and reports it.
+            sealed: SealedShim::new(&config.shim).map(OnceLock::from).unwrap_or_default(),
+            init_dir: Mutex::new(config.root.join("init")),
             cgroup: detached_cgroup::create(cgroups.parent()).ok().flatten(),
             empty_mounts: empty_mounts.ok(),
         }
@@ -37,7 +46,29 @@ impl Shims {
     /// exists. Blocking.
     pub fn spawn(&self, run: &Path) -> io::Result<()> {
         let stdin = self.empty_mounts.as_ref().map_or_else(|| "/dev/null".into(), MountNamespace::path);
-        let Output { status, stderr, .. } = run_apart(&self.program, &["run".as_ref(), run.as_os_str()], &stdin)?;
+        let Output { status, stderr, .. } = self.sealed()?.run(&["run".as_ref(), run.as_os_str()], &stdin)?;
         if status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&stderr).trim())) }
+    }
+
+    /// The file that `--init` mounts. It is a copy that the node never runs, because a container with CAP_SYS_ADMIN can
+    /// make the mount writable. Blocking.
+    pub fn init(&self) -> io::Result<PathBuf> {
+        let dir = self.init_dir.lock().unwrap_or_else(PoisonError::into_inner);
+        let (path, incomplete) = (dir.join("docker-init"), dir.join("incomplete"));
+        if !path.exists() {
+            fs::create_dir_all(&*dir)?;
+            self.sealed()?.copy_to(&incomplete)?;
+            fs::rename(incomplete, &path)?;
+        }
+        Ok(path)
+    }
+
+    fn sealed(&self) -> io::Result<&SealedShim> {
+        if let Some(sealed) = self.sealed.get() {
+            return Ok(sealed);
+        }
+        let named = |e: io::Error| io::Error::new(e.kind(), format!("copying {}: {e}", self.program.display()));
+        let sealed = SealedShim::new(&self.program).map_err(named)?;
+        Ok(self.sealed.get_or_init(|| sealed))
     }
 }

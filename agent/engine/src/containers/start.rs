@@ -1,6 +1,5 @@
 //! Starts containers, and handles their end.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ use super::streams::pump;
 use super::{ContainerError, ContainerFile, Containers, EventKind, StartOptions, blocking, restart};
 use crate::runtime::health;
 use crate::runtime::namespaces::Joined;
-use crate::runtime::oom::OomNotices;
 
 impl Containers {
     /// Starts a container. `Ok(false)`: it is already running.
@@ -164,6 +162,7 @@ impl Containers {
             r.state.exit_code = 0;
             r.state.error.clear();
             r.state.oom_killed = false;
+            r.oom_kills = 0;
             r.state.started_at = Some(Timestamp(at_nanos / 1_000_000));
             r.boot = super::adopt::boot_id();
             r.health = health::Check::of(&r.process).map(|_| HealthStatus::Starting);
@@ -213,25 +212,12 @@ impl Containers {
             let Connection { mut reader, writer: _writer } = watch;
             let exit = tokio::select! {
                 exit = containers.follow(&mut reader) => exit,
-                never = containers.report_lack_of_memory(&entry) => match never {},
+                never = containers.watch_memory(&entry) => match never {},
             };
             let exit = exit.or_else(|| entry.paths.exit_record());
             // In a task of its own, because the next start replaces the supervisor.
             skep_io::task::spawn(async move { containers.ended(entry, exit, true).await });
         })
-    }
-
-    /// Publishes an event each time that a container without the OOM killer runs out of memory.
-    async fn report_lack_of_memory(&self, entry: &Entry) -> Infallible {
-        if entry.read(|record| record.config.cgroup.no_oom_kill)
-            && let Some(control) = self.cgroups_of(entry).oom_file(&entry.id.to_string())
-            && let Ok(notices) = OomNotices::open(&control)
-        {
-            while notices.next().await {
-                self.publish(entry.id, EventKind::Oom);
-            }
-        }
-        std::future::pending().await
     }
 
     async fn follow(&self, reader: &mut Reader) -> Option<ExitRecord> {
@@ -261,8 +247,12 @@ impl Containers {
         let now = (self.inner.config.clock)();
         let (code, oom, error, at) = match &exit {
             Some(e) => (e.code, e.oom, "", Timestamp(e.at_nanos / 1_000_000)),
-            None => (137, false, "shim died", now),
+            None => (137, state.oom_killed, "shim died", now),
         };
+        // Before the cgroup is removed. If it is gone already, the shim's word is all there is.
+        if oom && !self.publish_kills(&entry) && !state.oom_killed {
+            self.publish(entry.id, EventKind::Oom);
+        }
         self.end_execs(entry.id);
         entry.progress.send_modify(|p| p.is_log_incomplete = exit.is_some_and(|exit| exit.is_log_incomplete));
         if let Some(prober) = run_state.prober.take() {
@@ -274,9 +264,6 @@ impl Containers {
         let next = restart::decide(&record, code, ran, run_state.failures).filter(|_| restarts);
         run_state.failures = next.as_ref().map_or(0, |n| n.failures);
         entry.ended(code, oom, error, at, next.is_some());
-        if oom {
-            self.publish(entry.id, EventKind::Oom);
-        }
         self.publish(entry.id, EventKind::Die { exit_code: code });
         let remove = record.config.auto_remove && next.is_none();
         drop(run_state);
@@ -292,6 +279,7 @@ impl Containers {
 pub(super) fn exit_code_for_failure(text: &str, other: i32) -> i32 {
     match () {
         () if text.contains("executable file not found") || text.contains("no such file or directory") => 127,
+        () if text.contains("not a directory") => 127,
         () if text.contains("permission denied") || text.contains("is a directory") => 126,
         () => other,
     }

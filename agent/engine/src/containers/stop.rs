@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use skep_io::task::boxed;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ContainerStatus;
@@ -67,8 +68,11 @@ impl Containers {
             // A frozen process handles no signal until it is thawed.
             self.unpause_to_end(id).await?;
         }
-        // The container may have exited already, which the wait below reports.
-        let _ = self.signal(&entry, signal, true).await;
+        match self.signal(&entry, signal, true).await {
+            // The container may have exited already, which the wait below reports.
+            Ok(()) | Err(ContainerError::Conflict(_)) => {}
+            Err(error) => return Err(error),
+        }
         let ended = async |progress: &mut tokio::sync::watch::Receiver<_>| {
             let over = |p: &super::entry::Progress| p.exits > exits || p.removed;
             progress.wait_for(over).await.map(drop)
@@ -157,17 +161,32 @@ impl Containers {
 
     #[boxed]
     async fn signal(&self, entry: &Entry, signal: i32, is_stop: bool) -> Result<(), ContainerError> {
+        if !(1..=libc::SIGRTMAX()).contains(&signal) {
+            return Err(ContainerError::Invalid(format!("invalid signal: {signal}")));
+        }
         let kill = Op::Kill(Kill { exec: String::new(), signal, is_stop });
         self.publish(entry.id, EventKind::Kill { signal });
         match Connection::open(&entry.paths.run()).await {
             Ok(mut shim) => match shim.ask(kill).await {
                 Ok(_) | Err(ShimError::Disconnected(_)) => Ok(()),
-                Err(ShimError::Refused(text)) if text.contains("invalid signal") => Err(ContainerError::Invalid(text)),
+                // Shims up to 0.4.0 refuse real-time signals.
+                Err(ShimError::Refused(_)) if signal > libc::SIGSYS && self.signal_directly(entry, signal) => Ok(()),
                 Err(e) => Err(ContainerError::Conflict(format!("Container {} is not running: {e}", entry.id))),
             },
             // The container has just ended.
             Err(_) => Ok(()),
         }
+    }
+
+    /// `false` if the container's first process has ended.
+    fn signal_directly(&self, entry: &Entry, signal: i32) -> bool {
+        let pid = entry.state().pid;
+        let process = Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+        // The number may belong to another process by now.
+        process.is_some_and(|process| {
+            self.cgroups_of(entry).pids(&entry.id.to_string()).contains(&pid)
+                && skep_shim::send_signal(&process, signal).is_ok()
+        })
     }
 
     /// Freezes or thaws a container.

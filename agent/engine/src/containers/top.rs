@@ -21,8 +21,7 @@ impl Containers {
             return Err(ContainerError::Conflict(format!("Container {id} is not running")));
         }
         let titles = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"].map(str::to_owned).to_vec();
-        let mut pids = self.cgroups_of(&entry).pids(&id.to_string());
-        pids.sort_unstable();
+        let pids = self.cgroups_of(&entry).pids(&id.to_string());
         // Processes that have exited since have no row.
         Ok((titles, pids.into_iter().filter_map(row).collect()))
     }

@@ -201,11 +201,19 @@ impl Cgroups {
         if self.version() == 2 { self.dir("devices", name) } else { None }
     }
 
-    /// Pids of the container's processes; empty if it has no cgroup.
+    /// Pids of the container's processes, also of those in cgroups that it has created; empty if it has no cgroup.
     pub fn pids(&self, name: &str) -> Vec<u32> {
-        let Some(dir) = self.dir("devices", name) else { return Vec::new() };
-        let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-        text.lines().filter_map(|l| l.parse().ok()).collect()
+        let (mut dirs, mut pids) = (Vec::from_iter(self.dir("devices", name)), Vec::new());
+        while let Some(dir) = dirs.pop() {
+            let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+            pids.extend(text.lines().filter_map(|line| line.parse::<u32>().ok()));
+            let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+            dirs.extend(entries.filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir())).map(|entry| entry.path()));
+        }
+        // A process may have moved meanwhile.
+        pids.sort_unstable();
+        pids.dedup();
+        pids
     }
 
     /// Freezes or thaws the container, and waits for the new state.

@@ -31,6 +31,12 @@ pub fn removed<'a>(spec: &'a ContainerSpec, process: &'a ResolvedProcess) -> imp
     spec.env.iter().filter(move |entry| !entry.contains('=') && !set.contains(entry.as_str()))
 }
 
+/// Whether neither the container nor `extra` sets `HOME`. The runtime then looks it up, after the mounts.
+pub fn has_default_home(process: &ResolvedProcess, extra: &[String]) -> bool {
+    let last = process.env.iter().chain(extra).rfind(|entry| name(entry) == "HOME");
+    last.is_none_or(|entry| ["HOME", "HOME="].contains(&entry.as_str()))
+}
+
 /// The whole environment of a process: Docker's own variables, then those of its links, the resolved ones, and `extra`,
 /// in which a name without `=` removes a variable. `HOME` is never missing or empty, as with runc.
 pub fn process_env(

@@ -24,12 +24,12 @@ pub mod programs;
 pub mod quota;
 pub mod resources;
 pub mod rootfs;
+pub mod sealed;
 pub mod seccomp;
 pub mod spec;
+pub mod subpaths;
 mod sys;
 pub mod sysctl;
 pub mod usage;
 pub mod users;
 pub mod warmup;
-
-pub use sys::run_apart;

@@ -11,6 +11,7 @@ use skep_proto::path::clean_absolute;
 use skep_shim::protocol::REPLACEABLE;
 
 use super::spec::{INIT, Input, SpecError};
+use super::subpaths::has_subpath;
 
 const SHM: &str = "/dev/shm";
 
@@ -44,7 +45,7 @@ pub fn mounts(input: &Input<'_>) -> Vec<Value> {
     mounts.push(fs("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]));
     let shared = if isolation.host_ipc { Some(Path::new(SHM)) } else { input.joined.shm.as_deref() };
     if let Some(shared) = shared {
-        mounts.push(bind(shared, SHM, &["rbind", "rprivate", "nosuid", "noexec", "nodev"]));
+        mounts.push(bind(shared, SHM, &["rbind", "rprivate"]));
     } else if !isolation.no_shm {
         let size = format!("size={}", shm_size(isolation));
         // df shows the source, which is `shm` with Docker.
@@ -65,7 +66,7 @@ pub fn mounts(input: &Input<'_>) -> Vec<Value> {
     mounts.extend(given(input));
     mounts.extend(input.device_mounts.iter().cloned());
     if let Some(init) = input.init {
-        mounts.push(bind(init, INIT, &["bind", "rprivate", "ro"]));
+        mounts.push(bind(init, INIT, &["bind", "rprivate", "ro", "exec"]));
     }
     for (source, target) in input.files {
         mounts.push(bind(source, target, &["bind", "rprivate", "ro", "nosuid", "nodev", "noexec"]));
@@ -109,7 +110,12 @@ fn directory(mount: &ResolvedMount, requested: Option<&Mount>) -> Value {
         // Submounts are read-only, too, as with Docker.
         options.push(if shallow || asked.read_only_non_recursive { "ro" } else { "rro" });
     }
-    bind(&mount.source, &mount.target, &options)
+    let mut entry = bind(&mount.source, &mount.target, &options);
+    if requested.is_some_and(has_subpath) {
+        // For the shim. Other runtimes ignore unknown properties (runtime-spec, "Extensibility").
+        entry["isSubpath"] = true.into();
+    }
+    entry
 }
 
 /// Refuses mounts inside `/proc`: the runtime writes the container's kernel parameters and its profile there.
@@ -134,7 +140,10 @@ fn tmpfs(mount: &ResolvedMount, requested: Option<&Mount>) -> Value {
     if wanted.size > 0 {
         options.push(format!("size={}", wanted.size));
     }
-    options.push(format!("mode={:o}", if wanted.mode == 0 { 0o1777 } else { wanted.mode }));
+    // Without one, the runtime takes the mode of the covered directory.
+    if wanted.mode != 0 {
+        options.push(format!("mode={:o}", wanted.mode));
+    }
     options.extend(wanted.options);
     json!({"destination": clean_absolute(&mount.target), "type": "tmpfs", "source": "tmpfs", "options": options})
 }

@@ -142,7 +142,8 @@ fn given(options: &[String]) -> Option<&str> {
 
 fn translate(text: &str, capabilities: &[String], kernel: (u32, u32)) -> Result<Value, String> {
     let profile: Profile = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    if let Some(flag) = profile.flags.iter().flatten().find(|flag| *flag != "SECCOMP_FILTER_FLAG_TSYNC") {
+    let in_effect = ["SECCOMP_FILTER_FLAG_TSYNC", "SECCOMP_FILTER_FLAG_SPEC_ALLOW"];
+    if let Some(flag) = profile.flags.iter().flatten().find(|flag| !in_effect.contains(&flag.as_str())) {
         return Err(format!("skep does not support the flag {flag}"));
     }
     let architectures = architectures(&profile)?;

@@ -14,7 +14,7 @@ use skep_shim::protocol::RLIMITS;
 pub use super::capabilities::capabilities;
 use super::devices::{self, Device};
 pub use super::environment::{DEFAULT_PATH, process_env};
-use super::environment::{merge_env, removed};
+use super::environment::{has_default_home, merge_env, removed};
 use super::namespaces::{Joined, Netns};
 use super::sysctl::sysctls;
 use super::users::User;
@@ -217,19 +217,23 @@ pub fn oci_spec(input: &Input<'_>) -> Result<Value, SpecError> {
             json!({"type": name, "soft": soft, "hard": hard})
         })
         .collect();
-    let init: &[&str] = if input.init.is_some() { &[INIT, "init", "--"] } else { &[] };
+    let init: &[&str] = if input.init.is_some() { &[INIT, "--"] } else { &[] };
     let own = std::iter::once(&process.path).chain(&process.args).map(String::as_str);
     let args: Vec<&str> = init.iter().copied().chain(own).collect();
     let (masked, readonly) = closed_paths(config, input.hidden);
     let isolation = &config.isolation;
     let extra: Vec<String> = removed(spec, process).chain(input.device_env).cloned().collect();
+    let mut env = process_env(process, spec.tty, &user.home, (input.linked_env, &extra));
+    if has_default_home(process, &extra) {
+        env.retain(|entry| !entry.starts_with("HOME="));
+    }
     let mut oci = json!({
         "ociVersion": "1.0.2",
         "process": {
             "terminal": spec.tty,
             "user": {"uid": user.uid, "gid": user.gid, "additionalGids": user.groups},
             "args": args,
-            "env": process_env(process, spec.tty, &user.home, (input.linked_env, &extra)),
+            "env": env,
             "cwd": process.dir,
             "capabilities": {"bounding": caps, "effective": caps, "permitted": caps},
             "rlimits": rlimits,

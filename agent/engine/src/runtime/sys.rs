@@ -1,12 +1,9 @@
 //! System calls without a safe wrapper.
 #![allow(unsafe_code)] // unshare(2) may change what other threads rely on; the other calls have no wrappers.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
 
 use rustix::thread::UnshareFlags;
 
@@ -37,17 +34,14 @@ pub fn own_root() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs a program without this process's environment, and returns its status and standard error.
-///
-/// A child copies all descriptors of its parent only to close them again, and the daemon has five for each container.
-/// So it is started by a thread that has none (close_range(2), Linux 5.9).
-pub fn run_apart(program: &Path, args: &[&OsStr], stdin: &Path) -> io::Result<Output> {
+/// Runs `work` on a thread that shares no descriptors with the others (close_range(2), Linux 5.9). `work` must neither
+/// capture nor return one.
+pub fn without_descriptors<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     on_own_thread(|| {
         // SAFETY: other threads keep their descriptors. This thread uses only those that it opens below, closes them
         // all, and ends. If the call fails, it shares the descriptors as before.
         unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
-        let mut command = Command::new(program);
-        command.args(args).env_clear().stdin(File::open(stdin)?).stdout(Stdio::null()).stderr(Stdio::piped()).output()
+        work()
     })
 }
 

@@ -1,9 +1,11 @@
 //! Runs another process in the container: joins its cgroup and namespaces, then confines and starts the program as for
 //! the container's init.
 //!
-//! This takes two processes, because only children enter a pid namespace: the first one joins and forks, and the second
-//! one becomes the program. Both report on one socket. Its end without an error report means that execve(2) succeeded.
+//! This takes two processes, because only children enter a pid namespace: the first one joins the container, gives up
+//! the node's descriptors and its privileges, and forks; the second one becomes the program. Both report on one socket.
+//! Its end without an error report means that execve(2) succeeded.
 
+use std::convert::Infallible;
 use std::fs;
 use std::io::IoSlice;
 use std::mem::MaybeUninit;
@@ -14,13 +16,14 @@ use rustix::fs::{Mode, OFlags};
 use rustix::net::{AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType};
 use rustix::process::{DumpableBehavior, Gid, Uid};
 use rustix::pty::OpenptFlags;
-use rustix::thread::ThreadNameSpaceType;
+use rustix::thread::{CpuSet, ThreadNameSpaceType};
 
 use super::process::ChildEnds;
-use crate::launch::{Confinement, LaunchError, Program};
+use crate::apparmor::Profile;
+use crate::launch::{Confinement, LaunchError, Program, caps_step, step};
 use crate::sys::{self, Fork};
 
-/// First byte of a report with the pid in the next four bytes, little endian.
+/// The report of a process that has entered a PID namespace. The kernel adds its pid, so that it cannot name another.
 pub const PID: u8 = b'p';
 /// First byte of a report that carries the descriptor of the terminal's master side.
 pub const TERMINAL: u8 = b't';
@@ -38,6 +41,15 @@ pub enum Streams {
     Terminal(OwnedFd),
 }
 
+/// Whose PID namespace is the container's.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PidNamespace {
+    /// That of the calling process.
+    Own,
+    /// That of its children, after setns(2).
+    OfChildren,
+}
+
 /// Starts the process. The returned socket delivers reports until the program runs or has failed.
 ///
 /// `streams` are the process's ends of standard input, output and error; `None` for a terminal.
@@ -50,16 +62,14 @@ pub fn start(
     exec: &Exec,
     streams: Option<ChildEnds>,
 ) -> std::io::Result<OwnedFd> {
-    let flags = SocketFlags::CLOEXEC;
-    let (ours, theirs) = rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
+    let (ours, theirs) = report_sockets()?;
     match sys::fork()? {
         Fork::Child => {
             drop(ours);
             sys::reset_signals();
-            if let Err(e) = join_and_fork(init, params, exec, streams, &theirs) {
-                report_error(&theirs, &e.to_string());
-            }
-            sys::exit_now(0)
+            let Err(error) = launch(init, params, exec, streams, &theirs);
+            report_error(&theirs, &error.to_string());
+            sys::exit_now(255)
         }
         Fork::Parent(_) => {
             rustix::io::ioctl_fionbio(&ours, true)?;
@@ -68,8 +78,11 @@ pub fn start(
     }
 }
 
-fn step(step: &'static str) -> impl Fn(rustix::io::Errno) -> LaunchError {
-    move |e| LaunchError::Step { step, source: e.into() }
+/// The shim's and the process's end of the socket for reports.
+pub fn report_sockets() -> std::io::Result<(OwnedFd, OwnedFd)> {
+    let ends = rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+    rustix::net::sockopt::set_socket_passcred(&ends.0, true)?;
+    Ok(ends)
 }
 
 pub fn report_error(to: &OwnedFd, error: &str) {
@@ -79,22 +92,20 @@ pub fn report_error(to: &OwnedFd, error: &str) {
     let _ = rustix::io::write(to, &text);
 }
 
-fn join_and_fork(
+fn launch(
     init: BorrowedFd<'_>,
     params: &Params,
     exec: &Exec,
     streams: Option<ChildEnds>,
     report: &OwnedFd,
-) -> Result<(), LaunchError> {
+) -> Result<Infallible, LaunchError> {
     let confinement = Confinement::new(params, &exec.capabilities)?;
     for cgroup in &params.cgroups {
-        crate::cgroup::join(cgroup)
-            .map_err(|source| LaunchError::Step { step: "joining the container's cgroup", source })?;
+        crate::cgroup::join_running(cgroup, init).map_err(step("joining the container's cgroup"))?;
     }
+    Profile::open(&params.apparmor).and_then(Profile::apply_on_exec).map_err(step("choosing the AppArmor profile"))?;
     // Best effort: lowering the score needs a capability that a nested engine may lack.
     let _ = fs::write("/proc/self/oom_score_adj", params.oom_score_adj.to_string());
-    // Processes of the container must not inspect this process while it holds descriptors of the node.
-    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).map_err(step("hiding from the container"))?;
     let all = ThreadNameSpaceType::MOUNT
         | ThreadNameSpaceType::PROCESS_ID
         | ThreadNameSpaceType::NETWORK
@@ -109,24 +120,9 @@ fn join_and_fork(
             Streams::Terminal(open_terminal(&terminals.map_err(step("opening /dev/pts"))?, exec, report)?)
         }
     };
-    match sys::fork().map_err(|source| LaunchError::Step { step: "starting a process in the container", source })? {
-        Fork::Child => {
-            let Err(error) = prepare(exec, streams, report).and_then(|()| {
-                let program = Program::find(&exec.args, &exec.env)?;
-                confinement.apply()?;
-                program.exec()
-            });
-            report_error(report, &error.to_string());
-            sys::exit_now(255)
-        }
-        Fork::Parent(pid) => {
-            let mut message = vec![PID];
-            message.extend_from_slice(&pid.as_raw_nonzero().get().to_le_bytes());
-            // Fails if the shim has died.
-            let _ = rustix::io::write(report, &message);
-            Ok(())
-        }
-    }
+    let program = enter(exec, streams, &confinement, PidNamespace::OfChildren, report)?;
+    confinement.complete()?;
+    program.exec()
 }
 
 /// Opens a terminal in the container's devpts `terminals`, so that its name is valid there. Sends the master side to
@@ -160,21 +156,70 @@ pub fn set_size(terminal: impl AsFd, rows: u32, columns: u32) -> rustix::io::Res
     rustix::termios::tcsetwinsize(terminal, size)
 }
 
-/// Gives this process, which is in the container, its session, streams, limits, user and directory. It keeps all
-/// capabilities, and no other descriptor than `report`.
-pub fn prepare(exec: &Exec, streams: Streams, report: &OwnedFd) -> Result<(), LaunchError> {
+/// Gives this process, which has the container's root, its streams, limits, user, directory, confinement and session.
+/// It keeps no other descriptor than `report`. With [`PidNamespace::OfChildren`] it exits, and a child returns.
+pub fn enter(
+    exec: &Exec,
+    streams: Streams,
+    confinement: &Confinement,
+    pids: PidNamespace,
+    report: &OwnedFd,
+) -> Result<Program, LaunchError> {
+    let (has_terminal, forks) = (matches!(streams, Streams::Terminal(_)), pids == PidNamespace::OfChildren);
     rustix::process::setsid().map_err(step("starting a session"))?;
     set_streams(exec, streams).map_err(step("connecting the process's streams"))?;
     // The container could name a descriptor of the node as its directory or program (CVE-2024-21626).
-    sys::close_all_but(report).map_err(|source| LaunchError::Step { step: "closing descriptors", source })?;
-    for limit in &exec.limits {
-        sys::set_limit(limit.resource, limit.soft, limit.hard)
-            .map_err(|source| LaunchError::Step { step: "setting resource limits", source })?;
+    sys::close_all_but(report).map_err(step("closing descriptors"))?;
+    let mut env = exec.env.clone();
+    if exec.has_default_home {
+        env.retain(|entry| !entry.starts_with("HOME="));
+        env.push(format!("HOME={}", crate::home::of(exec.uid)));
     }
+    reset_affinity();
+    set_limits(exec, forks.into())?;
     set_user(exec).map_err(step("changing the user"))?;
+    // After the change of user, which resets it. Processes of the container must not inspect this copy of the shim.
+    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).map_err(step("hiding from the container"))?;
     let all = caps::read(None, caps::CapSet::Permitted).unwrap_or_default();
-    caps::set(None, caps::CapSet::Effective, &all)
-        .map_err(|e| LaunchError::Step { step: "raising capabilities", source: std::io::Error::other(e) })?;
+    caps::set(None, caps::CapSet::Effective, &all).map_err(caps_step("raising capabilities"))?;
+    set_directory(exec)?;
+    confinement.begin()?;
+    if forks {
+        if let Fork::Parent(_) = sys::fork().map_err(step("starting a process in the container"))? {
+            sys::exit_now(0);
+        }
+        rustix::process::setsid().map_err(step("starting a session"))?;
+        rustix::io::write(report, &[PID]).map_err(step("reporting to the shim"))?;
+        set_limits(exec, 0)?;
+    }
+    if has_terminal {
+        rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).map_err(step("taking the terminal"))?;
+    }
+    let program = Program::find(&exec.args, &env)?;
+    confinement.drop_admin()?;
+    Ok(program)
+}
+
+/// The daemon may be pinned to some processors. The kernel reduces the set to that of the container's cgroup.
+fn reset_affinity() {
+    let mut all = CpuSet::new();
+    (0..CpuSet::MAX_CPU).for_each(|processor| all.set(processor));
+    // A nested engine may not be allowed to.
+    let _ = rustix::thread::sched_setaffinity(None, &all);
+}
+
+/// `spare_processes` are allowed beyond the user's limit, where that can be raised.
+fn set_limits(exec: &Exec, spare_processes: u64) -> Result<(), LaunchError> {
+    for limit in &exec.limits {
+        let spare = if limit.resource == rustix::process::Resource::Nproc as u32 { spare_processes } else { 0 };
+        let set =
+            |more| sys::set_limit(limit.resource, limit.soft.saturating_add(more), limit.hard.saturating_add(more));
+        set(spare).or_else(|_| set(0)).map_err(step("setting resource limits"))?;
+    }
+    Ok(())
+}
+
+fn set_directory(exec: &Exec) -> Result<(), LaunchError> {
     rustix::process::chdir(exec.dir.as_str())
         .map_err(|error| LaunchError::WorkingDirectory(exec.dir.clone(), error.into()))?;
     // With the node's processes in sight, /proc has links to directories outside of the root (getcwd(2)).
@@ -191,7 +236,6 @@ fn set_streams(exec: &Exec, streams: Streams) -> rustix::io::Result<()> {
     let [stdin, stdout, stderr] = match &streams {
         Streams::Pipes(ends) => ends.each_ref(),
         Streams::Terminal(terminal) => {
-            rustix::process::ioctl_tiocsctty(terminal)?;
             rustix::fs::fchown(terminal, Some(Uid::from_raw(exec.uid)), None::<Gid>)?;
             [terminal; 3]
         }

@@ -8,7 +8,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{Pid, PidfdFlags, Signal, Uid, kill_process_group, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, Uid, kill_process_group, pidfd_open};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer};
 
 /// Limit on buffered input in bytes. Further input waits in the client's socket.
 pub const MAX_INPUT: usize = 64 * 1024;
@@ -23,6 +24,9 @@ pub struct Process {
     pub pidfd: Option<OwnedFd>,
     /// The master side of its terminal.
     pub terminal: Option<OwnedFd>,
+    /// The other side of init's terminal. While it is open the master has no end of file, so the container may close
+    /// its terminal and open it again, as systemd does.
+    console: Option<OwnedFd>,
     /// Writing end of its standard input, without a terminal.
     pub stdin: Option<File>,
     /// Reading ends of its output and error, without a terminal.
@@ -82,6 +86,7 @@ impl Process {
             pid: None,
             pidfd: None,
             terminal: None,
+            console: None,
             stdin: None,
             outputs: [None, None],
             input: VecDeque::new(),
@@ -103,16 +108,21 @@ impl Process {
     pub fn set_terminal(&mut self, master: OwnedFd) -> io::Result<()> {
         rustix::io::ioctl_fionbio(&master, true)?;
         self.outputs[0] = Some(File::from(master.try_clone()?));
+        if self.exec.is_empty() {
+            self.console =
+                Some(ioctl_tiocgptpeer(&master, OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?);
+        }
         self.terminal = Some(master);
         Ok(())
     }
 
     /// Sends a signal.
     pub fn kill(&self, signal: i32) -> io::Result<()> {
-        let unknown = || io::Error::new(io::ErrorKind::InvalidInput, format!("invalid signal: {signal}"));
-        let signal = Signal::from_named_raw(signal).ok_or_else(unknown)?;
+        if !(1..=libc::SIGRTMAX()).contains(&signal) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid signal: {signal}")));
+        }
         match &self.pidfd {
-            Some(pidfd) if self.exit.is_none() => Ok(pidfd_send_signal(pidfd, signal)?),
+            Some(pidfd) if self.exit.is_none() => crate::sys::send_signal(pidfd, signal),
             _ => Err(io::Error::new(io::ErrorKind::NotFound, "process already finished")),
         }
     }
@@ -182,7 +192,7 @@ pub enum Report {
 
 /// Reads the next report; `None` if there is none yet.
 pub fn read_report(from: impl AsFd) -> Option<Report> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1), ScmCredentials(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut buffer = vec![0; 8 * 1024];
     let mut parts = [io::IoSliceMut::new(&mut buffer)];
@@ -191,17 +201,18 @@ pub fn read_report(from: impl AsFd) -> Option<Report> {
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => return None,
         Err(_) => 0,
     };
-    let terminal = control.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
-        _ => None,
-    });
+    let (mut terminal, mut sender) = (None, None);
+    for message in control.drain() {
+        match message {
+            RecvAncillaryMessage::ScmRights(mut fds) => terminal = fds.next(),
+            RecvAncillaryMessage::ScmCredentials(credentials) => sender = Some(credentials.pid),
+            _ => {}
+        }
+    }
     let body = buffer.get(..len)?;
     Some(match (body.split_first(), terminal) {
         (Some((&super::exec::TERMINAL, _)), Some(master)) => Report::Terminal(master),
-        (Some((&super::exec::PID, pid)), _) => {
-            let pid = pid.first_chunk().map(|p| i32::from_le_bytes(*p)).and_then(Pid::from_raw)?;
-            Report::Pid(pid)
-        }
+        (Some((&super::exec::PID, _)), _) => Report::Pid(sender?),
         (Some((&super::exec::ERROR, text)), _) => Report::Failed(String::from_utf8_lossy(text).into_owned()),
         (Some((&super::exec::WAITING, _)), _) => Report::Waiting,
         _ => Report::End,

@@ -40,6 +40,8 @@ pub fn create(dir: &Path, params: &Params, streams: Option<ChildEnds>, user: Uid
         return Err("this runtime would write secret variables to the disk: mount the secrets as files".to_owned());
     }
     write_bundle(dir, params)?;
+    // For exec sessions, which the shim starts itself.
+    crate::sys::new_session_keyring().map_err(|e| format!("creating a session keyring: {e}"))?;
     let text = |e: io::Error| format!("preparing the container's terminal: {e}");
     let console = streams.is_none().then(|| UnixListener::bind(CONSOLE_SOCKET)).transpose().map_err(text)?;
     let mut command = command(dir, params, "create");

@@ -57,7 +57,9 @@ impl NodeExecutor {
         let ContainerRun { exit_code, is_out_of_memory, finished_at, .. } = run;
         let reason = match probe {
             Some(detail) => Reason::Unhealthy { is_out_of_memory, detail },
-            None if exit_code != 0 => Reason::Exited { exit_code, is_out_of_memory, detail: String::new() },
+            None if exit_code != 0 || is_out_of_memory => {
+                Reason::Exited { exit_code, is_out_of_memory, detail: String::new() }
+            }
             None => return,
         };
         let failure = Failure {

@@ -207,7 +207,13 @@ fn read_tmpfs_options(given: json::TmpfsOptions) -> Result<TmpfsOptions, Request
 const MAX_TMPFS_OPTIONS: usize = 4096;
 
 /// Options of a tmpfs without a value.
-const TMPFS_FLAGS: [&str; 18] = [
+const TMPFS_FLAGS: [&str; 24] = [
+    "defaults",
+    "mand",
+    "nomand",
+    "unbindable",
+    "runbindable",
+    "nostrictatime",
     "rw",
     "ro",
     "exec",
@@ -234,6 +240,7 @@ fn is_tmpfs_option(option: &str) -> bool {
         Some(("uid" | "gid" | "nr_blocks" | "nr_inodes", number)) => {
             number.trim_end_matches(['k', 'm', 'g', 'K', 'M', 'G']).parse::<u64>().is_ok()
         }
+        Some(("size", size)) => size.strip_suffix('%').is_some_and(|share| share.parse::<u32>().is_ok()),
         Some(("mpol", policy)) => !policy.is_empty(),
         Some(_) => false,
         None => TMPFS_FLAGS.contains(&option) || PROPAGATIONS.contains(&option),
@@ -254,7 +261,10 @@ pub fn read_tmpfs(target: &str, options: &str) -> Result<Mount, RequestError> {
     for option in options.split(',').filter(|o| !o.is_empty()) {
         let invalid = || RequestError::bad_request(format!("invalid tmpfs option \"{option}\""));
         match option.split_once('=') {
-            Some(("size", size)) => tmpfs.size = parse_size(size).ok_or_else(invalid)?,
+            Some(("size", size)) if !size.ends_with('%') => {
+                tmpfs.options.retain(|old| !old.starts_with("size="));
+                tmpfs.size = parse_size(size).ok_or_else(invalid)?;
+            }
             Some(("mode", mode)) => tmpfs.mode = u32::from_str_radix(mode, 8).map_err(|_| invalid())?,
             // Of two opposite options the last one counts. These three are defaults.
             None if ["noexec", "nosuid", "nodev"].contains(&option) => tmpfs.options.retain(|old| *old != option[2..]),
@@ -303,6 +313,8 @@ mod tests {
     #[test]
     fn of_opposite_options_of_a_tmpfs_the_last_counts() {
         let of = |options| read_tmpfs("/t", options).map(|mount| (mount.read_only, mount.tmpfs.unwrap().options));
+        assert_eq!(of("size=10%,nomand"), Ok((false, vec!["size=10%".into(), "nomand".into()])));
+        assert_eq!(of("size=10%,size=1m"), Ok((false, vec![])));
         assert_eq!(of("ro,exec,noexec,rw"), Ok((false, vec![])));
         assert_eq!(of("rw,noexec,exec,shared,ro"), Ok((true, vec!["exec".into(), "shared".into()])));
     }

@@ -22,6 +22,10 @@ use crate::error::ApiError;
 use crate::extract::{ApiVersion, Json};
 use crate::state::App;
 
+/// Shown as runc's version. The built-in runtime has the name `runc`, which clients and files expect, but runc's
+/// advisories and versions do not apply to it.
+const NO_RUNC: &str = "none (the built-in runtime is skep-shim)";
+
 pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/_ping", get(ping))
@@ -183,7 +187,7 @@ fn show_info(info: EngineInfo, swarm: &SwarmStatus, version: ApiVersion) -> json
         isolation: "".to_owned(),
         init_binary: "".to_owned(),
         containerd_commit: json::Commit::default(),
-        runc_commit: json::Commit::default(),
+        runc_commit: json::Commit { id: NO_RUNC.to_owned(), expected: NO_RUNC.to_owned() },
         init_commit: json::Commit::default(),
         security_options: info.security_options,
         firewall_backend: (version >= ApiVersion(1, 49))

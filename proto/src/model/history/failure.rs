@@ -11,7 +11,8 @@ use crate::model::status::Reason;
 /// What the JSON of a failure has beside its lines and its reason, in bytes.
 const OVERHEAD: usize = 512;
 
-/// A task that failed or was rejected, or a container of a pod that failed and was restarted in place.
+/// A task that failed or was rejected, a container of a pod that failed and was restarted in place, or a
+/// [killed child](Self::is_of_child).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Failure {
@@ -49,16 +50,26 @@ impl Failure {
         (service_id, *version, container, self.exit_code, self.reason.is_out_of_memory())
     }
 
+    /// Whether a process was killed for lack of memory while its container continued, which so has no exit code.
+    pub fn is_of_child(&self) -> bool {
+        self.exit_code.is_none() && self.reason.is_out_of_memory()
+    }
+
     pub fn cause(&self) -> String {
         match self.exit_code {
             Some(code) if self.reason.is_out_of_memory() => format!("out of memory (exit code {code})"),
+            None if self.is_of_child() => {
+                "out of memory (a process was killed, and the container continued)".to_owned()
+            }
             _ => self.reason.to_string(),
         }
     }
 
     /// Whether both describe the same end, which a daemon reports again if it was killed in between.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.origin == other.origin && self.is_restart == other.is_restart && (!self.is_restart || self.at == other.at)
+        // A task ends once; the others can recur.
+        let key = |one: &Self| (one.is_restart, (one.is_restart || one.is_of_child()).then_some(one.at));
+        self.origin == other.origin && key(self) == key(other)
     }
 
     fn size(&self) -> usize {

@@ -16,6 +16,7 @@ use std::time::Duration;
 use rustix::fs::{FileType, Mode, OFlags, fstat, mknodat};
 use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
 use skep_archive::Node;
+use skep_proto::model::ContainerSpec;
 use skep_proto::model::engine::ResolvedMount;
 use tokio::sync::mpsc;
 
@@ -23,6 +24,7 @@ use crate::containers::record::Record;
 use crate::containers::run::Paths;
 use crate::runtime::mount_namespace::{self, MountNamespace, make_read_only};
 use crate::runtime::rootfs::{self, Overlay, OverlayApi};
+use crate::runtime::subpaths;
 
 /// How long a start waits for clients that still copy files. After that their copies fail: an overlay must not be used
 /// while it is mounted a second time.
@@ -106,7 +108,7 @@ impl Views {
             Overlay { layers: &record.layers, writable: Some((&upper, &work)), target: &target }.mount(api)?;
             let bare = mount_namespace::bare(&target)?;
             if with_mounts {
-                mounts(record, paths).iter().try_for_each(|mount| attach(&target, mount))?;
+                mounts(record, paths).iter().try_for_each(|mount| attach(&target, &record.config.spec, mount))?;
             }
             if record.config.spec.read_only {
                 mount_remount(&target, MountFlags::BIND | MountFlags::RDONLY, c"")?;
@@ -173,11 +175,13 @@ fn mounts(record: &Record, paths: &Paths) -> Vec<ResolvedMount> {
     mounts
 }
 
-fn attach(root: &Path, mount: &ResolvedMount) -> io::Result<()> {
+fn attach(root: &Path, spec: &ContainerSpec, mount: &ResolvedMount) -> io::Result<()> {
     let named =
         |error: io::Error| io::Error::new(error.kind(), format!("mounting {}: {error}", mount.source.display()));
     let target = Path::new(&mount.target);
-    if fs::metadata(&mount.source).map_err(named)?.is_dir() {
+    let opened = subpaths::open_source(spec, mount).map_err(named)?;
+    let source = rootfs::path_of(&opened);
+    if fs::metadata(&source).map_err(named)?.is_dir() {
         rootfs::make_dir_in(root, target)?;
     } else if let (Some(parent), Some(name)) = (target.parent(), target.file_name()) {
         rootfs::make_dir_in(root, parent)?;
@@ -188,7 +192,7 @@ fn attach(root: &Path, mount: &ResolvedMount) -> io::Result<()> {
         }
     }
     let point = rootfs::open_in(root, target, OFlags::PATH)?;
-    mount_bind_recursive(&mount.source, rootfs::path_of(&point)).map_err(|error| named(error.into()))?;
+    mount_bind_recursive(&source, rootfs::path_of(&point)).map_err(|error| named(error.into()))?;
     if !mount.writable {
         make_read_only(&rootfs::open_in(root, target, OFlags::PATH)?)?;
     }

@@ -10,11 +10,13 @@ use rustix::process::{DumpableBehavior, Resource, Signal, getrlimit, setrlimit, 
 
 use super::hooks::{self, State};
 use super::rootfs::Rootfs;
+use super::shared_pids::SharedPids;
 use super::spec::{Process, Spec};
 use super::{During, namespaces};
-use crate::launch::{Confinement, Program};
+use crate::apparmor::Profile;
+use crate::launch::Confinement;
 use crate::protocol::{Exec, Params, RLIMITS, Rlimit};
-use crate::run::exec::{self, Streams};
+use crate::run::exec::{self, PidNamespace, Streams};
 use crate::run::process::ChildEnds;
 use crate::sys;
 
@@ -35,11 +37,13 @@ pub fn run(
     let confinement = Confinement::new(params, &params.capabilities).map_err(|error| error.to_string())?;
     params.cgroups.iter().try_for_each(|dir| crate::cgroup::join(dir)).during("joining the container's cgroup")?;
     fs::write("/proc/self/oom_score_adj", params.oom_score_adj.to_string()).during("setting oom_score_adj")?;
-    // Processes of a shared PID namespace must not inspect this one while it holds descriptors of the node.
+    // Containers in the node's PID namespace must not inspect this process while it holds descriptors of the node.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).during("hiding from the container")?;
     namespaces::enter_all(spec)?;
+    let profile = Profile::open(&params.apparmor).during("choosing the AppArmor profile")?;
+    let shared = SharedPids::open(&spec.linux).during("opening the shared PID namespace")?;
 
-    let rootfs = assemble(spec, empty_mounts)?;
+    let rootfs = assemble(spec, empty_mounts, shared.as_ref())?;
     if let Some(all) = &spec.hooks {
         let state = State::new(dir, params, "creating", wait(shim)?);
         all.create_container.iter().try_for_each(|hook| hooks::run(hook, &state))?;
@@ -57,15 +61,18 @@ pub fn run(
             Streams::Terminal(terminal)
         }
     };
+    // Both after the hooks, which are programs of the node.
+    profile.apply_on_exec().during("choosing the AppArmor profile")?;
+    let pids = if shared.is_some() { PidNamespace::OfChildren } else { PidNamespace::Own };
+    shared.map_or(Ok(()), SharedPids::enter_with_children).during("entering the shared PID namespace")?;
     rootfs.pivot(spec).during("changing the root directory")?;
-    exec::prepare(&exec, streams, shim).map_err(|error| error.to_string())?;
-    // Again, because the kernel clears it at a change of user.
-    end_with_shim();
-    let program = Program::find(&exec.args, &exec.env).map_err(|error| error.to_string())?;
+    let program = exec::enter(&exec, streams, &confinement, pids, shim).map_err(|error| error.to_string())?;
 
     let pid = wait(shim)?;
+    // Again, because the kernel clears it at a fork and at a change of user. Only now is the parent surely the shim.
+    end_with_shim();
     let start = || {
-        confinement.apply().map_err(|error| error.to_string())?;
+        confinement.complete().map_err(|error| error.to_string())?;
         // These are programs of the image, so they run confined.
         for hook in spec.hooks.iter().flat_map(|all| &all.start_container) {
             hooks::run(hook, &State::new(dir, params, "created", pid))?;
@@ -78,13 +85,13 @@ pub fn run(
     sys::exit_now(255)
 }
 
-fn assemble(spec: &Spec, empty_mounts: Option<OwnedFd>) -> Result<Rootfs, String> {
+fn assemble(spec: &Spec, empty_mounts: Option<OwnedFd>, shared: Option<&SharedPids>) -> Result<Rootfs, String> {
     // Each mount takes a descriptor until it is attached.
     let files = getrlimit(Resource::Nofile);
     let raised = rustix::process::Rlimit { current: files.maximum, ..files };
     setrlimit(Resource::Nofile, raised).during("raising the limit of open files")?;
     umask(Mode::empty());
-    let rootfs = Rootfs::assemble(spec, empty_mounts)?;
+    let rootfs = Rootfs::assemble(spec, empty_mounts, shared)?;
     rootfs.configure(spec)?;
     // The default of containers, whatever the daemon's is.
     umask(Mode::from_raw_mode(0o022));
@@ -109,6 +116,7 @@ fn as_exec(process: &Process, params: &Params) -> Result<Exec, String> {
     }
     Ok(Exec {
         args: process.args.clone(),
+        has_default_home: !env.iter().any(|entry| entry.starts_with("HOME=")),
         env,
         dir: process.cwd.clone(),
         uid: process.user.uid,

@@ -10,14 +10,15 @@ mod mounts;
 mod namespaces;
 mod paths;
 mod rootfs;
+mod shared_pids;
 mod spec;
 
 use std::fmt::Display;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::net::SendFlags;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 pub use self::spec::Spec;
 use super::process::{ChildEnds, Report, read_report};
@@ -50,10 +51,10 @@ pub fn create(
         // Hooks look up the root file system there.
         program::write_bundle(dir, params)?;
     }
-    let (ours, theirs) =
-        rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
-            .during("creating a socket")?;
-    let pid = match namespaces::fork(&spec.linux).during("starting the container's first process")? {
+    // In the shim, so that exec sessions inherit the same one.
+    sys::new_session_keyring().during("creating a session keyring")?;
+    let (ours, theirs) = exec::report_sockets().during("creating a socket")?;
+    let mut pid = match namespaces::fork(&spec.linux).during("starting the container's first process")? {
         Fork::Parent(pid) => pid,
         Fork::Child => {
             drop(ours);
@@ -63,32 +64,43 @@ pub fn create(
         }
     };
     drop((theirs, streams));
-    let terminal = complete(dir, (params, spec), pid, &ours).inspect_err(|_| {
+    let terminal = complete(dir, (params, spec), &mut pid, &ours).inspect_err(|_| {
         // Fails if the process has ended.
         let _ = kill_process(pid, Signal::KILL);
     })?;
     Ok(Created { pid, terminal, waiting: Some(ours) })
 }
 
-/// Waits for the setup of the first process, and does the parts that belong outside of the container.
-fn complete(dir: &Path, (params, spec): (&Params, &Spec), pid: Pid, init: &OwnedFd) -> Result<Option<OwnedFd>, String> {
-    let mut terminal = None;
+/// Waits for the setup of the first process, and does the parts that belong outside of the container. `pid`
+/// changes if that process hands over to a child in a shared PID namespace.
+fn complete(
+    dir: &Path,
+    (params, spec): (&Params, &Spec),
+    pid: &mut Pid,
+    init: &OwnedFd,
+) -> Result<Option<OwnedFd>, String> {
+    let (mut terminal, first) = (None, *pid);
     let mut wait = || loop {
         match read_report(init) {
             Some(Report::Waiting) => return Ok(()),
             Some(Report::Terminal(master)) => terminal = Some(master),
             Some(Report::Failed(text)) => return Err(text),
             Some(Report::End) => return Err("the container's first process died during its setup".to_owned()),
-            Some(Report::Pid(_)) | None => {}
+            Some(Report::Pid(child)) => *pid = child,
+            None => {}
         }
     };
     if let Some(all) = &spec.hooks {
         wait()?;
-        let state = hooks::State::new(dir, params, "creating", pid.as_raw_nonzero().get());
+        let state = hooks::State::new(dir, params, "creating", first.as_raw_nonzero().get());
         all.prestart.iter().chain(&all.create_runtime).try_for_each(|hook| hooks::run(hook, &state))?;
-        proceed(init, pid)?;
+        proceed(init, first)?;
     }
     wait()?;
+    if *pid != first {
+        // From its end on, the child is the shim's.
+        rustix::io::retry_on_intr(|| waitpid(Some(first), WaitOptions::empty())).during("waiting for the setup")?;
+    }
     // Last, so that the setup does not count against them.
     params.limits.iter().try_for_each(crate::cgroup::write).map_err(|error| error.to_string())?;
     Ok(terminal)

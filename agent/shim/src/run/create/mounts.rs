@@ -5,12 +5,13 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::CWD;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags as Attributes, MountPropagationFlags as Propagation, MoveMountFlags,
     OpenTreeFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, move_mount, open_tree,
 };
 
+use super::shared_pids::SharedPids;
 use super::spec::{Linux, Mount, NamespaceKind};
 use crate::sys;
 
@@ -45,6 +46,7 @@ impl<'a> Options<'a> {
                 "private" | "rprivate" => options.propagation = Propagation::PRIVATE,
                 "slave" | "rslave" => options.propagation = Propagation::DOWNSTREAM,
                 "shared" | "rshared" => options.propagation = Propagation::SHARED,
+                "unbindable" | "runbindable" => options.propagation = Propagation::UNBINDABLE,
                 "defaults" => {}
                 _ => match (attribute(option), option.strip_prefix('r').and_then(attribute)) {
                     (Some((clear, set)), _) => options.attributes = options.attributes.difference(clear) | set,
@@ -88,29 +90,41 @@ pub struct Detached<'a> {
     pub is_bind: bool,
     /// Whether it is a new tmpfs that becomes read-only when the mounts below it have their mount points.
     pub is_sealed_later: bool,
+    /// Whether it is a new tmpfs that gets the mode of the directory that it covers.
+    pub inherits_mode: bool,
 }
 
 /// Makes the mount. The caller sees the node's files, and is in the container's other namespaces, whose content proc,
 /// sysfs, mqueue and cgroup show.
-pub fn prepare<'a>(config: &'a Mount, linux: &Linux) -> io::Result<Detached<'a>> {
+pub fn prepare<'a>(config: &'a Mount, linux: &Linux, shared: Option<&SharedPids>) -> io::Result<Detached<'a>> {
     let Options { is_bind, has_submounts, mut attributes, recursive, propagation, data } = Options::of(config);
-    let is_sealed_later = !is_bind && config.kind == "tmpfs" && attributes.contains(Attributes::MOUNT_ATTR_RDONLY);
+    let is_tmpfs = !is_bind && config.kind == "tmpfs";
+    let inherits_mode = is_tmpfs && !data.iter().any(|option| option.starts_with("mode="));
+    let is_sealed_later = is_tmpfs && attributes.contains(Attributes::MOUNT_ATTR_RDONLY);
     if is_sealed_later {
         attributes.remove(Attributes::MOUNT_ATTR_RDONLY);
     }
     let mount = match config.kind.as_str() {
+        _ if config.is_subpath => {
+            let flags = OFlags::PATH | OFlags::CLOEXEC;
+            copy(&openat2(CWD, config.source.as_str(), flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?)?
+        }
         _ if is_bind => copy_path(Path::new(&config.source), has_submounts)?,
         "cgroup" if linux.namespace(NamespaceKind::Cgroup).is_some() => new("cgroup2", "cgroup", &data)?,
         // A new mount in the node's namespace would reset the options of the node's.
         "cgroup" => copy_path(Path::new(CGROUPS), false)?,
+        "proc" => shared.map_or_else(|| new("proc", &config.source, &data), SharedPids::proc)?,
         kind => new(kind, &config.source, &data)?,
     };
+    if is_bind && config.options.iter().any(|option| option == "exec") {
+        sys::allow_programs(&mount)?;
+    }
     // The copy of a shared mount is its peer, so the submounts need their propagation, too.
     sys::change_mount(&mount, recursive, propagation, true)?;
     if !attributes.is_empty() {
         sys::change_mount(&mount, attributes, Propagation::empty(), false)?;
     }
-    Ok(Detached { config, mount, is_bind, is_sealed_later })
+    Ok(Detached { config, mount, is_bind, is_sealed_later, inherits_mode })
 }
 
 /// Whether mounts below it reach the node.
@@ -162,7 +176,7 @@ mod tests {
 
     fn mount(kind: &str, options: &[&str]) -> Mount {
         let options = options.iter().map(|option| (*option).to_owned()).collect();
-        Mount { destination: "/m".into(), kind: kind.into(), source: kind.into(), options }
+        Mount { destination: "/m".into(), kind: kind.into(), source: kind.into(), options, is_subpath: false }
     }
 
     #[test]

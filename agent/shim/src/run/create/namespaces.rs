@@ -10,9 +10,12 @@ use super::During;
 use super::spec::{Linux, Namespace, NamespaceKind, Spec};
 use crate::sys::{self, Fork};
 
-/// Forks a child in the container's PID namespace. Later children of the shim are in its own again.
+/// Forks a child, in the container's PID namespace if that is a new one (otherwise see `shared_pids`). Later children of
+/// the shim are in its own again.
 pub fn fork(linux: &Linux) -> io::Result<Fork> {
-    let Some(namespace) = linux.namespace(NamespaceKind::Pid) else { return sys::fork() };
+    let Some(namespace @ Namespace { path: None, .. }) = linux.namespace(NamespaceKind::Pid) else {
+        return sys::fork();
+    };
     let own = File::open("/proc/self/ns/pid")?;
     enter(namespace)?;
     let forked = sys::fork();

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, FileType, Mode, OFlags, PROC_SUPER_MAGIC, StatxFlags, fstat, fstatfs, openat, statat, statx,
+    AtFlags, FileType, Mode, OFlags, PROC_SUPER_MAGIC, StatxFlags, chmodat, fstat, fstatfs, openat, statat, statx,
 };
 use rustix::mount::{MountAttrFlags, MountPropagationFlags as Propagation, UnmountFlags, mount_change, unmount};
 use rustix::process::{chdir, fchdir, pivot_root};
@@ -17,6 +17,7 @@ use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space}
 
 use super::dev::{self, DEV};
 use super::mounts::{self, Detached};
+use super::shared_pids::SharedPids;
 use super::spec::{Mount, Spec};
 use super::{During, paths};
 use crate::protocol::{REPLACEABLE, ROOT_MOUNT_POINT};
@@ -40,12 +41,15 @@ pub struct Rootfs {
 
 impl Rootfs {
     /// Moves this process to a new mount namespace with the container's mounts.
-    pub fn assemble(spec: &Spec, empty: Option<OwnedFd>) -> Result<Self, String> {
+    pub fn assemble(spec: &Spec, empty: Option<OwnedFd>, shared: Option<&SharedPids>) -> Result<Self, String> {
         const STEP: &str = "creating a mount namespace";
         // Hooks are programs of the node, which need its files. A second attempt would repeat mounts that propagate.
-        if let Some(empty) = empty.filter(|_| spec.hooks.is_none() && !spec.mounts.iter().any(mounts::is_shared)) {
+        if let Some(empty) = empty
+            && spec.hooks.is_none()
+            && !spec.mounts.iter().any(mounts::is_shared)
+        {
             let node = OwnedFd::from(File::open("/proc/self/ns/mnt").during(STEP)?);
-            let (root, all) = prepare(spec)?;
+            let (root, all) = prepare(spec, shared)?;
             enter(&empty).and_then(|()| sys::unshare(UnshareFlags::NEWNS)).during(STEP)?;
             // The kernel refuses a source with the file of another mount namespace below it, as in `/run` with snapd.
             // A copy of the node's namespace has no such files. Other errors occur there again.
@@ -55,7 +59,7 @@ impl Rootfs {
             enter(&node).during(STEP)?;
         }
         sys::unshare(UnshareFlags::NEWNS).during(STEP)?;
-        let (root, all) = prepare(spec)?;
+        let (root, all) = prepare(spec, shared)?;
         // Only now: mounts that are to propagate were copied as peers of the node's.
         mount_change("/", Propagation::PRIVATE | Propagation::REC).during(STEP)?;
         Self::attach(root, &spec.root.path, all)
@@ -96,7 +100,7 @@ impl Rootfs {
         }
     }
 
-    /// Sets the kernel's parameters, closes paths, and creates the configured devices.
+    /// Sets the kernel's parameters, closes paths, and creates the configured devices and the working directory.
     pub fn configure(&self, spec: &Spec) -> Result<(), String> {
         for (name, value) in &spec.linux.sysctl {
             self.set_parameter(name, value).during(format_args!("setting {name} to {value}"))?;
@@ -110,13 +114,21 @@ impl Rootfs {
         for device in &spec.linux.devices {
             dev::add(&self.root, &self.dev, device).during(format_args!("creating {}", device.path.display()))?;
         }
+        // Any other error shows when the process changes to it.
+        let dir = Path::new(&spec.process.cwd);
+        if let Ok(None) = paths::find(&self.root, dir) {
+            paths::create(&self.root, dir, FileType::Directory).during(format_args!("mkdir {}", dir.display()))?;
+        }
         Ok(())
     }
 
     fn set_parameter(&self, name: &str, value: &str) -> io::Result<()> {
         let path = format!("sys/{}", name.replace('.', "/"));
-        File::from(openat(&self.proc, path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?)
-            .write_all(value.as_bytes())
+        match openat(&self.proc, path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty()) {
+            // In Go's spelling, from which the docker CLI derives its exit code.
+            Err(rustix::io::Errno::NOENT) => Err(io::Error::other("no such file or directory")),
+            opened => File::from(opened?).write_all(value.as_bytes()),
+        }
     }
 
     fn make_read_only(&self, path: &Path) -> io::Result<()> {
@@ -172,11 +184,11 @@ impl Rootfs {
 }
 
 /// The root file system and all mounts, detached.
-fn prepare(spec: &Spec) -> Result<(OwnedFd, Vec<Detached<'_>>), String> {
+fn prepare<'a>(spec: &'a Spec, shared: Option<&SharedPids>) -> Result<(OwnedFd, Vec<Detached<'a>>), String> {
     let root = mounts::copy_path(&spec.root.path, false).during("opening the root file system")?;
     sys::change_mount(&root, MountAttrFlags::empty(), Propagation::PRIVATE, false)
         .during("opening the root file system")?;
-    let all = spec.mounts.iter().map(|mount| mounts::prepare(mount, &spec.linux).during(mounting(mount)));
+    let all = spec.mounts.iter().map(|mount| mounts::prepare(mount, &spec.linux, shared).during(mounting(mount)));
     Ok((root, all.collect::<Result<_, _>>()?))
 }
 
@@ -195,7 +207,10 @@ fn mount_point(root: &OwnedFd, proc: Option<&OwnedFd>, detached: &Detached<'_>) 
             return Err(io::Error::other("it must be mounted on an ordinary directory"));
         }
     }
-    let target = paths::create(root, destination, file_type(mount)?)?;
+    let target = match detached.inherits_mode {
+        true => inherit_mode(root, destination, mount)?,
+        false => paths::create(root, destination, file_type(mount)?)?,
+    };
     refuse_root(&target, root)?;
     if (file_type(mount)? == FileType::Directory) != (file_type(&target)? == FileType::Directory) {
         // Docker's words.
@@ -212,6 +227,22 @@ fn mount_point(root: &OwnedFd, proc: Option<&OwnedFd>, detached: &Detached<'_>) 
         }
         _ => Ok(target),
     }
+}
+
+/// Opens the mount point of a tmpfs, and gives the tmpfs its mode. Without a mount point it keeps 1777.
+fn inherit_mode(root: &OwnedFd, destination: &Path, tmpfs: &OwnedFd) -> io::Result<OwnedFd> {
+    let copy_mode =
+        |from: &OwnedFd, to: &OwnedFd| chmodat(to, ".", Mode::from_raw_mode(fstat(from)?.st_mode), AtFlags::empty());
+    if let Some(target) = paths::find(root, destination)? {
+        copy_mode(&target, tmpfs)?;
+        return Ok(target);
+    }
+    let target = paths::create(root, destination, FileType::Directory)?;
+    // So that the next start finds the same mode. A directory in a volume or of the node must not be opened to all.
+    if fstat(&target)?.st_dev == fstat(root)?.st_dev {
+        copy_mode(tmpfs, &target)?;
+    }
+    Ok(target)
 }
 
 /// A mount on top of the root would be removed in place of the node's mounts.

@@ -68,6 +68,9 @@ pub struct Mount {
     pub kind: String,
     pub source: String,
     pub options: Vec<String>,
+    /// skep's addition: containers can change the source's path, which had no links when it was checked.
+    #[serde(default, rename = "isSubpath")]
+    pub is_subpath: bool,
 }
 
 #[derive(Default, Deserialize)]

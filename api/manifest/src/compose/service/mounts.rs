@@ -29,7 +29,10 @@ pub fn tmpfs(node: &Node, problems: &mut Problems) -> Mount {
     for option in options.split(',').filter(|o| !o.is_empty()) {
         let wanted = mount.tmpfs.get_or_insert_default();
         let understood = match option.split_once('=') {
-            Some(("size", size)) => parse_size(size).map(|b| wanted.size = b),
+            Some(("size", size)) => match size.strip_suffix('%') {
+                Some(share) => share.parse::<u32>().ok().map(|_| wanted.options.push(option.to_owned())),
+                None => parse_size(size).map(|b| wanted.size = b),
+            },
             Some(("mode", mode)) => u32::from_str_radix(mode, 8).ok().map(|m| wanted.mode = m),
             Some(("uid" | "gid", id)) => id.parse::<u32>().ok().map(|_| wanted.options.push(option.to_owned())),
             _ if option == "ro" => {
