@@ -40,7 +40,7 @@ const NAMES: [(&str, i32); 33] = [
     ("SYS", 31),
 ];
 
-/// Parses `9`, `KILL`, `SIGKILL`, `sigkill` or `RTMIN+3`; `None` for anything else.
+/// Parses `9`, `KILL`, `SIGKILL`, `sigkill`, `RTMIN+3` or `RTMAX-1`; `None` for anything else.
 pub fn parse(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=64).contains(&number).then_some(number);
@@ -49,7 +49,11 @@ pub fn parse(text: &str) -> Option<i32> {
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     if let Some(rest) = name.strip_prefix("RTMIN") {
         let offset: i32 = if rest.is_empty() { 0 } else { rest.strip_prefix('+')?.parse().ok()? };
-        return (0..=30).contains(&offset).then_some(34 + offset);
+        return (0..=30).contains(&offset).then(|| 34 + offset);
+    }
+    if let Some(rest) = name.strip_prefix("RTMAX") {
+        let offset: i32 = if rest.is_empty() { 0 } else { rest.strip_prefix('-')?.parse().ok()? };
+        return (0..=30).contains(&offset).then(|| 64 - offset);
     }
     NAMES.iter().find(|(n, _)| *n == name).map(|(_, number)| *number)
 }
@@ -69,9 +73,9 @@ mod tests {
         for text in ["9", "KILL", "SIGKILL", "sigkill"] {
             assert_eq!(parse(text), Some(9), "{text}");
         }
-        assert_eq!(parse("RTMIN+3"), Some(37));
+        assert_eq!(["RTMIN+3", "RTMAX", "SIGRTMAX-14"].map(parse), [37, 64, 50].map(Some));
         assert_eq!((name(3).as_str(), name(37).as_str()), ("SIGQUIT", "37"));
-        for text in ["", "0", "65", "SIG", "NOPE", "RTMIN-1", "-9"] {
+        for text in ["", "0", "65", "SIG", "NOPE", "RTMIN-1", "RTMAX+1", "RTMIN+2147483647", "-9"] {
             assert_eq!(parse(text), None, "{text}");
         }
     }
