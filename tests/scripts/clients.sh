@@ -181,3 +181,14 @@ find_stand_ins() {
   export SKEP_STAND_INS=$cache/debian/stand-ins
   unpack_beyond "$SKEP_STAND_INS" /dev/null "${packages[@]}" || fail "the tests need these packages, which cannot be downloaded: ${packages[*]}"
 }
+
+# What the scenarios of tests/differential/ run. The recorded answers are those of this one version of the CLI. Fails
+# without micromamba.
+find_scenario_programs() {
+  local packages=(busybox-static libc-bin util-linux systemd openssh-server logrotate sudo gosu tini dumb-init iputils-ping libcap2-bin keyutils nginx-light redis-server)
+  conda_variable SCENARIO_CLI docker-cli=28.3.1 bin/docker && find_compose && [ -n "${COMPOSE:-}" ] || return 1
+  find_tools
+  export SCENARIO_PROGRAMS=$cache/debian/programs SCENARIO_RUNC=$cache/debian/runc/usr/sbin/runc
+  debian_program jq usr/bin/jq && unpack "$cache/debian/runc" runc && unpack_beyond "$SCENARIO_PROGRAMS" /dev/null "${packages[@]}" ||
+    fail "the tests need these packages, which cannot be downloaded: jq runc ${packages[*]}"
+}

@@ -78,11 +78,6 @@ fn mounts(node: &Node) {
 }
 
 fn processes(node: &Node) {
-    // As with runc, any user can open its own streams.
-    let to_own_stream = "'echo own >/dev/stdout && echo >/dev/stderr'";
-    for options in ["-u 1001", "-u 1001 -t"] {
-        assert_eq!(node.docker(&format!("run --rm {options} busybox:test sh -c {to_own_stream}")).trim(), "own");
-    }
     let host = json!({"ConsoleSize": [31, 97]});
     let sized = json!({"Image": "busybox:test", "Tty": true, "Cmd": ["busybox", "stty", "size"], "HostConfig": host});
     node.post("/containers/create?name=sized", &sized);

@@ -1,0 +1,58 @@
+"""The files of a family: its scenarios, and their recorded answers."""
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+
+HOME = Path(__file__).resolve().parent.parent
+OPTIONS = {"release", "cgroup2", "debian", "also-runc"}
+
+
+@dataclass
+class Scenario:
+    line: int
+    script: str
+    # Rows of the manual's table that say why skep answers otherwise.
+    differs: list
+
+
+class Family:
+    def __init__(self, name):
+        self.name, self.options, self.scenarios = name, set(), []
+        differs = []
+        for number, line in enumerate((HOME / "scenarios" / name).read_text().splitlines(), 1):
+            words = line.split()[1:]
+            if line.startswith("#options:") and OPTIONS.issuperset(words):
+                self.options.update(words)
+            elif line.startswith("#differs:"):
+                differs = words
+            elif re.match(r"#\w", line):
+                raise SystemExit(f"{name}:{number}: unknown directive or option")
+            elif line.startswith(" "):
+                self.scenarios[-1].script += "\n" + line
+            elif line and not line.startswith("#"):
+                self.scenarios.append(Scenario(number, line.rstrip(), differs))
+                differs = []
+
+    def headings(self):
+        """What stands above each answer: the script, and a number if the family repeats it."""
+        scripts = [scenario.script for scenario in self.scenarios]
+        for at, script in enumerate(scripts):
+            repeats = scripts[:at].count(script)
+            yield "$ " + script.replace("\n", "\n> ") + (f" # {repeats + 1}" if repeats else "")
+
+    def read(self, engine):
+        """The recorded answers by heading, each as a list of lines."""
+        path = self._answers(engine)
+        entries = re.findall(r"^(\$ .*(?:\n> .*)*)\n((?:\|.*\n)*)", path.read_text() if path.exists() else "", re.M)
+        return {heading: [line[2:] for line in answer.splitlines()] for heading, answer in entries}
+
+    def write(self, engine, answers):
+        entries = ([heading, *(f"| {line}".rstrip() for line in lines), ""] for heading, lines in answers.items())
+        if answers:
+            self._answers(engine).write_text("\n".join("\n".join(entry) for entry in entries))
+        else:
+            self._answers(engine).unlink(missing_ok=True)
+
+    def _answers(self, engine):
+        return HOME / "answers" / f"{self.name}.{engine}"
