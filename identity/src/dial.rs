@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -179,6 +179,8 @@ fn endpoint(address: SocketAddr, timing: Timing) -> Endpoint {
 const STREAM_WINDOW: u32 = 1 << 20;
 /// Limit on unacknowledged bytes of a connection.
 const CONNECTION_WINDOW: u32 = 4 << 20;
+/// How long the peer may take to receive the rest of a connection that this side has closed.
+const LINGER: Duration = Duration::from_secs(60);
 
 /// A `tower` connector that opens a transport connection and adds TLS.
 #[derive(Clone)]
@@ -207,7 +209,7 @@ impl tower::Service<http::Uri> for TlsDial {
             // The verifier ignores the name: certificates name nodes, not addresses.
             let name = ServerName::IpAddress(address.ip().into());
             let stream = TlsConnector::from(tls).connect(name, stream).await?;
-            Ok(TokioIo::new(Watched { stream, is_refused_as_removed }))
+            Ok(TokioIo::new(Watched { stream, is_refused_as_removed, linger: None }))
         })
     }
 }
@@ -216,6 +218,8 @@ impl tower::Service<http::Uri> for TlsDial {
 struct Watched {
     stream: tokio_rustls::client::TlsStream<Box<dyn Stream>>,
     is_refused_as_removed: Arc<AtomicBool>,
+    /// Set once the sending side is closed.
+    linger: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 impl AsyncRead for Watched {
@@ -251,7 +255,21 @@ impl AsyncWrite for Watched {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
+    /// Waits for the peer to close too. A closed socket answers the peer's next window update with a reset, and discards
+    /// what it has not sent yet.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let Self { stream, linger, .. } = &mut *self;
+        if linger.is_none() {
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+        }
+        let linger = linger.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
+        let mut discarded = [0; 1024];
+        while linger.as_mut().poll(cx).is_pending() {
+            let mut buffer = ReadBuf::new(&mut discarded);
+            if ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer)).is_err() || buffer.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }

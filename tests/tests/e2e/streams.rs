@@ -90,6 +90,12 @@ fn a_stream_is_complete_or_its_command_fails() {
     let count = "kubectl exec pod -- sh -c 'cat /got*' | wc -c | grep -x 2000000";
     eventually("all input has arrived", || clients.try_run(count).map(drop));
 
+    // The worker closes each connection while its last bytes are on their way.
+    lab.lab("delay m1 w1 --by 20ms").unwrap();
+    let counts = clients.run("for _ in {1..8}; do docker exec $task head -c 3000000 /file | wc -c & done; wait");
+    assert_eq!(String::from_utf8_lossy(&counts), "3000000\n".repeat(8));
+    lab.lab("heal m1 w1").unwrap();
+
     let paused = PRINTING.map(|line| clients.pause(line));
     let save = clients.pause("docker save busybox:test");
     let forwards = ["exec skep port-forward box :80", "exec kubectl port-forward pod :80"];

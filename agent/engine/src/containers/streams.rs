@@ -78,11 +78,9 @@ pub fn pair(wanted: StreamSelection, tty: bool, is_owner: bool) -> (Attached, Cl
 
 fn dropped(is_owner: bool) -> io::Error {
     io::Error::other(if is_owner {
-        "the container's shim has closed the stream; a container that was started before skep 0.5.0 does not wait for \
-         a slow reader until it is restarted"
+        "the container's shim has died, or is from before skep 0.5.0 and drops slow readers: restart the container"
     } else {
-        "the container's shim has closed the stream, as it does when a client that attached after the start reads too \
-         slowly: read the log instead"
+        "the container's shim has died, or this client attached after the start and has read too slowly: read the log"
     })
 }
 

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
 use http::{Method, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -23,7 +24,11 @@ impl Hijacked {
     pub fn split(self, tty: bool) -> (Pieces, impl AsyncWrite + Unpin) {
         let (reader, writer) = tokio::io::split(self.connection);
         let framing = if self.is_marked { Framing::Marked } else { Framing::of_terminal(tty) };
-        (decode(ReaderStream::with_capacity(reader, 64 << 10), framing), writer)
+        // The errors of other streams say so themselves.
+        let explain = move |error: anyhow::Error| {
+            if framing == Framing::Marked { error.context("the output is incomplete") } else { error }
+        };
+        (decode(ReaderStream::with_capacity(reader, 64 << 10), framing).map_err(explain).boxed(), writer)
     }
 }
 

@@ -86,7 +86,7 @@ async fn copy<O: AsyncWrite + Unpin, E: AsyncWrite + Unpin>(
     mut detach: Detach,
 ) -> anyhow::Result<End> {
     let from_process = async {
-        while let Some(piece) = pieces.try_next().await.context("the output is incomplete")? {
+        while let Some(piece) = pieces.try_next().await? {
             sinks.write(piece.stream, &piece.bytes).await.context("writing the output of the process")?;
         }
         Ok(End::Output)
