@@ -190,10 +190,12 @@ fn files_of_one_stack_leave_each_other_alone(project: &Project<'_>) {
 }
 
 fn folders_that_are_bound_are_made(project: &Project<'_>) {
+    // As for a client on a server.
+    let project = Project { lab: project.lab, dir: skep_tests::shared_folder() };
     let file = project.write("bound.yml", "services: {web: {image: 'busybox:test', stop_grace_period: 0s, command: [sh, -c, 'echo > /data/it'], restart: 'no', volumes: ['./made/here:/data']}}\n");
     let said = project.skep(&["apply", "--stack", "bound", file.to_str().unwrap()]).unwrap();
     assert!(said.contains("mount /data: ./made/here, the node's own /"), "{said}");
-    assert!(project.dir.path().join("made/here/it").exists(), "nodes of a lab share the machine's files");
+    assert!(project.dir.path().join("made/here/it").exists());
     project.skep(&["stack", "rm", "bound"]).unwrap();
 }
 

@@ -34,7 +34,8 @@ struct Case {
 
 impl Case {
     fn new(name: &'static str, services: &'static [(&'static str, usize)]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        // `docker stack deploy` sends no files, so every node needs the bound ones.
+        let dir = skep_tests::shared_folder();
         let file = dir.path().join(format!("{name}.yml"));
         std::fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests").join(format!("{name}.yml")), &file)
             .unwrap();
