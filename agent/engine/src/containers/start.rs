@@ -133,10 +133,11 @@ impl Containers {
         let run = entry.paths.run();
         let mut watch = Connection::open(&run).await.map_err(failed)?;
         watch.ask(Op::Watch(Watch {})).await.map_err(failed)?;
+        let mut clients = Vec::new();
         for client in entry.take_queued_clients() {
             let mut connection = Connection::open(&run).await.map_err(failed)?;
             connection.ask(client.attach()).await.map_err(failed)?;
-            skep_io::task::spawn(pump(connection, client, |_| ()));
+            clients.push((connection, client));
         }
         let mut shim = Connection::open(&run).await.map_err(failed)?;
         // Until the container is recorded as running, so that it misses no change of its leases.
@@ -147,6 +148,10 @@ impl Containers {
         }
         let answer = shim.ask(Op::Start(Start {})).await.map_err(failed)?;
         let Answer::Started(started) = answer else { return Err(failed(ShimError::Unexpected)) };
+        // Only now, because the streams of a container that cannot start are empty, not broken.
+        for (connection, client) in clients {
+            skep_io::task::spawn(pump(connection, client, |_| ()));
+        }
         unmount_on_node(entry, run_state);
         self.record_running(entry, started.pid, started.at_nanos);
         self.publish(entry.id, EventKind::Start);

@@ -96,3 +96,13 @@ async fn a_follower_that_the_rotation_overtakes_gets_an_error_and_no_gap() {
         assert_eq!(line.unwrap().bytes, format!("{number}\n"));
     }
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn the_streams_of_a_container_that_cannot_start_end_without_an_error() {
+    let node = Node::new().await;
+    let id = node.create(node.config(&["missing"])).await;
+    let attached = node.containers.attach(id, OUTPUT).await.unwrap();
+    node.containers.start(id, Node::start_with()).await.unwrap_err();
+    assert_eq!(read(attached).await, Default::default());
+}
