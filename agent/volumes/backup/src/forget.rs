@@ -57,8 +57,14 @@ fn remove_and_prune(
     remove: impl FnOnce(&Lock) -> Result<(), Error>,
 ) -> Result<(), Error> {
     check_may_delete(session)?;
-    let mut pruned =
-        lock::hold(session, Purpose::Delete, |lock| remove(lock).and_then(|()| prune(session, lock, haste)))?;
+    let mut pruned = lock::hold(session, Purpose::Delete, |lock| {
+        remove(lock)?;
+        if haste == Haste::IfEmpty && !lock.is_written() {
+            // Deleting at once needs a lock, for which the removal may have made room.
+            return lock::hold(session, Purpose::Delete, |lock| prune(session, lock, haste));
+        }
+        prune(session, lock, haste)
+    })?;
     // As few packs as possible go without their grace. Each round tries to lock again, which needs room too.
     let mut packs = 1;
     while let Pruned::NoRoom { error, spare } = pruned {

@@ -219,8 +219,11 @@ impl NodeCopies {
             let none =
                 || TransferError::Permanent(format!("{} has no backup of {}", repository.target, order.origin.volume));
             let mut all = self.workers.list(repository, "").await.map_err(TransferError::Permanent)?;
-            check_latest(all.backups.last(), &all.damaged, "skep volume restore --from")
-                .map_err(TransferError::Permanent)?;
+            let command = format!(
+                "skep volume restore {} --target {} --as {} --from",
+                order.origin.volume, repository.target, order.name
+            );
+            check_latest(all.backups.last(), &all.damaged, &command).map_err(TransferError::Permanent)?;
             backup = all.backups.pop().ok_or_else(none)?.id;
         }
         let job = Job::Restore { backup, into };

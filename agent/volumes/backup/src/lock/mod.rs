@@ -85,6 +85,10 @@ impl<'a> Lock<'a> {
         Ok(())
     }
 
+    pub fn is_written(&self) -> bool {
+        self.own.read().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
     /// Until no lock conflicts with this one.
     pub fn wait_for_others(&self) -> Result<(), Error> {
         with_patience(self.session, self.purpose, || self.check_others()).map(drop)

@@ -32,6 +32,16 @@ fn the_data_goes_with_the_only_backup_if_all_nodes_lock() {
 }
 
 #[test]
+fn the_data_goes_with_the_only_backup_of_a_bucket_that_is_too_full_for_a_lock() {
+    let bucket = Bucket::new();
+    let backup = saved(bucket.save(1, 1, "all"));
+    let size = bucket.size();
+    bucket.state().quota = Some(size);
+    bucket.run(Job::Remove(Removal { all_nodes_lock: true, ..removal(&backup) })).unwrap();
+    assert_eq!(bucket.names(Kind::Pack).len(), 0);
+}
+
+#[test]
 fn a_backup_that_only_the_managers_know_keeps_its_data() {
     let bucket = Bucket::new();
     let [first, second] = [1, 2].map(|sequence| saved(bucket.save(sequence, 1, "all")));
