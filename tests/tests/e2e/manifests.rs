@@ -34,8 +34,7 @@ struct Case {
 
 impl Case {
     fn new(name: &'static str, services: &'static [(&'static str, usize)]) -> Self {
-        // `docker stack deploy` sends no files, so every node needs the bound ones.
-        let dir = skep_tests::shared_folder();
+        let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(format!("{name}.yml"));
         std::fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests").join(format!("{name}.yml")), &file)
             .unwrap();
@@ -104,7 +103,8 @@ impl Case {
 #[test]
 #[ignore = "needs root"]
 fn manifests_of_users_run_answer_and_go() {
-    let lab = Lab::up(2, 1, &[]);
+    // These files expect their folders on every node, and `docker stack deploy` sends none.
+    let lab = Lab::up_on_host_files(2, 1, &[]);
     Archive::of(&[&IMAGES[..], &[BUILT]].concat()).unwrap().load(&lab);
     // Cases that publish the same port run sequentially; the others run in parallel.
     std::thread::scope(|scope| {
