@@ -14,7 +14,8 @@ pub fn run(session: &Session, request: &Save, progress: &Progress) -> Result<Out
     session.create()?;
     let (backup, is_prune_due) = lock::hold(session, Purpose::Save, |lock| store(session, lock, request, progress))?;
     let has_retention = request.keep != Retention::default() && !request.lineage.is_empty();
-    if !has_retention && !(is_prune_due && forget::check_may_delete(session).is_ok()) {
+    let prunes = has_retention || (is_prune_due && forget::check_may_delete(session).is_ok());
+    if !prunes {
         return Ok(Outcome::Saved(backup));
     }
     let forgotten = forget::forget(session, &request.keep, &request.lineage, Some(&backup));
