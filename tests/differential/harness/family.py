@@ -1,11 +1,14 @@
 """The files of a family: its scenarios, and their recorded answers."""
 
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 HOME = Path(__file__).resolve().parent.parent
 OPTIONS = {"release", "cgroup2", "debian", "also-runc"}
+
+Answers = dict[str, list[str]]
 
 
 @dataclass
@@ -13,13 +16,15 @@ class Scenario:
     line: int
     script: str
     # Rows of the manual's table that say why skep answers otherwise.
-    differs: list
+    differs: list[str]
 
 
 class Family:
-    def __init__(self, name):
-        self.name, self.options, self.scenarios = name, set(), []
-        differs = []
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.options: set[str] = set()
+        self.scenarios: list[Scenario] = []
+        differs: list[str] = []
         for number, line in enumerate((HOME / "scenarios" / name).read_text().splitlines(), 1):
             words = line.split()[1:]
             if line.startswith("#options:") and OPTIONS.issuperset(words):
@@ -34,25 +39,25 @@ class Family:
                 self.scenarios.append(Scenario(number, line.rstrip(), differs))
                 differs = []
 
-    def headings(self):
+    def headings(self) -> Iterator[str]:
         """What stands above each answer: the script, and a number if the family repeats it."""
         scripts = [scenario.script for scenario in self.scenarios]
         for at, script in enumerate(scripts):
             repeats = scripts[:at].count(script)
             yield "$ " + script.replace("\n", "\n> ") + (f" # {repeats + 1}" if repeats else "")
 
-    def read(self, engine):
+    def read(self, engine: str) -> Answers:
         """The recorded answers by heading, each as a list of lines."""
         path = self._answers(engine)
         entries = re.findall(r"^(\$ .*(?:\n> .*)*)\n((?:\|.*\n)*)", path.read_text() if path.exists() else "", re.M)
         return {heading: [line[2:] for line in answer.splitlines()] for heading, answer in entries}
 
-    def write(self, engine, answers):
+    def write(self, engine: str, answers: Answers) -> None:
         entries = ([heading, *(f"| {line}".rstrip() for line in lines), ""] for heading, lines in answers.items())
         if answers:
             self._answers(engine).write_text("\n".join("\n".join(entry) for entry in entries))
         else:
             self._answers(engine).unlink(missing_ok=True)
 
-    def _answers(self, engine):
+    def _answers(self, engine: str) -> Path:
         return HOME / "answers" / f"{self.name}.{engine}"

@@ -7,8 +7,10 @@ import re
 WORDING = "wording"
 ERROR = "stderr:"
 
+Lines = list[str]
 
-def fault_of_skep(answer, docker, accepted, is_marked):
+
+def fault_of_skep(answer: Lines, docker: Lines | None, accepted: Lines | None, is_marked: bool) -> str | None:
     """None if the answer is right. `accepted` is skep's recorded answer, where that is not Docker's.
 
     >>> fault = lambda *given: (fault_of_skep(*given) or "right").split(":")[0]
@@ -33,13 +35,13 @@ def fault_of_skep(answer, docker, accepted, is_marked):
     return None
 
 
-def fault_of_docker(answer, recorded):
+def fault_of_docker(answer: Lines, recorded: Lines | None) -> str | None:
     if answer == recorded:
         return None
     return "is not the recorded answer: if it is right, use --record\n" + difference(recorded or [], answer)
 
 
-def may_differ(answer, docker, is_marked):
+def may_differ(answer: Lines, docker: Lines, is_marked: bool) -> bool:
     """Without a mark, only the words of an error may.
 
     >>> may_differ(["stderr: b", "exit code 1"], ["stderr: a", "exit code 1"], False)
@@ -53,7 +55,7 @@ def may_differ(answer, docker, is_marked):
     return is_marked or (ours == theirs and ours != answer and theirs != docker)
 
 
-def faults_of_table(page, marks):
+def faults_of_table(page: str, marks: set[str]) -> list[str]:
     r"""Each mark has a row in the manual, and each row a marked scenario.
 
     >>> faults_of_table("## What differs\n| `wording` |\n| `a` |\n| `b` |\n## Next\n| `d` |", {"b", "c"})
@@ -65,5 +67,5 @@ def faults_of_table(page, marks):
     return unused + [f"the table has no row {mark}" for mark in sorted(marks - rows)]
 
 
-def difference(expected, found):
+def difference(expected: Lines, found: Lines) -> str:
     return "\n".join(list(difflib.unified_diff(expected, found, n=2, lineterm=""))[2:])

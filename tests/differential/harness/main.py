@@ -8,10 +8,11 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import judge
-from family import HOME, Family
+from family import HOME, Answers, Family, Scenario
 
 MANUAL = "docs/replace-docker.md"
 # What scenarios and engines see of the caller's environment.
@@ -23,7 +24,7 @@ class HostFailed(Exception):
     pass
 
 
-def main():
+def main() -> int:
     families = {path.name: Family(path.name) for path in sorted((HOME / "scenarios").iterdir())}
     parser = argparse.ArgumentParser(prog="tests/scripts/differential")
     modes = parser.add_mutually_exclusive_group()
@@ -40,7 +41,7 @@ def main():
     marks = {mark for family in families.values() for scenario in family.scenarios for mark in scenario.differs}
     faults = [f"{MANUAL}: {fault}" for fault in judge.faults_of_table((HOME / "../.." / MANUAL).read_text(), marks)]
     faults += ["judge.py fails its examples"] if doctest.testmod(judge).failed else []
-    with ThreadPoolExecutor(int(os.environ.get("JOBS", 2 * os.cpu_count()))) as pool:
+    with ThreadPoolExecutor(int(os.environ.get("JOBS", 2 * (os.cpu_count() or 1)))) as pool:
         for family, found in zip(chosen, pool.map(lambda family: list(check(family, given.mode)), chosen)):
             print(f"{family.name}: {len(family.scenarios)} scenarios, {len(found)} faults", flush=True)
             faults += found
@@ -49,7 +50,7 @@ def main():
     return 1 if faults else 0
 
 
-def check(family, mode):
+def check(family: Family, mode: str | None) -> Iterator[str]:
     """Yields the family's faults."""
     scenarios = dict(zip(family.headings(), family.scenarios))
     engines = ["docker"] if mode == "docker" else ["skep", "skep-runc"] if "also-runc" in family.options else ["skep"]
@@ -76,19 +77,19 @@ def check(family, mode):
         yield f"{family.name}: {error}"
 
 
-def intended(answers, docker, scenarios):
+def intended(answers: Answers, docker: Answers, scenarios: dict[str, Scenario]) -> Iterator[tuple[str, list[str]]]:
     for heading, answer in answers.items():
         recorded = docker.get(heading, answer)
         if answer != recorded and judge.may_differ(answer, recorded, bool(scenarios[heading].differs)):
             yield heading, answer
 
 
-def ask(family, engine):
+def ask(family: Family, engine: str) -> Answers:
     """An engine's answers by heading."""
     env = {name: os.environ[name] for name in PASSED if name in os.environ}
     with tempfile.TemporaryDirectory(prefix="skep-diff-", dir=os.environ.get("TMPDIR", "/var/tmp")) as work:
         env.update(HOME=work, LC_ALL="C", TZ="UTC", FILES=str(HOME / "files"), OPTIONS=" ".join(family.options))
-        command = [HOME / "harness/host", engine, sys.executable, "-B", HOME / "harness/play.py", family.name]
+        command = [f"{HOME}/harness/host", engine, sys.executable, "-B", f"{HOME}/harness/play.py", family.name]
         ended = subprocess.run(command, cwd=work, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     if ended.returncode:
         raise HostFailed(f"the host with {engine} failed:\n{ended.stderr}")

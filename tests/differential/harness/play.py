@@ -6,6 +6,8 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
+from typing import IO
 
 from family import HOME, Family
 from judge import ERROR
@@ -14,7 +16,7 @@ from judge import ERROR
 TIMEOUT = 180
 
 # What differs between runs and machines, and the width of columns.
-VARIABLE = [
+VARIABLE: list[tuple[str, str | Callable[[re.Match[str]], str]]] = [
     (re.escape(os.getcwd()), "DIR"),
     (re.escape(os.path.dirname(os.environ["DOCKER_HOST"].removeprefix("unix://"))), "NODE"),
     (re.escape(os.environ["HOME"]), "HOME"),
@@ -33,15 +35,15 @@ VARIABLE = [
 ]
 
 
-def play(script):
+def play(script: str) -> list[str]:
     # Files, because a scenario may leave a server running that would keep a pipe open.
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
-        command = ["timeout", "-k", "5", str(TIMEOUT), "bash", "-c", f'. "$0"; {script}', HOME / "functions.sh"]
+        command = ["timeout", "-k", "5", str(TIMEOUT), "bash", "-c", f'. "$0"; {script}', f"{HOME}/functions.sh"]
         code = subprocess.call(command, stdin=subprocess.DEVNULL, stdout=out, stderr=err)
         return lines(out, "") + lines(err, f"{ERROR} ") + ([f"exit code {code}"] if code else [])
 
 
-def lines(file, prefix):
+def lines(file: IO[bytes], prefix: str) -> list[str]:
     file.seek(0)
     text = file.read().decode(errors="backslashreplace")
     for pattern, replacement in VARIABLE:
