@@ -12,8 +12,8 @@ use crate::digest::{Digest, DigestError};
 mod text;
 
 pub use text::{
-    Parts, familiar, is_plausible, qualified, server_host, split_registry, with_default_tag, with_short_digest,
-    without_digest,
+    Parts, familiar, full_image, is_plausible, qualified, server_host, split_registry, with_default_tag,
+    with_short_digest, without_digest,
 };
 
 /// The registry of names without one.

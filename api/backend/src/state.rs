@@ -6,6 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
+use skep_proto::model::document::Unreadable;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::Stack;
 use skep_proto::model::status::Rejections;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
@@ -76,6 +79,19 @@ pub trait ClusterState: Send + Sync + 'static {
         Vec::new()
     }
     fn document(&self, path: &str) -> Option<Arc<Document>>;
+    /// An empty one if none is stored.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    fn stack(&self, name: &str) -> Result<Stack, Unreadable> {
+        self.document(&Stack::path(name)).map_or_else(|| Ok(Stack::new(name)), |stored| stored.read())
+    }
+
+    /// Whether whichever manager leads has the feature.
+    fn managers_support(&self, feature: Feature) -> bool {
+        self.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))
+    }
+
     fn document_with(&self, id: DocumentId) -> Option<Arc<Document>> {
         self.documents("").into_iter().find(|document| document.id == id)
     }

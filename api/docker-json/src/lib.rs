@@ -3,10 +3,12 @@
 //! [`types`] has the JSON types, [`decode`] reads them by Go's rules, [`spec`] converts them from and to the model, and
 //! [`requests`] builds request bodies for clients. [`stdcopy`] and [`detach`] are the formats of hijacked connections.
 
+pub mod as_json;
 pub mod credentials;
 pub mod decode;
 pub mod detach;
 mod error;
+pub mod fields;
 pub mod requests;
 pub mod signal;
 pub mod spec;

@@ -8,8 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use skep_manifest::plan::{How, Observed, Prune, ServiceSeen, Wanted, plan};
 use skep_manifest::{Disk, Input, Options, read};
+use skep_plan::{How, Observed, Prune, ServiceSeen, Wanted, plan};
 
 struct NoDisk;
 
@@ -46,7 +46,7 @@ fn main() {
         wanted
     };
     let (old, new) = (wanted("x:1"), wanted("x:2"));
-    let seen = |spec: &serde_json::Value| ServiceSeen { id: "id".into(), version: 1, spec: spec.clone() };
+    let seen = |spec: &skep_proto::model::ServiceSpec| ServiceSeen { id: "id".into(), version: 1, spec: spec.clone() };
     let observed = Observed {
         services: old.services.iter().map(|(name, spec)| (name.clone(), seen(spec))).collect(),
         last: Some(old.clone()),

@@ -1,11 +1,11 @@
 //! Entry points for fuzzers. None panics, and each has bounded work for any input.
 
 use serde_json::Value;
+use skep_plan::{How, Observed, Wanted, plan};
 
 use crate::compose::interpolate::{Interpolation, Variables};
 use crate::kube::known::ClusterContext;
 use crate::kube::objects::read_with;
-use crate::plan::{How, Observed, Wanted, plan};
 use crate::problem::{Problems, SourceLocation};
 use crate::reader::{self, Input, NoDisk, Options};
 

@@ -14,11 +14,13 @@ pub mod fake;
 pub mod fuzz;
 pub mod kube;
 pub mod placement;
-pub mod plan;
+#[cfg(test)]
+mod plan_tests;
 pub mod problem;
 pub mod reader;
 pub mod stack;
 pub mod text;
+mod wanted;
 pub mod yaml;
 mod yaml_text;
 

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
 
+use skep_plan::Refusal;
+use skep_plan::checkout::Checkout;
+pub use skep_plan::object::Object;
+pub use skep_plan::{covers, origin_key};
 use skep_proto::labels::DEPENDS_ON_LABEL;
 pub use skep_proto::labels::IMAGE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
@@ -13,9 +16,6 @@ use skep_proto::model::kube::applied::AppliedPods;
 pub use skep_proto::model::schedule::{Concurrency, Schedule};
 use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec, dependency};
 
-pub use super::kube::earlier::Object;
-use super::plan::Refusal;
-use super::plan::checkout::Checkout;
 use super::problem::{Problems, SourceLocation};
 
 /// Objects have their names in the cluster (`STACK_NAME`), in references too.
@@ -69,19 +69,6 @@ pub struct Follower {
     pub now: ServiceSpec,
 }
 
-/// The key of a `service` or `network` in [`Stack::origins`].
-pub fn origin_key(kind: &str, name: &str) -> String {
-    format!("{kind} {name}")
-}
-
-/// Whether the file was given, or is in a folder that was given. Never true for standard input.
-pub fn covers(scope: &[String], file: &str) -> bool {
-    let folder = Path::new(file).parent();
-    let is_it =
-        |given: &String| given == file || given.strip_suffix('/').is_some_and(|given| folder == Some(Path::new(given)));
-    !file.is_empty() && scope.iter().any(is_it)
-}
-
 /// The objects from one reader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Parts {
@@ -96,7 +83,7 @@ pub struct Parts {
     /// It becomes [`Stack::checkout`].
     pub checkout: Option<Checkout>,
     /// Only Compose files have any.
-    pub directives: super::plan::directives::Directives,
+    pub directives: skep_plan::directives::Directives,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use serde_json::Value;
-use skep_proto::text::is_unprintable;
+use skep_proto::text::{escaped, is_special};
 
 /// How dollar signs in values are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,24 +28,6 @@ pub fn write(value: &Value, dollar: Dollar) -> String {
 /// One line of comment, whatever the text has.
 pub fn comment(text: &str) -> String {
     format!("# {}\n", escaped(text))
-}
-
-/// Whether a terminal interprets a character, or YAML allows it only as an escape (YAML 1.2, 5.1 and 5.4).
-fn is_special(c: char) -> bool {
-    is_unprintable(c) || matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
-}
-
-/// Writes special characters as escapes, so that a text stays on its line.
-pub fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\n' => out.push_str("\\n"),
-            c if is_special(c) => out.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => out.push(c),
-        }
-    }
-    out
 }
 
 fn block(value: &Value, depth: usize, dollar: Dollar, out: &mut String) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use skep_backend::control::ControlError;
 use skep_proto::labels::{DEPENDS_ON_LABEL, SCHEDULE_LABEL};
+use skep_proto::model::constraint;
 use skep_proto::model::release::MAX_STEPS;
 use skep_proto::model::schedule::Concurrency;
 use skep_proto::model::service::EndpointMode;
@@ -12,7 +13,6 @@ use skep_wire::convert::encode;
 
 use super::{names, pods};
 use crate::cron;
-use crate::placement::constraint;
 
 /// Replicas of one service at most, so that a mistyped number does not fill the store.
 const MAX_REPLICAS: u64 = 100_000;

@@ -13,13 +13,13 @@ mod tests;
 use std::sync::Arc;
 
 use skep_proto::labels::DOCUMENT_LABEL;
+use skep_proto::model::constraint;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
 use skep_proto::model::route::{self, Route, Tls};
 use skep_proto::model::{Node, ServiceSpec, autoscale, canary::CanaryRules};
 
 use self::secrets::{MAX_SECRET, Secrets};
-use crate::placement::constraint;
 use crate::store::State;
 
 /// Checks what the routes, the autoscaling and the canary of a service need from the cluster.

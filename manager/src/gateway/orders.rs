@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::certificate::CertificateRecord;
+use skep_proto::model::constraint;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
@@ -13,7 +14,6 @@ use skep_proto::model::route::ingress::IngressRoutes;
 use skep_proto::model::service::{UpdateState, UpdateStatus};
 use skep_proto::model::{Availability, Document, Node, Service, ServiceId, ServiceSpec, canary, route};
 
-use crate::placement::constraint;
 use crate::store::State;
 
 /// `None` if the node runs no gateway.

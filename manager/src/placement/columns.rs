@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::model::constraint::{self, Constraint};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::placement::Toleration;
@@ -16,7 +17,6 @@ use skep_proto::model::status::{FilterCount, MissingDriver, Reason, Rejections};
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
 
-use super::constraint::{self, Constraint};
 use super::filter::{Filter, allowances, plugins, runs_platform};
 use super::rank;
 use crate::store::{NodeRef, Reference, SharedSpec, State, Table};

@@ -3,14 +3,13 @@
 //! [`Filter`] lists the filters; `columns` applies them to all nodes at once. A node is
 //! counted at the first filter that refuses it, so the counts in an explanation add up to the number of nodes.
 
+use skep_proto::model::constraint;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::task::Placement;
 use skep_proto::model::{Availability, Node, NodeState, TaskSpec};
 use skep_proto::platform::is_same_architecture;
-
-use super::constraint;
 
 pub use skep_proto::model::status::Filter;
 

@@ -13,7 +13,6 @@
 pub(crate) mod affinity;
 pub(crate) mod budget;
 pub(crate) mod columns;
-pub mod constraint;
 pub mod eviction;
 pub mod filter;
 pub mod groups;

@@ -57,6 +57,8 @@ pub enum Feature {
     RouteFilters,
     /// A backup is read back before it counts, and nodes lock repositories.
     CheckedBackups,
+    /// [Stacks](super::stack) and their releases are stored, and the leader gives the verdicts.
+    Stacks,
 }
 
 impl Feature {
@@ -78,7 +80,7 @@ impl Feature {
             Self::Lineages | Self::LargeDocuments => 13,
             Self::ObjectLifeCycle => 14,
             Self::AppliedPods | Self::Repositories | Self::RouteFilters => 15,
-            Self::CheckedBackups => 16,
+            Self::CheckedBackups | Self::Stacks => 16,
         }
     }
 

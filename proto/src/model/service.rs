@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::kube::order::Order;
 use super::pod::PortRedirect;
 use super::service_storage::ServiceStorage;
-use super::{Annotations, Meta, NetworkId, ServiceId, TaskSpec, Timestamp};
+use super::{Annotations, FileKind, Meta, NetworkId, ServiceId, TaskSpec, Timestamp};
 
 /// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +28,40 @@ pub struct ServiceSpec {
     pub order: Option<Order>,
     /// `None` where mounts have Swarm's meaning. Stored since cluster version 11.
     pub storage: Option<Box<ServiceStorage>>,
+}
+
+impl ServiceSpec {
+    /// The secrets and configs of its routes and containers, by name.
+    pub fn files(&self) -> impl Iterator<Item = (FileKind, &str)> {
+        let of_routes = super::route::secrets(&self.annotations.labels).map(|name| (FileKind::Secret, name));
+        of_routes.chain(self.task.containers.iter().flat_map(|container| {
+            let secrets = container.secrets.iter().map(|used| (FileKind::Secret, used.name.as_str()));
+            secrets.chain(container.configs.iter().map(|used| (FileKind::Config, used.name.as_str())))
+        }))
+    }
+
+    /// Replaces each name among [`Self::files`] for which `new_name` has one.
+    pub fn rename_files(&mut self, new_name: impl Fn(FileKind, &str) -> Option<String>) {
+        let rename = |kind, name: &mut String| {
+            if let Some(new) = new_name(kind, name) {
+                *name = new;
+            }
+        };
+        for (key, value) in &mut self.annotations.labels {
+            if super::route::secret_in(key, value).is_some() {
+                rename(FileKind::Secret, value);
+            }
+        }
+        for container in &mut self.task.containers {
+            container.secrets.iter_mut().for_each(|used| rename(FileKind::Secret, &mut used.name));
+            container.configs.iter_mut().for_each(|used| rename(FileKind::Config, &mut used.name));
+        }
+    }
+
+    /// Its published ports, as it asks for them.
+    pub fn ports(&self) -> impl Iterator<Item = &PortConfig> {
+        self.endpoint.iter().flat_map(|endpoint| &endpoint.ports)
+    }
 }
 
 /// The number of a service's tasks, and whether they run to completion.
@@ -72,6 +106,13 @@ pub struct UpdateConfig {
 
 // `decode` and the API refuse NaN, so equality is total.
 impl Eq for UpdateConfig {}
+
+impl UpdateConfig {
+    /// What `skep apply` gives a service whose file has no `update_config`.
+    pub fn of_apply(order: UpdateOrder) -> Self {
+        Self { failure_action: FailureAction::Rollback, monitor: Duration::from_secs(10), order, ..Self::default() }
+    }
+}
 
 impl Default for UpdateConfig {
     /// Docker's defaults: one at a time, no delay, pause on failure, monitor for 5 s, stop-first.

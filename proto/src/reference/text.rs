@@ -57,6 +57,12 @@ pub fn with_short_digest(text: &str) -> &str {
     text.find("@sha256:").and_then(|at| text.get(..at + "@sha256:".len() + 12)).unwrap_or(text)
 }
 
+/// Adds the tag to an image reference and removes Docker's default registry and path (distribution's
+/// `reference.ParseNormalizedNamed`).
+pub fn full_image(image: &str) -> String {
+    with_default_tag(familiar(image))
+}
+
 /// Adds `:latest` to a reference that has neither tag nor digest.
 pub fn with_default_tag(text: &str) -> String {
     match Parts::of(text) {

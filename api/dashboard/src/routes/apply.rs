@@ -10,11 +10,11 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode};
 use sha2::{Digest, Sha256};
-use skep_manifest::plan::{How, Prune, Refusal};
 use skep_manifest::reader::{Isolated, STANDARD_INPUT};
 use skep_manifest::stack::StackService;
 use skep_manifest::{Input, Options, Stack};
 use skep_operations::Backend;
+use skep_plan::{How, Prune, Refusal};
 use skep_proto::model::role::Role;
 use skep_stack::{Request, StackError, Stacks};
 

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use serde_json::Value;
+use skep_docker_json::fields;
 use skep_docker_json::visible;
-use skep_manifest::plan;
 use skep_observe::overview::ServiceOverview;
 use skep_proto::model::action::Action;
 use skep_proto::model::container::{Mount, MountKind};
@@ -93,16 +93,16 @@ type Difference = (String, Option<String>, Option<String>);
 
 /// The fields in which two specs differ, as `skep apply` shows them. Only admins see more of them than the read-only socket.
 pub fn differences(cx: &Context<'_>, before: Value, now: Value) -> Vec<Difference> {
-    let fields = plan::diff(&plan::canonical(&before), &plan::canonical(&now));
-    let seen = |spec| plan::canonical(&if cx.may(Role::Admin) { spec } else { visible::show("ServiceSpec", spec) });
+    let fields = fields::diff(&fields::canonical(&before), &fields::canonical(&now));
+    let seen = |spec| fields::canonical(&if cx.may(Role::Admin) { spec } else { visible::show("ServiceSpec", spec) });
     let (before, now) = (seen(before), seen(now));
-    let shown = |field: &plan::Field| {
-        let text = |value: &Value, spec: &Value| match plan::at(spec, &field.path) {
+    let shown = |field: &fields::Field| {
+        let text = |value: &Value, spec: &Value| match fields::at(spec, &field.path) {
             Some(seen) if seen == value || seen.is_array() => readable(&field.path, seen),
             _ => HIDDEN.to_owned(),
         };
         let (old, new) = (field.old.as_ref(), field.new.as_ref());
-        (plan::shown(&field.path), old.map(|old| text(old, &before)), new.map(|new| text(new, &now)))
+        (fields::shown(&field.path), old.map(|old| text(old, &before)), new.map(|new| text(new, &now)))
     };
     fields.iter().map(shown).collect()
 }
@@ -135,7 +135,7 @@ fn readable(path: &[String], value: &Value) -> String {
         ("MemoryBytes", Some(n), _) => bytes(n),
         ("NanoCPUs", Some(n), _) => format!("{} CPUs", cpus(i64::try_from(n).unwrap_or(i64::MAX))),
         (_, _, Some(words)) => words.join(" "),
-        _ => plan::value_shown(Some(value)),
+        _ => fields::value_shown(Some(value)),
     }
 }
 

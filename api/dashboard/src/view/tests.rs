@@ -1,8 +1,8 @@
 //! Pages of a small cluster whose names and texts look like HTML.
 
-use skep_manifest::plan::Wanted;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::testing::{Observed, World};
+use skep_plan::Wanted;
 use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
@@ -49,7 +49,10 @@ fn past(snapshot: &Snapshot) -> stack::Past {
     let revision = |number: u64| {
         let container = serde_json::json!({"Image": format!("{BOLD}{number}"), "Env": [format!("KEY=secret{number}")]});
         let spec = serde_json::json!({"Name": "web", "TaskTemplate": {"ContainerSpec": container}});
-        let wanted = Wanted { services: [("web".to_owned(), spec)].into(), ..Wanted::default() };
+        let wanted = Wanted {
+            services: [("web".to_owned(), skep_docker_json::requests::read_service_spec(spec).unwrap())].into(),
+            ..Wanted::default()
+        };
         Revision { number, author: Some(BOLD.into()), source: BOLD.into(), wanted, ..Revision::default() }
     };
     let origin = Origin { service: "web".into(), slot: 1, node: BOLD.into(), ..Origin::default() };

@@ -29,8 +29,8 @@ use std::time::Duration;
 use skep_backend::ControlError;
 use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner};
 use skep_backend::state::ClusterState;
-use skep_manifest::plan::version_of;
 use skep_manifest::stack::STACK_LABEL;
+use skep_plan::version_of;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::{Annotations, Document, DocumentId, Service, Timestamp};
 

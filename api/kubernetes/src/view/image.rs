@@ -1,6 +1,6 @@
 //! Images as manifests name them. Services are pinned to digests, of which the manifests know nothing.
 
-use skep_manifest::plan::full_image;
+use skep_proto::reference::full_image;
 use skep_proto::reference::{Parts, without_digest};
 
 /// Whether skep only added the digest to the image that a manifest names.

@@ -2,9 +2,9 @@
 //! update the service directly. An admin's `kubectl apply` of other changes converts it to a Kubernetes workload.
 
 use serde_json::Value;
+use skep_docker_json::fields::{canonical, diff, shown};
 use skep_docker_json::requests;
 use skep_docker_json::spec::validate;
-use skep_manifest::plan::{canonical, diff, shown};
 use skep_proto::model::role::Role;
 use skep_proto::model::{Service, ServiceMode};
 

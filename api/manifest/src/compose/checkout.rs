@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 
+use skep_plan::checkout::{Checkout, ClientPath, ServiceMounts};
 use skep_proto::model::container::Mount;
 
 use crate::Problems;
 use crate::decode::texts;
-use crate::plan::checkout::{Checkout, ClientPath, ServiceMounts};
 use crate::reader::Options;
 use crate::stack::{Condition, DeclaredVolume, Dependency, StackService};
 use crate::yaml::{Entry, Node, PathStart, Value};

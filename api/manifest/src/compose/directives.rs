@@ -1,9 +1,9 @@
 //! Reads what a Compose file says about the apply itself: profiles, pulls, and the absence of a restart policy.
 
+use skep_plan::directives::{Directives, Pull};
 use skep_proto::units::parse_duration;
 
 use super::service::service_name;
-use crate::plan::directives::{Directives, Pull};
 use crate::reader::Scope;
 use crate::stack::StackService;
 use crate::yaml::Entry;

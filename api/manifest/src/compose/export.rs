@@ -8,13 +8,15 @@ mod single_host;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
+use skep_docker_json::fields::canonical;
 use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::dependency::{self, Condition};
+use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::single_host::SHARED_NETWORK;
+use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
 
 use crate::export::{Export, VNI_OPTION};
-use crate::plan::{canonical, full_image};
 use crate::stack::{IMAGE_LABEL, STACK_LABEL};
 use crate::yaml_text::{self, Dollar};
 
@@ -145,7 +147,7 @@ fn cpus(value: &Value) -> Value {
 
 impl Writer<'_> {
     fn service(&mut self, name: &str, spec: &Value) -> Value {
-        let mut spec = canonical(&crate::plan::without_storage(spec));
+        let mut spec = canonical(&without_storage(spec));
         let mut out = json!({});
         drop(take(&mut spec, "Name"));
         single_host::write_container(&mut spec, &mut out);
@@ -562,4 +564,28 @@ fn leaves(value: &Value, path: &mut Vec<String>, found: &mut Vec<String>) {
         Value::Null => {}
         _ => found.push(path.join(".")),
     }
+}
+
+/// The spec as its file had it: with relative paths and anonymous volumes, and without the record.
+fn without_storage(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    let record = spec.as_object_mut().and_then(|spec| spec.remove("Storage"));
+    let storage: ServiceStorage = record.and_then(|record| serde_json::from_value(record).ok()).unwrap_or_default();
+    let mounts = spec.pointer_mut("/TaskTemplate/ContainerSpec/Mounts").and_then(Value::as_array_mut);
+    for mount in mounts.into_iter().flatten() {
+        let target = mount["Target"].as_str().unwrap_or_default().to_owned();
+        let is_read_only = mount["ReadOnly"] == true;
+        match storage.relative_at(&target) {
+            Some(relative) if mount["Type"] == "bind" => mount["Source"] = json!(relative.path),
+            Some(relative) => {
+                *mount = json!({"Type": "bind", "Source": relative.path, "Target": target, "ReadOnly": is_read_only});
+            }
+            None if storage.anonymous.contains(&target) => {
+                let no_copy = mount["VolumeOptions"]["NoCopy"] == true;
+                *mount = json!({"Type": "volume", "Target": target, "ReadOnly": is_read_only, "VolumeOptions": {"NoCopy": no_copy}});
+            }
+            None => {}
+        }
+    }
+    spec
 }

@@ -30,7 +30,6 @@ use super::reader::Scope;
 use super::stack::{Parts, StackService};
 use super::yaml::{Entry, Node};
 pub use load::load;
-pub(crate) use service::update_defaults::MONITOR as DEFAULT_MONITOR;
 
 /// Compose files as one tree, after interpolation.
 #[derive(Debug, Default)]

@@ -4,12 +4,13 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use skep_docker_json::as_json::AsJson;
 use skep_docker_json::requests;
+use skep_plan::{How, NetworkSeen, Observed, ServiceSeen, Wanted, plan};
 
 use crate::compose::export::export;
 use crate::export::Export;
 use crate::fake::{self, FakeDisk};
-use crate::plan::{How, NetworkSeen, Observed, ServiceSeen, Wanted, plan};
 use crate::stack::Stack;
 
 /// The stacks. Those with `shared-` were written by users.
@@ -111,20 +112,21 @@ fn an_exported_stack_applies_to_no_changes() {
         let wanted = Wanted::from(&stack);
         let from = Export {
             stack: "demo",
-            services: wanted.services.clone(),
-            networks: wanted.networks.clone(),
+            services: wanted.services.to_json(),
+            networks: wanted.networks.to_json(),
             ..Export::default()
         };
         let text = export(&from).unwrap_or_else(|problem| panic!("{name}: {problem}"));
         let again = fake::read(&[("export.yml", &text)], &fake::options(), &FakeDisk::default());
         let again = again.unwrap_or_else(|p| panic!("{name}:\n{p}\n{text}"));
-        let seen = |spec: &Value| ServiceSeen { id: "s".into(), version: 1, spec: spec.clone() };
+        let seen =
+            |spec: &skep_proto::model::ServiceSpec| ServiceSeen { id: "s".into(), version: 1, spec: spec.clone() };
         let observed = Observed {
             services: wanted.services.iter().map(|(k, v)| (k.clone(), seen(v))).collect(),
             networks: wanted
                 .networks
                 .iter()
-                .map(|(k, v)| (k.clone(), NetworkSeen { id: "n".into(), shown: v.clone() }))
+                .map(|(k, v)| (k.clone(), NetworkSeen { id: "n".into(), spec: v.clone() }))
                 .collect(),
             ..Observed::default()
         };
@@ -136,7 +138,8 @@ fn an_exported_stack_applies_to_no_changes() {
 #[test]
 fn a_built_image_is_exported_by_the_name_in_its_label() {
     let stack = fake::read(&[("f.yml", "services: {web: {build: .}}")], &fake::options(), &disk()).unwrap();
-    let Wanted { mut services, networks, .. } = Wanted::from(&stack);
+    let wanted = Wanted::from(&stack);
+    let (mut services, networks) = (wanted.services.to_json(), wanted.networks.to_json());
     let pinned = format!("demo-web@sha256:{}", "0".repeat(64));
     services.get_mut("demo_web").unwrap()["TaskTemplate"]["ContainerSpec"]["Image"] = json!(pinned);
     let text = export(&Export { stack: "demo", services, networks, ..Export::default() }).unwrap();

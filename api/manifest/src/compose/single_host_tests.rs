@@ -1,12 +1,14 @@
 //! Files that were written for one host, under `skep apply` and under `stack deploy`.
 
 use serde_json::{Value, json};
+use skep_docker_json::as_json::AsJson;
+use skep_docker_json::fields::canonical;
+use skep_plan::{How, Observed, Plan, Prune, Step, Wanted, plan};
 
 use super::export::export;
 use crate::export::Export;
 use crate::fake::{self, FakeDisk};
-use crate::plan::tests::carried_out;
-use crate::plan::{How, Observed, Plan, Prune, Step, Wanted, canonical, plan};
+use crate::plan_tests::carried_out;
 use crate::reader::Options;
 
 const PRUNE: How = How { force: false, prune: Prune::Owned };
@@ -43,9 +45,9 @@ fn applied(wanted: &Wanted, observed: Observed) -> Observed {
     carried_out(&plan(wanted, &observed, PRUNE), wanted, observed)
 }
 
-fn written(plan: &Plan) -> &Value {
+fn written(plan: &Plan) -> Value {
     match &plan.steps[..] {
-        [.., Step::MakeService { spec, .. } | Step::ChangeService { spec, .. }] => spec,
+        [.., Step::MakeService { spec, .. } | Step::ChangeService { spec, .. }] => spec.to_json(),
         _ => panic!("{plan}"),
     }
 }
@@ -53,12 +55,16 @@ fn written(plan: &Plan) -> &Value {
 #[test]
 fn the_keys_of_a_single_host_reach_the_specs() {
     let wanted = wanted(FILE);
-    let [vpn, client, mail] = ["demo_vpn", "demo_client", "demo_mail"].map(|name| canonical(&wanted.services[name]));
+    let [vpn, client, mail] =
+        ["demo_vpn", "demo_client", "demo_mail"].map(|name| canonical(&wanted.services[name].to_json()));
     let ports = Vec::from_iter(vpn["EndpointSpec"]["Ports"].as_object().unwrap().keys().cloned());
     assert_eq!(ports, ["127.0.0.1:80:80/tcp", "53:53/udp", "::1:80:80/tcp"]);
     let options = json!({"skep.ipv4-address": "10.9.0.2", "skep.ipv6-address": "fd09::2"});
     assert_eq!(vpn["TaskTemplate"]["Networks"]["demo_net"]["DriverOpts"], options);
-    assert_eq!(wanted.networks["demo_net"]["IPAM"]["Config"][0]["AuxiliaryAddresses"], json!({"vpn": "10.9.0.2"}));
+    assert_eq!(
+        wanted.networks["demo_net"].to_json()["IPAM"]["Config"][0]["AuxiliaryAddresses"],
+        json!({"vpn": "10.9.0.2"})
+    );
     assert_eq!(vpn["Labels"]["skep.container-name"], "gluetun");
     assert_eq!(client["TaskTemplate"]["Networks"], json!({"service:demo_vpn": {"Target": "service:demo_vpn"}}));
     assert_eq!(client["Labels"]["skep.depends-on"], "demo_vpn:service_started");
@@ -71,8 +77,9 @@ fn the_keys_of_a_single_host_reach_the_specs() {
 fn an_export_has_them_too() {
     let first = wanted(FILE);
     let observed = applied(&first, Observed::default());
-    let services = observed.services.iter().map(|(name, seen)| (name.clone(), seen.spec.clone())).collect();
-    let text = export(&Export { stack: "demo", services, networks: first.networks, ..Export::default() }).unwrap();
+    let services = observed.services.iter().map(|(name, seen)| (name.clone(), seen.spec.to_json())).collect();
+    let text =
+        export(&Export { stack: "demo", services, networks: first.networks.to_json(), ..Export::default() }).unwrap();
     assert_eq!(plan(&wanted(&text), &observed, PRUNE).to_string(), "stack demo: no changes\n", "{text}");
 }
 
@@ -154,7 +161,7 @@ fn a_plan_shows_routes_guards_and_schedules_and_no_variable() {
     }
     let mut observed = applied(&wanted(&text("hunter1")), Observed::default());
     let change = plan(&wanted(&text("hunter2")), &observed, PRUNE);
-    observed.services.get_mut("demo_a").unwrap().spec["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["A=hunter3"]);
+    observed.services.get_mut("demo_a").unwrap().spec.task.containers[0].env = vec!["A=hunter3".into()];
     for plan in [change, plan(&wanted(&text("hunter1")), &observed, PRUNE)] {
         let shown = format!("{plan}{}", serde_json::to_string(&plan.report()).unwrap());
         assert!(shown.contains("variable A: (hidden)") && !shown.contains("hunter"), "{shown}");

@@ -1,7 +1,8 @@
 //! Manifests under `skep apply`, for a cluster whose nodes all run the second model of pods.
 
 use serde_json::{Value, json};
-use skep_docker_json::requests::read_service_spec;
+use skep_docker_json::as_json::AsJson;
+use skep_plan::{How, Observed, Plan, Prune, Step, Wanted, plan, remembered};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{POD_NETWORK, PolicyPeer};
 use skep_proto::model::{FileKind, ServiceSpec};
@@ -9,8 +10,7 @@ use skep_proto::model::{FileKind, ServiceSpec};
 use super::known::{ClusterContext, Model, PresentPods, StackContext};
 use crate::export::{Export, ExportedFile};
 use crate::fake::{self, FakeDisk};
-use crate::plan::tests::carried_out;
-use crate::plan::{How, Observed, Plan, Prune, Step, Wanted, plan, remembered};
+use crate::plan_tests::carried_out;
 use crate::reader::{self, Input};
 use crate::stack::{Object, Stack};
 
@@ -85,7 +85,7 @@ fn apply(stack: &Stack, mut observed: Observed, changed: &[&str]) -> (Plan, Obse
 }
 
 fn web(observed: &Observed) -> ServiceSpec {
-    read_service_spec(observed.services["demo_web"].spec.clone()).unwrap()
+    observed.services["demo_web"].spec.clone()
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_prune_leaves_the_workloads_of_kubectl() {
     let stack = read(SHOP, &StackContext::of_any_cluster(), &[]);
     let mut observed = apply(&stack, Observed::default(), &[]).1;
     let mut other = observed.services["demo_web"].clone();
-    other.spec["Labels"][skep_proto::labels::DOCUMENT_LABEL] = json!("1");
+    other.spec.annotations.labels.insert(skep_proto::labels::DOCUMENT_LABEL.into(), "1".into());
     observed.services.insert("demo_other".into(), other);
     let plan = plan(&Wanted::from(&stack), &observed, How { force: false, prune: Prune::Labelled });
     assert_eq!(plan.to_string(), "stack demo: no changes\n");
@@ -230,7 +230,7 @@ fn an_export_has_the_policies_and_changes_nothing() {
     let (_, observed) = apply(&stack, Observed::default(), &[]);
     let stack = read(&SHOP.replace("one", "two"), &StackContext::of_any_cluster(), &[]);
     let (_, observed) = apply(&stack, observed, &["demo_site.index.html"]);
-    let exported = |seen: &crate::plan::FileSeen| {
+    let exported = |seen: &skep_plan::FileSeen| {
         let file = stack.parts.files.iter().find(|file| Some(&file.name) == seen.same_as.as_ref())?;
         let content = file.content.clone().filter(|_| file.kind == FileKind::Config);
         Some((
@@ -240,8 +240,8 @@ fn an_export_has_the_policies_and_changes_nothing() {
     };
     let from = Export {
         stack: "demo",
-        services: observed.services.iter().map(|(name, seen)| (name.clone(), seen.spec.clone())).collect(),
-        networks: observed.networks.iter().map(|(name, seen)| (name.clone(), seen.shown.clone())).collect(),
+        services: observed.services.iter().map(|(name, seen)| (name.clone(), seen.spec.to_json())).collect(),
+        networks: observed.networks.iter().map(|(name, seen)| (name.clone(), seen.spec.to_json())).collect(),
         files: observed.files.iter().filter_map(exported).collect(),
         objects: observed.last.as_ref().unwrap().objects.clone(),
         cluster: with_web(Model::Second { shared_first: true, has_life_cycle: true }),

@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use skep_plan::object::{Key, Object, namespace_of};
 use skep_proto::model::FileKind;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::kube::applied::AppliedPods;
@@ -33,67 +33,6 @@ use crate::problem::{FileId, Problems, SourceLocation};
 use crate::reader::Scope;
 use crate::stack::{Content, DeclaredFile, Follower, Parts, StackService};
 use crate::yaml::{self, Entry, Node};
-
-/// An object as it was applied.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Object {
-    /// The file's absolute path; empty for standard input.
-    pub file: String,
-    /// The service of a workload.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub service: Option<String>,
-    /// Secrets are stored without content.
-    pub document: Value,
-}
-
-/// (kind, namespace, name).
-type Key = (String, String, String);
-
-impl Object {
-    pub(super) fn key(&self) -> Key {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let meta = &self.document["metadata"];
-        let namespace = namespace_of(&self.document).to_owned();
-        (text(&self.document["kind"]), namespace, text(&meta["name"]))
-    }
-
-    /// Names of the secrets in the cluster, by key.
-    fn secrets(&self) -> BTreeMap<String, String> {
-        let names = self.document["metadata"]["annotations"][FILES].as_str().unwrap_or_default();
-        if self.document["kind"] == "Secret" {
-            serde_json::from_str(names).unwrap_or_default()
-        } else {
-            BTreeMap::new()
-        }
-    }
-
-    /// Whether it has registry credentials.
-    pub(super) fn is_login(&self) -> bool {
-        self.document["type"].as_str().is_some_and(pod::is_credentials)
-    }
-
-    /// The secrets in the cluster with its content.
-    pub fn references(&self) -> impl Iterator<Item = (FileKind, String)> {
-        self.secrets().into_values().map(|name| (FileKind::Secret, name))
-    }
-
-    /// Replaces the names of secrets by those in the cluster.
-    #[must_use]
-    pub fn resolved(&self, names: &BTreeMap<(FileKind, String), String>) -> Self {
-        let mut secrets = self.secrets();
-        if secrets.is_empty() {
-            return self.clone();
-        }
-        for name in secrets.values_mut() {
-            if let Some(in_cluster) = names.get(&(FileKind::Secret, name.clone())) {
-                name.clone_from(in_cluster);
-            }
-        }
-        let mut resolved = self.clone();
-        resolved.document["metadata"]["annotations"][FILES] = json!(json!(secrets).to_string());
-        resolved
-    }
-}
 
 /// The result of reading files together with the objects of earlier ones.
 #[derive(Debug, Default)]
@@ -175,8 +114,9 @@ fn text_of(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned).or_else(|| value.is_number().then(|| value.to_string()))
 }
 
-fn namespace_of(document: &Value) -> &str {
-    document["metadata"]["namespace"].as_str().filter(|name| !name.is_empty()).unwrap_or(DEFAULT)
+/// Whether it has registry credentials.
+pub(super) fn is_login(object: &Object) -> bool {
+    object.document["type"].as_str().is_some_and(pod::is_credentials)
 }
 
 fn key_of(node: &Node) -> Key {
@@ -303,7 +243,7 @@ fn shown_in_variables(documents: impl Iterator<Item = Value>) -> Shown {
 fn remove_content(object: &mut Object, shown: &Shown, stack: &str) {
     let (_, namespace, name) = object.key();
     let mut names = object.secrets();
-    let is_login = object.is_login();
+    let is_login = is_login(object);
     let is_shown = |key: &str| {
         [None, Some(key.to_owned())].iter().any(|k| shown.contains(&(namespace.clone(), name.clone(), k.clone())))
     };
@@ -388,7 +328,7 @@ fn reread_secrets(
     for object in others {
         let key = object.key();
         let is_wanted = key.0 == "Secret" && wanted.contains(&(key.1.clone(), key.2.clone()));
-        if !is_wanted || object.file.is_empty() || (object.secrets().is_empty() && !object.is_login()) {
+        if !is_wanted || object.file.is_empty() || (object.secrets().is_empty() && !is_login(object)) {
             continue;
         }
         let path = std::path::Path::new(&object.file);

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use json_patch::merge;
 use serde_json::{Map, Value};
+use skep_docker_json::fields::{canonical, plain};
 use skep_docker_json::requests;
 use skep_proto::model::{Annotations, NetworkSpec, ServiceSpec};
 
 use super::meta::Meta;
-use crate::plan::{canonical, plain};
 use crate::problem::Problems;
 use crate::stack::STACK_LABEL;
 

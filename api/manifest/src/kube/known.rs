@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use skep_proto::model::service::Protocol;
+use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
 
 use super::build::service_name;
@@ -12,7 +13,6 @@ use super::object::Objects;
 use super::pod::{self, Context};
 use super::uses::Uses;
 use super::workload::Workload;
-use crate::plan::full_image;
 use crate::problem::Problems;
 use crate::yaml::Value;
 

@@ -292,7 +292,9 @@ pub(super) async fn rollback(
         return Ok(Request::of_rollback(found, last));
     }
     let mut services = labelled::<serde_json::Value>(client, "/services?", stack).await?;
-    let specs = Vec::from_iter(services.iter_mut().map(|service| service["Spec"].take()));
+    let specs =
+        services.iter_mut().map(|service| skep_docker_json::requests::read_service_spec(service["Spec"].take()));
+    let specs: Vec<_> = specs.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?;
     Ok(Request::of_rollback(&found.with_secrets_of(&specs), last))
 }
 

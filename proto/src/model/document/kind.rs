@@ -16,6 +16,7 @@ use crate::model::kube::namespace::Namespace;
 use crate::model::kube::record::PodRecord;
 use crate::model::registry_auth::Logins;
 use crate::model::route::ingress::IngressRoutes;
+use crate::model::stack::Stack;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -33,6 +34,7 @@ pub enum Kind {
     Routes,
     SealingKey,
     Setting,
+    Stack,
     Target,
     Token,
     Webhook,
@@ -51,7 +53,7 @@ impl Stored for TargetOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::AcmeAccount,
         Self::Applied,
         Self::Apply,
@@ -66,6 +68,7 @@ impl Kind {
         Self::Routes,
         Self::SealingKey,
         Self::Setting,
+        Self::Stack,
         Self::Target,
         Self::Token,
         Self::Webhook,
@@ -93,6 +96,7 @@ impl Kind {
             Self::Routes => "routes.skep",
             Self::SealingKey => "sealing-keys.skep",
             Self::Setting => "settings.skep",
+            Self::Stack => "stacks.skep",
             Self::Target => "targets.skep",
             Self::Token => "tokens.skep",
             Self::Webhook => "webhooks.skep",
@@ -136,6 +140,7 @@ impl Document {
             Some(Kind::Problem) => self.read::<WorkloadProblem>().map(drop),
             Some(Kind::Routes) => self.read::<IngressRoutes>().map(drop),
             Some(Kind::Setting) => self.read::<ApiSetting>().map(drop),
+            Some(Kind::Stack) => self.read::<Stack>().map(drop),
             Some(Kind::Target) => self.read::<TargetOutline>().map(drop),
             Some(Kind::Token) => self.read::<TokenRecord>().map(drop),
             Some(Kind::Webhook) => self.read::<Webhook>().map(drop),

@@ -52,6 +52,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Problem => again::<WorkloadProblem>(&sample),
                 Kind::Routes => again::<crate::model::route::ingress::IngressRoutes>(&sample),
                 Kind::Setting => again::<ApiSetting>(&sample),
+                Kind::Stack => again::<crate::model::stack::Stack>(&sample),
                 Kind::Target => again::<TargetOutline>(&sample),
                 Kind::Token => again::<TokenRecord>(&sample),
                 Kind::Webhook => again::<Webhook>(&sample),

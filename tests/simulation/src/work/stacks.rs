@@ -7,9 +7,9 @@ use std::time::Duration;
 use rand::Rng;
 use serde_json::json;
 use skep_backend::ControlError;
-use skep_manifest::plan::{How, Prune};
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
+use skep_plan::{How, Prune};
 use skep_stack::{Request, StackError, Stacks};
 
 use super::Client;

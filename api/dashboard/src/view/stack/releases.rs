@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use skep_docker_json::as_json::AsJson;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::role::Role;
@@ -88,7 +89,7 @@ fn changes(cx: &Context<'_>, stack: &str, before: &Revision, now: &Revision) -> 
         @for name in changed.iter().take(SERVICES) {
             @match (before.get(*name), now.get(*name)) {
                 (Some(before), Some(now)) => {
-                    @let found = differences(cx, before.clone(), now.clone());
+                    @let found = differences(cx, before.to_json(), now.to_json());
                     @if !found.is_empty() { h3 { (short(stack, name)) } (difference_table(&found)) }
                 }
                 (None, _) => h3 { (short(stack, name)) " " ins { "added" } },

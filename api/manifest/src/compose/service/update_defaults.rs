@@ -1,17 +1,13 @@
 //! How `skep apply` updates a service whose file has no `update_config`.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder};
+use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ServiceSpec, route};
 
 use crate::stack::{Condition, StackService};
-
-/// A new task that ends within this time after it became ready undoes the update. An apply waits for it.
-pub const MONITOR: Duration = Duration::from_secs(10);
 
 /// One-offs get none: their rollback would run the earlier one again.
 pub fn add(services: &mut [StackService]) {
@@ -27,7 +23,7 @@ pub fn add(services: &mut [StackService]) {
         }
         let order = if is_routed && can_run_twice(spec) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
         let usual = UpdateConfig { order, ..UpdateConfig::default() };
-        spec.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, monitor: MONITOR, ..usual.clone() });
+        spec.update = Some(UpdateConfig::of_apply(order));
         if order == UpdateOrder::StartFirst {
             spec.rollback.get_or_insert(usual);
         }

@@ -2,15 +2,15 @@
 //! specs alone would lose the Services and policies.
 
 use serde_json::{Value, json};
+use skep_plan::version_of;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::{FileKind, ServiceMode, ServiceSpec};
 
 use super::Writer;
-use crate::kube::earlier::Object;
 use crate::kube::known::Model;
 use crate::kube::uses::name_of_file;
 use crate::kube::workload::Kind;
-use crate::plan::version_of;
+use crate::stack::Object;
 
 impl Writer<'_> {
     /// `None` for a service that has no such manifest.
@@ -42,7 +42,7 @@ impl Writer<'_> {
         for object in self.from.objects.iter().filter(|object| self.has_applied && Kind::of(&object.key().0).is_none())
         {
             let (_, _, name) = object.key();
-            if object.is_login() {
+            if crate::kube::earlier::is_login(object) {
                 self.warnings.push(format!("Secret {name}: it is left out: the cluster shows no registry's password"));
                 continue;
             }

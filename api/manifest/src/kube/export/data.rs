@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
+use skep_plan::version_of;
 use skep_proto::model::FileKind;
 
 use super::{InCluster, Object, metadata, names};
@@ -12,7 +13,6 @@ use crate::export::Export;
 use crate::kube::build::cluster_name;
 use crate::kube::extension::FILES;
 use crate::kube::uses::file_name;
-use crate::plan::version_of;
 use crate::stack::Content;
 
 /// The objects, by kind, namespace and name.

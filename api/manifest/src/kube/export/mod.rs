@@ -18,16 +18,19 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
+use skep_docker_json::as_json::AsJson;
+use skep_docker_json::fields::canonical;
 use skep_docker_json::requests;
+use skep_plan::{Wanted, with_names};
 use skep_proto::model::FileKind;
 use skep_proto::model::{Labels, ServiceSpec};
+use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
 
 use super::extension;
 use super::meta::DEFAULT;
 use super::workload::Kind;
 use crate::export::{Export, Exported};
-use crate::plan::{Wanted, canonical, full_image, with_names};
 use crate::reader::{self, Input, NoDisk, Options};
 use crate::stack::IMAGE_LABEL;
 use crate::yaml_text::{self, Dollar};
@@ -225,8 +228,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Converts a spec that was read again to the names in the cluster.
-    fn seen(&self, spec: &Value) -> Value {
-        canonical(&with_names(spec, &self.data.in_cluster))
+    fn seen(&self, spec: &ServiceSpec) -> Value {
+        canonical(&with_names(spec, &self.data.in_cluster).to_json())
     }
 }
 

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use serde_json::Value;
+use skep_plan::{FileSeen, How, NetworkSeen, Observed, Plan, Prune, ServiceSeen, plan};
 
 use super::*;
 use crate::export::ExportedFile;
 use crate::fake;
-use crate::plan::{FileSeen, How, NetworkSeen, Observed, Plan, Prune, ServiceSeen, plan};
 use crate::stack::{STACK_LABEL, Stack};
 use crate::{compose, kube};
 
@@ -24,7 +24,7 @@ fn cluster<'a>(stack: &'a Stack, number: &str) -> (Export<'a>, Observed) {
             ((file.kind, file.name.clone()), format!("{}{number}", file.name))
         })
         .collect();
-    let services: BTreeMap<String, Value> =
+    let services: BTreeMap<String, ServiceSpec> =
         wanted.services.iter().map(|(name, spec)| (name.clone(), with_names(spec, &in_cluster))).collect();
     let own = stack.parts.files.iter().filter(|file| file.content.is_some());
     let files = own.map(|file| {
@@ -37,16 +37,16 @@ fn cluster<'a>(stack: &'a Stack, number: &str) -> (Export<'a>, Observed) {
     });
     let export = Export {
         stack: &stack.name,
-        services,
-        networks: wanted.networks.clone(),
+        services: services.to_json(),
+        networks: wanted.networks.to_json(),
         files: files.collect(),
         ..Export::default()
     };
-    let service = |spec: &Value| ServiceSeen { id: "s".into(), version: 1, spec: spec.clone() };
-    let network = |shown: &Value| NetworkSeen { id: "n".into(), shown: shown.clone() };
+    let service = |spec: &ServiceSpec| ServiceSeen { id: "s".into(), version: 1, spec: spec.clone() };
+    let network = |spec: &skep_proto::model::NetworkSpec| NetworkSeen { id: "n".into(), spec: spec.clone() };
     let observed = Observed {
-        services: export.services.iter().map(|(name, spec)| (name.clone(), service(spec))).collect(),
-        networks: export.networks.iter().map(|(name, shown)| (name.clone(), network(shown))).collect(),
+        services: services.iter().map(|(name, spec)| (name.clone(), service(spec))).collect(),
+        networks: wanted.networks.iter().map(|(name, spec)| (name.clone(), network(spec))).collect(),
         ..Observed::default()
     };
     (export, observed)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use skep_manifest::Stack;
-use skep_manifest::plan::checkout::{Checkout, ClientPath, FileIdentity, PathKind};
+use skep_plan::checkout::{Checkout, ClientPath, FileIdentity, PathKind};
 
 use crate::client::{Client, Endpoint};
 
@@ -87,7 +87,7 @@ fn is_large(root: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skep_manifest::plan::checkout::ServiceMounts;
+    use skep_plan::checkout::ServiceMounts;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use clap::Args;
 use skep_manifest::Stack;
-use skep_manifest::plan::checkout::PathKind;
+use skep_plan::checkout::PathKind;
 use skep_stack::{ResolveImage, Revision};
 
 use super::{ApplyCommand, ApplyOptions, FileFlags, InputFlags, cluster};

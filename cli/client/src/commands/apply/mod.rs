@@ -21,8 +21,8 @@ use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
 use skep_io::task::boxed;
 use skep_manifest::Stack;
-use skep_manifest::plan::directives::Pull;
-use skep_manifest::plan::{How, Prune};
+use skep_plan::directives::Pull;
+use skep_plan::{How, Loss, Prune};
 use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, StackContext};
 
 use crate::client::Client;
@@ -74,6 +74,9 @@ pub struct ApplyOptions {
     /// Also undo manual changes
     #[arg(long)]
     force: bool,
+    /// Accept the loss that the plan lists under this name: a path, a volume or a variable
+    #[arg(long, value_name = "NAME")]
+    accept_loss: Vec<String>,
     /// Send the stored credentials for the images' registries to the nodes that pull them
     #[arg(long)]
     with_registry_auth: bool,
@@ -111,6 +114,7 @@ impl ApplyOptions {
             prune,
             no_prune: !prune,
             force: false,
+            accept_loss: Vec::new(),
             with_registry_auth,
             wait: true,
             detach,
@@ -159,32 +163,39 @@ pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
     }
     let ApplyCommand { inputs, how: flags, .. } = &command;
     if command.dry_run {
-        return show_plan(client, (inputs, &command.files), flags.how(), flags.output).await;
+        return show_plan(client, (inputs, &command.files), (flags.how(), &flags.accept_loss), flags.output).await;
     }
     let (stack, last) = read(inputs, client, flags.how(), Some(flags)).await?;
     build_and_apply(&command, client, (stack, inputs.names().join(", ")), last).await
 }
 
 pub async fn diff(flags: DiffFlags, client: &Client) -> anyhow::Result<()> {
-    show_plan(client, (&flags.inputs, &FileFlags::default()), How { force: false, prune: Prune::Owned }, flags.output)
-        .await
+    show_plan(
+        client,
+        (&flags.inputs, &FileFlags::default()),
+        (How { force: false, prune: Prune::Owned }, &[]),
+        flags.output,
+    )
+    .await
 }
 
 async fn show_plan(
     client: &Client,
     (inputs, sent): (&InputFlags, &FileFlags),
-    how: How,
+    (how, accepted): (How, &[String]),
     output: Output,
 ) -> anyhow::Result<()> {
     let (stack, last) = read(inputs, client, how, None).await?;
     let offers = sent.offers(stack.checkout.as_ref())?;
-    let request = Request { how, offers, ..Request::of(&stack, String::new(), last.as_ref()) };
+    let accepted_losses = accepted.iter().cloned().collect();
+    let request = Request { how, offers, accepted_losses, ..Request::of(&stack, String::new(), last.as_ref()) };
     print_plan(client, request, Some(&stack), output).await
 }
 
 /// Shows what a rollback would change.
 pub async fn show_rollback(client: &Client, request: Request, flags: &ApplyOptions) -> anyhow::Result<()> {
-    print_plan(client, Request { how: flags.how(), ..request }, None, flags.output).await
+    let accepted_losses = flags.accept_loss.iter().cloned().collect();
+    print_plan(client, Request { how: flags.how(), accepted_losses, ..request }, None, flags.output).await
 }
 
 async fn print_plan(client: &Client, request: Request, files: Option<&Stack>, output: Output) -> anyhow::Result<()> {
@@ -273,11 +284,17 @@ pub async fn apply(
     let mut request = Request {
         how,
         resolve: flags.resolve,
+        accepted_losses: flags.accept_loss.iter().cloned().collect(),
         user_credentials: if flags.with_registry_auth { cluster::user_credentials(&request)? } else { String::new() },
         stop_at_doubts: how.prune == Prune::Owned && flags.output == Output::Text && crate::terminal::can_ask(),
         ..request
     };
     let mut answer = files::submit(client, &mut request, flags.quiet).await?;
+    let losses = answer.open_losses();
+    if !losses.is_empty() && flags.output == Output::Text && crate::terminal::can_ask() && may_lose(&losses)? {
+        request.accepted_losses.extend(losses.iter().map(|loss| loss.name.clone()));
+        answer = files::submit(client, &mut request, flags.quiet).await?;
+    }
     if answer.accepted.is_none() && answer.refusals.is_empty() {
         request.how.prune = if may_remove(&answer.doubts)? { Prune::Doubtful } else { Prune::Owned };
         request.stop_at_doubts = false;
@@ -366,6 +383,11 @@ fn refuse(files: Option<&Stack>, answer: &Answer) -> anyhow::Result<()> {
         None => answer.refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("\n"),
     };
     bail!("this cannot be done; nothing was changed\n{message}")
+}
+
+fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {
+    let lines = Vec::from_iter(losses.iter().map(|loss| skep_proto::text::printable(&loss.text)));
+    super::confirm(&format!("This apply loses data or settings:\n  {}", lines.join("\n  ")))
 }
 
 /// Asks whether to remove services that may come from earlier versions of these files, or from others.

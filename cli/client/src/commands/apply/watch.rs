@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use http::StatusCode;
 use skep_manifest::Stack;
-use skep_manifest::plan::checkout::PathKind;
+use skep_plan::checkout::PathKind;
 use skep_proto::glob::Ignore;
 use skep_stack::Request;
 

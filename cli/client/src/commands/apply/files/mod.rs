@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use skep_manifest::plan::checkout::Checkout;
+use skep_plan::checkout::Checkout;
 use skep_proto::model::sent_files::Listing;
 use skep_proto::path::clean_absolute;
 use skep_stack::files::{Need, Offers};

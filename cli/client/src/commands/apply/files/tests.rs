@@ -3,7 +3,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::os::unix::fs::symlink;
 
 use indicatif::ProgressBar;
-use skep_manifest::plan::checkout::ClientPath;
+use skep_plan::checkout::ClientPath;
 use skep_proto::digest::Digest;
 use skep_proto::model::sent_files::{Content, MAX_BYTES, MAX_ENTRIES};
 use tempfile::TempDir;

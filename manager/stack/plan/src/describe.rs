@@ -1,0 +1,135 @@
+//! Describes a new service: image, tasks, ports, mounts, and the nodes on which it can run.
+
+use std::sync::Arc;
+
+use skep_docker_json::fields::{Field, Fields, passwords};
+use skep_docker_json::spec::service::protocol_word;
+use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, REACHABLE_LABEL, VOLUME_WRITERS_LABEL};
+use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::service::{PortConfig, PublishMode, UpdateOrder};
+use skep_proto::model::{Availability, Node, NodeState, ServiceMode, ServiceSpec};
+use skep_proto::settings::{Writer, find};
+
+/// Maximum number of names in a line.
+const MAX_NAMES: usize = 8;
+
+/// Names of the nodes on which a service's tasks can run.
+pub fn nodes(spec: &ServiceSpec, nodes: &[Arc<Node>]) -> Vec<String> {
+    let takes = |node: &&Arc<Node>| {
+        node.spec.availability == Availability::Active
+            && node.state == NodeState::Ready
+            && spec.task.placement.allows(node)
+    };
+    let mut names = Vec::from_iter(nodes.iter().filter(takes).map(|node| node.description.hostname.clone()));
+    names.sort();
+    names
+}
+
+/// Joins names: `a`, `a or b`, `a, b or c`, `a, b and 20 more`.
+pub fn listed(names: &[String], word: &str) -> String {
+    match names {
+        [] => String::new(),
+        [name] => name.clone(),
+        names if names.len() > MAX_NAMES => {
+            format!("{} and {} more", names[..MAX_NAMES].join(", "), names.len() - MAX_NAMES)
+        }
+        [names @ .., last] => format!("{} {word} {last}", names.join(", ")),
+    }
+}
+
+pub fn lines(spec: &ServiceSpec, nodes: &[String]) -> Vec<String> {
+    let task = &spec.task;
+    let images = Vec::from_iter(task.containers.iter().map(|container| container.image.as_str()));
+    let mut lines = vec![format!("image: {}", images.join(", ")), format!("tasks: {}", tasks(spec.mode))];
+    lines.extend(spec.ports().map(of_port));
+    lines.extend(task.shared_network().map(|other| format!("network: that of {other}, on its node")));
+    for network in &task.networks {
+        lines.extend(network.fixed_addresses().map(|address| format!("address {address} on {}", network.target)));
+    }
+    lines.extend(settings(spec).map(|(key, value)| format!("{}: {value}", key.trim_start_matches("skep."))));
+    let mounts = task.containers.iter().take(1).flat_map(|container| &container.mounts);
+    lines.extend(mounts.map(|mount| of_mount(mount, spec, nodes)));
+    if !task.placement.constraints.is_empty() {
+        let found = if nodes.is_empty() { "no node matches".to_owned() } else { listed(nodes, "and") };
+        lines.push(format!("nodes: {} ({found})", task.placement.constraints.join(", ")));
+    }
+    lines
+}
+
+fn of_port(port: &PortConfig) -> String {
+    let of = if port.mode == PublishMode::Host { "the task's node" } else { "every node" };
+    let of = match port.address {
+        Some(address) if address.is_loopback() => format!("{address} on {of}"),
+        Some(address) => address.to_string(),
+        None => of.to_owned(),
+    };
+    let published = port.published.filter(|n| *n > 0).map_or_else(|| "a free port".to_owned(), |n| format!("port {n}"));
+    format!("{published} of {of} -> {}/{}", port.target, protocol_word(port.protocol))
+}
+
+/// The labels for routes and their guards, schedules, autoscaling and all else that the cluster does for a service.
+fn settings(spec: &ServiceSpec) -> impl Iterator<Item = (&String, String)> {
+    let own = spec.annotations.labels.iter().filter(|(key, _)| {
+        find(key).is_some_and(|setting| matches!(setting.writer, Writer::Stack | Writer::Admin))
+            && ![DEPENDS_ON_LABEL, CONTAINER_NAME_LABEL, REACHABLE_LABEL].contains(&key.as_str())
+    });
+    own.map(|(key, value)| (key, passwords::in_label(key, value).replace('\n', "\\n")))
+}
+
+fn tasks(mode: ServiceMode) -> String {
+    match mode {
+        ServiceMode::Replicated { replicas } => replicas.to_string(),
+        ServiceMode::ReplicatedJob { total_completions, .. } => format!("{total_completions} to completion"),
+        ServiceMode::GlobalJob => "one on each node, to completion".to_owned(),
+        ServiceMode::Global => "one on each node".to_owned(),
+    }
+}
+
+fn of_mount(mount: &Mount, spec: &ServiceSpec, nodes: &[String]) -> String {
+    let Mount { source, target, .. } = mount;
+    let what = match mount.kind {
+        MountKind::Bind => {
+            let node = if nodes.is_empty() { "the task's node".to_owned() } else { listed(nodes, "or") };
+            let made = mount.bind.as_ref().is_some_and(|bind| bind.create_mountpoint);
+            format!("{source} of {node}{}", if made { ", created if it is missing" } else { "" })
+        }
+        MountKind::Tmpfs => "in memory".to_owned(),
+        MountKind::Volume if mount.volume.as_ref().is_some_and(|volume| volume.scratch) => {
+            "a volume of the task, removed with it".to_owned()
+        }
+        MountKind::Volume if source.is_empty() => "a new volume for each task".to_owned(),
+        MountKind::Volume => format!("volume {source}{}", super::volumes::protection(mount)),
+    };
+    let what = super::volumes::origin(mount, spec).unwrap_or(what);
+    format!("mount {target}: {what}{}", if mount.read_only { ", read-only" } else { "" })
+}
+
+/// The description as fields, for programs.
+pub fn fields(spec: &ServiceSpec) -> Vec<Field> {
+    Fields::of(spec).outline(settings(spec))
+}
+
+/// A note about a service that asks for `start-first`, and writes to a named volume of its node.
+pub fn one_writer(name: &str, spec: &ServiceSpec) -> Option<String> {
+    let volume = spec.mounts().filter(|mount| !mount.read_only).find_map(Mount::local_volume)?;
+    let has_many = spec.annotations.labels.get(VOLUME_WRITERS_LABEL).is_some_and(|writers| writers == "many");
+    (spec.update.as_ref()?.order == UpdateOrder::StartFirst && !has_many).then(|| {
+        format!(
+            "service {name} asks for start-first and writes to the volume {volume}: an update stops the old task first, \
+             so that the volume has one writer; the label {VOLUME_WRITERS_LABEL}=many allows several"
+        )
+    })
+}
+
+/// A note about services of the stack that are not in the files.
+pub fn left_alone(names: &[&str]) -> Option<String> {
+    let all: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+    match names {
+        [] => None,
+        [name] => Some(format!("service {name} is not in the files and is left alone; --prune removes it")),
+        _ => Some(format!(
+            "services {} are not in the files and are left alone; --prune removes them",
+            listed(&all, "and")
+        )),
+    }
+}

@@ -1,0 +1,87 @@
+//! What the next plan knows of an apply: after its end, and while it is incomplete.
+
+use std::collections::BTreeMap;
+
+use super::{Fields, Observed, Plan, Step, Wanted, origin_key};
+
+/// The content of the next revision: the given files, and the remaining objects of earlier files.
+pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
+    let mut whole = Wanted {
+        scope: Vec::new(),
+        is_return: false,
+        directives: wanted.directives.remembered(),
+        followers: BTreeMap::new(),
+        other_names: BTreeMap::new(),
+        unsettled: BTreeMap::new(),
+        checkout: None,
+        ..wanted.resolved(&plan.names)
+    };
+    let is_removed = |kind: &str, name: &str| {
+        plan.steps.iter().any(|step| match step {
+            Step::RemoveService { name: gone, .. } => kind == "service" && gone == name,
+            Step::RemoveNetwork { name: gone, .. } => kind == "network" && gone == name,
+            _ => false,
+        })
+    };
+    if let Some(last) = &observed.last {
+        for (name, spec) in last.services.iter().filter(|(name, _)| observed.services.contains_key(*name)) {
+            if whole.services.contains_key(name) || is_removed("service", name) {
+                continue;
+            }
+            whole.services.insert(name.clone(), plan.followed.get(name).unwrap_or(spec).clone());
+            whole.origins.extend(origin("service", name, last));
+            whole.directives.default_restart.extend(last.directives.default_restart.get(name).cloned());
+            if !plan.followed.contains_key(name) {
+                whole.unsettled.extend(last.unsettled.get(name).map(|paths| (name.clone(), paths.clone())));
+            }
+        }
+        for (name, spec) in last.networks.iter().filter(|(name, _)| observed.networks.contains_key(*name)) {
+            if !whole.networks.contains_key(name) && !is_removed("network", name) {
+                whole.networks.insert(name.clone(), spec.clone());
+                whole.origins.extend(origin("network", name, last));
+            }
+        }
+    }
+    let services = &whole.services;
+    whole.objects.retain(|object| object.service.as_ref().is_none_or(|name| services.contains_key(name)));
+    whole
+}
+
+/// The stack while any part of `plan` may have been executed: that of the last apply, with the objects that the files
+/// add, and with the fields that the plan changes as unsettled.
+pub fn attempted(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
+    let mut whole = observed.last.clone().unwrap_or_else(|| Wanted { name: wanted.name.clone(), ..Wanted::default() });
+    let given = wanted.resolved(&plan.names);
+    for (name, spec) in &given.services {
+        if !whole.services.contains_key(name) {
+            whole.services.insert(name.clone(), spec.clone());
+            whole.origins.extend(origin("service", name, &given));
+        }
+    }
+    for (name, spec) in &given.networks {
+        if !whole.networks.contains_key(name) {
+            whole.networks.insert(name.clone(), spec.clone());
+            whole.origins.extend(origin("network", name, &given));
+        }
+    }
+    for step in &plan.steps {
+        let (name, fields) = match step {
+            Step::ChangeService { name, fields, .. } => (name, fields.clone()),
+            // It may be created again, with another spec than the one that is remembered.
+            Step::MakeService { name, spec, .. } => match whole.services.get(name) {
+                Some(before) => (name, Fields::of(before).diff(&Fields::of(spec))),
+                None => continue,
+            },
+            _ => continue,
+        };
+        for field in fields {
+            whole.unsettled.entry(name.clone()).or_default().insert(field.path);
+        }
+    }
+    whole
+}
+
+fn origin(kind: &str, name: &str, of: &Wanted) -> Option<(String, Vec<String>)> {
+    let key = origin_key(kind, name);
+    of.origins.get(&key).map(|files| (key, files.clone()))
+}

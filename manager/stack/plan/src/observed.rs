@@ -1,0 +1,83 @@
+//! What the cluster has of a stack.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skep_proto::model::kube::applied::AppliedPods;
+use skep_proto::model::service::Protocol;
+use skep_proto::model::volume::VolumeUser;
+use skep_proto::model::{FileKind, NetworkSpec, Node, NodeId, ServiceSpec};
+
+use super::Wanted;
+
+/// The cluster's objects of a stack. Specs refer to networks, secrets and configs by name.
+#[derive(Debug, Clone, Default)]
+pub struct Observed {
+    /// Services with the stack's label, by name.
+    pub services: BTreeMap<String, ServiceSeen>,
+    /// Networks with the stack's label, by name.
+    pub networks: BTreeMap<String, NetworkSeen>,
+    /// Secrets and configs with the stack's label.
+    pub files: Vec<FileSeen>,
+    /// Services with wanted names that belong to no stack or to another one: the stack by service name (empty for
+    /// none).
+    pub foreign: BTreeMap<String, String>,
+    /// The stack at the last apply, complete or not; `None` without one.
+    pub last: Option<Wanted>,
+    /// Published ports of services, by number and protocol.
+    pub ports: BTreeMap<(u16, Protocol), Vec<PortSeen>>,
+    /// Names of services whose tasks have all failed, and whose restart policy is `none`.
+    pub stopped: BTreeSet<String>,
+    /// Names of services whose tasks fail because a directory is missing on their node.
+    pub lacks_folder: BTreeSet<String>,
+    /// Services whose last update failed and was rolled back by the cluster, with their specs in all revisions.
+    pub rolled_back: BTreeMap<String, Vec<ServiceSpec>>,
+    pub nodes: Vec<Arc<Node>>,
+    /// Secrets and configs that revisions need, by name.
+    pub held: BTreeSet<(FileKind, String)>,
+    /// The current copies of the volumes that the stack's services have used.
+    pub volumes: Vec<VolumeSeen>,
+    /// What this stack has added to namespaces, and what others have added to those that it wants.
+    pub namespaces: BTreeMap<String, AppliedPods>,
+}
+
+#[derive(Debug, Clone)]
+pub struct VolumeSeen {
+    pub name: String,
+    pub node: NodeId,
+    pub users: Vec<VolumeUser>,
+}
+
+#[derive(Debug, Clone)]
+pub struct ServiceSeen {
+    pub id: String,
+    /// The version for an update request.
+    pub version: u64,
+    pub spec: ServiceSpec,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortSeen {
+    pub service: String,
+    /// Published by the routing mesh on all nodes; otherwise only on the nodes of the service's tasks.
+    pub is_mesh: bool,
+    pub address: Option<std::net::IpAddr>,
+}
+
+#[derive(Debug, Clone)]
+pub struct NetworkSeen {
+    pub id: String,
+    /// With the subnets that it has.
+    pub spec: NetworkSpec,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileSeen {
+    pub kind: FileKind,
+    pub id: String,
+    pub name: String,
+    /// Name of the declared file with the same content, which therefore need not be created.
+    pub same_as: Option<String>,
+    /// Created by an apply. Only such objects may be removed when unused.
+    pub is_ours: bool,
+}

@@ -1,0 +1,135 @@
+//! Shows a plan as text and as JSON.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use skep_docker_json::fields::passwords::hidden;
+use skep_docker_json::fields::{sent_files, shown, value_shown};
+use skep_proto::text::escaped;
+
+use super::{Drift, Field, Loss, Plan, Step, describe};
+
+/// A plan for programs.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub stack: String,
+    pub changes: Vec<Change>,
+    pub drift: Vec<Drift>,
+    pub notes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<Loss>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Change {
+    /// `create`, `change` or `remove`.
+    pub action: String,
+    /// `service`, `network`, `secret`, `config` or `namespace`.
+    pub kind: String,
+    pub name: String,
+    pub fields: Vec<Field>,
+    /// For a new service, the nodes on which its tasks can run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<Vec<String>>,
+}
+
+impl fmt::Display for Plan {
+    /// One line for each change and each changed field, then changes outside of the files, and notes.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for step in &self.steps {
+            let (action, kind, name, fields) = parts(step);
+            let sign = match action {
+                "create" => '+',
+                "change" => '~',
+                _ => '-',
+            };
+            writeln!(f, "{sign} {action} {kind} {name}")?;
+            if let Step::MakeService { spec, nodes, .. } = step {
+                describe::lines(spec, nodes).iter().try_for_each(|line| writeln!(f, "    {}", escaped(line)))?;
+            }
+            write_fields(f, fields)?;
+        }
+        for drift in &self.drift {
+            writeln!(
+                f,
+                "! service {} was changed outside of the files and keeps the change; --force undoes it:",
+                drift.service
+            )?;
+            for field in drift.fields.iter().map(hidden) {
+                let (is, should) = (value_shown(field.old.as_ref()), value_shown(field.new.as_ref()));
+                writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", shown(&field.path))))?;
+            }
+        }
+        for note in &self.notes {
+            writeln!(f, "note: {}", escaped(note))?;
+        }
+        for loss in &self.losses {
+            writeln!(f, "loss: {}", escaped(&loss.text))?;
+        }
+        if self.steps.is_empty() {
+            return writeln!(f, "stack {}: no changes", self.stack);
+        }
+        let count = |wanted: &str| self.steps.iter().filter(|s| parts(s).0 == wanted).count();
+        let counts = [("create", count("create")), ("change", count("change")), ("remove", count("remove"))];
+        let words: Vec<String> =
+            counts.iter().filter(|(_, n)| *n > 0).map(|(word, n)| format!("{n} to {word}")).collect();
+        writeln!(f, "stack {}: {}", self.stack, words.join(", "))
+    }
+}
+
+fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
+    for field in fields.iter().filter(|field| !field.is_of_storage()).map(hidden) {
+        if let Some(line) = sent_files::line(&field) {
+            writeln!(f, "    {}", escaped(&line))?;
+            continue;
+        }
+        let (old, new) = (value_shown(field.old.as_ref()), value_shown(field.new.as_ref()));
+        writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", shown(&field.path))))?;
+    }
+    Ok(())
+}
+
+/// (action, kind, name, changed fields).
+fn parts(step: &Step) -> (&'static str, &'static str, &str, &[Field]) {
+    match step {
+        Step::MakeNetwork { name, .. } => ("create", "network", name, &[]),
+        Step::MakeFile { kind, name, .. } => ("create", kind.word(), name, &[]),
+        Step::SetNamespace { name, pods: None, .. } => ("remove", "namespace", name, &[]),
+        Step::SetNamespace { name, is_new, fields, .. } => {
+            (if *is_new { "create" } else { "change" }, "namespace", name, fields)
+        }
+        Step::MakeService { name, .. } => ("create", "service", name, &[]),
+        Step::ChangeService { name, fields, .. } => ("change", "service", name, fields),
+        Step::RemoveService { name, .. } => ("remove", "service", name, &[]),
+        Step::RemoveNetwork { name, .. } => ("remove", "network", name, &[]),
+        Step::RemoveFile { kind, name, .. } => ("remove", kind.word(), name, &[]),
+    }
+}
+
+impl Plan {
+    pub fn report(&self) -> Report {
+        let change = |step: &Step| {
+            let (action, kind, name, fields) = parts(step);
+            let (fields, nodes) = match step {
+                Step::MakeService { spec, nodes, .. } => (describe::fields(spec), Some(nodes.clone())),
+                _ => (fields.iter().map(hidden).collect(), None),
+            };
+            Change { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
+        };
+        let changes = self.steps.iter().map(change).collect();
+        let drift = |drift: &Drift| Drift { fields: drift.fields.iter().map(hidden).collect(), ..drift.clone() };
+        Report {
+            stack: self.stack.clone(),
+            changes,
+            drift: self.drift.iter().map(drift).collect(),
+            notes: self.notes.clone(),
+            losses: self.losses.clone(),
+        }
+    }
+
+    /// The numbers of created, changed and removed objects, for the history.
+    pub fn summary(&self) -> String {
+        let last = self.to_string();
+        last.lines().last().and_then(|line| line.split_once(": ")).map(|(_, rest)| rest.to_owned()).unwrap_or_default()
+    }
+}

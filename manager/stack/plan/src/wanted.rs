@@ -1,0 +1,101 @@
+//! What the files of a stack want.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use skep_docker_json::as_json;
+use skep_proto::model::kube::applied::AppliedPods;
+use skep_proto::model::{FileKind, NetworkSpec, ServiceSpec};
+
+use super::checkout::Checkout;
+use super::directives::Directives;
+use super::object::Object;
+
+/// Clients send it and revisions store it, with specs in Docker's JSON, so fields may only be added.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Wanted {
+    pub name: String,
+    /// By name.
+    #[serde(with = "as_json")]
+    pub networks: BTreeMap<String, NetworkSpec>,
+    /// Names.
+    #[serde(default)]
+    pub external_networks: Vec<String>,
+    /// Without their content.
+    #[serde(default)]
+    pub files: Vec<FileWanted>,
+    /// By name.
+    #[serde(with = "as_json")]
+    pub services: BTreeMap<String, ServiceSpec>,
+    /// Kept for files that are applied later.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<Object>,
+    /// What its manifests add to namespaces. With `None` they stay as they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespaces: Option<BTreeMap<String, AppliedPods>>,
+    /// The files that declare each service and network, by [`crate::origin_key`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub origins: BTreeMap<String, Vec<String>>,
+    /// The given files and folders.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scope: Vec<String>,
+    /// The stack comes from an earlier revision, so the objects of later ones may be removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_return: bool,
+    /// Services of earlier files that the given files change, by name: (spec before, spec after).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "as_json")]
+    pub followers: BTreeMap<String, (ServiceSpec, ServiceSpec)>,
+    /// Aliases that are no reason to replace tasks that another client created.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_names: BTreeMap<String, Vec<String>>,
+    /// By service, the paths of fields that an incomplete apply may have written. A difference there is no manual change.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unsettled: BTreeMap<String, BTreeSet<Vec<String>>>,
+    /// `None` where mounts have Swarm's meaning, and in revisions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkout: Option<Checkout>,
+    #[serde(default, skip_serializing_if = "Directives::is_empty")]
+    pub directives: Directives,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileWanted {
+    pub kind: FileKind,
+    pub key: String,
+    /// Name in the cluster, without a version number.
+    pub name: String,
+    /// The file gives the name.
+    pub is_named: bool,
+    /// Otherwise it must exist.
+    pub has_content: bool,
+}
+
+/// Secrets and configs that a service's spec refers to.
+pub fn references(spec: &ServiceSpec) -> impl Iterator<Item = (FileKind, String)> {
+    spec.files().map(|(kind, name)| (kind, name.to_owned()))
+}
+
+impl Wanted {
+    /// The images of its services, and of those that it changes.
+    pub fn images(&self) -> BTreeSet<String> {
+        let specs = self.services.values().chain(self.followers.values().map(|(_, now)| now));
+        specs.flat_map(|spec| &spec.task.containers).map(|container| container.image.clone()).collect()
+    }
+
+    /// Secrets and configs that its services and objects refer to.
+    pub fn references(&self) -> impl Iterator<Item = (FileKind, String)> + '_ {
+        self.services.values().flat_map(references).chain(self.objects.iter().flat_map(Object::references))
+    }
+
+    /// Whether an incomplete apply may have written the field of a service, or a part of it.
+    pub(super) fn is_unsettled(&self, service: &str, field: &[String]) -> bool {
+        self.unsettled.get(service).into_iter().flatten().any(|path| path.starts_with(field) || field.starts_with(path))
+    }
+
+    /// Replaces the names of secrets and configs by those in the cluster.
+    pub fn resolved(&self, names: &BTreeMap<(FileKind, String), String>) -> Self {
+        let services = self.services.iter().map(|(name, spec)| (name.clone(), super::with_names(spec, names)));
+        let objects = self.objects.iter().map(|object| object.resolved(names));
+        Self { services: services.collect(), objects: objects.collect(), ..self.clone() }
+    }
+}

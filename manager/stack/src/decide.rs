@@ -1,0 +1,264 @@
+//! Decides what an apply is to do: the plan for the user, and the targets for the leader. Pure.
+
+use std::mem::discriminant;
+
+use skep_backend::state::ClusterState;
+use skep_docker_json::as_json::AsJson;
+use skep_docker_json::credentials::Credentials;
+use skep_docker_json::spec::validate;
+use skep_docker_json::time::rfc3339;
+use skep_manifest::reader::is_stack_name;
+use skep_plan::{Loss, Observed, Plan, Refusal, Step, Wanted, attempted, plan, remembered};
+use skep_proto::labels::FILE_LABEL;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::namespace::dns_label;
+use skep_proto::model::secret::EMPTY_LABEL;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::stack::StackChange;
+use skep_proto::model::{FileKind, NetworkSpec, ServiceSpec, Timestamp};
+use skep_wire::convert::{WireForm, encode};
+
+use crate::StackError;
+use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
+use crate::record::{Object, Spec, Target, digest};
+use crate::revisions::{self, History, Revision};
+use crate::{conflicts, observe, releases};
+
+/// Services in one apply: their names must fit into its record.
+const MAX_SERVICES: usize = 10_000;
+
+pub struct Decision {
+    pub answer: Answer,
+    /// In order of execution.
+    pub targets: Vec<Target>,
+}
+
+/// What the steps before the plan have to say.
+#[derive(Debug, Default)]
+pub struct Remarks {
+    pub notes: Vec<String>,
+    pub refusals: Vec<Refusal>,
+    pub losses: Vec<Loss>,
+    pub change: StackChange,
+    /// For the revision.
+    pub author: Option<String>,
+}
+
+/// Checks what the readers of files guarantee, since any program may send a request.
+pub fn check(request: &Request) -> Result<(), StackError> {
+    let Wanted { name, services, followers, .. } = &request.wanted;
+    let invalid = |text| Err(StackError::Invalid(text));
+    if !is_stack_name(name) {
+        return invalid(format!("{name:?} is not a valid name of a stack"));
+    }
+    if services.len() > MAX_SERVICES {
+        let count = services.len();
+        return invalid(format!("the files have {count} services, the limit is {MAX_SERVICES}: apply them in parts"));
+    }
+    let namespaces = request.wanted.namespaces.iter().flatten();
+    if let Some((other, _)) = { namespaces }.find(|(other, pods)| pods.stack != *name || dns_label(other) != **other) {
+        return invalid(format!("{other:?} is not a namespace of the stack {name}"));
+    }
+    let followers = followers.iter().flat_map(|(name, (before, now))| [(name, before), (name, now)]);
+    let services = services.iter().chain(followers).map(|(name, spec)| (name, &spec.annotations));
+    let networks = request.wanted.networks.iter().map(|(name, spec)| (name, &spec.annotations));
+    if let Some((name, _)) = services.chain(networks).find(|(name, own)| own.name != **name) {
+        return invalid(format!("the spec of {name} needs this Name"));
+    }
+    Ok(())
+}
+
+pub fn decide(
+    request: &Request,
+    remarks: Remarks,
+    state: &dyn ClusterState,
+    now: Timestamp,
+) -> Result<Decision, StackError> {
+    let wanted = &request.wanted;
+    let mut history = History::of(state, &wanted.name)?;
+    let mut observed = observe::observe(state, wanted, &request.contents, &history);
+    let mut plan = plan(wanted, &observed, request.how);
+    plan.notes.extend(remarks.notes);
+    plan.refusals.extend(remarks.refusals);
+    plan.losses.extend(remarks.losses);
+    releases::complete(&mut plan, wanted, &observed, state);
+    crate::single_host::check(&mut plan, wanted, state);
+    let mut answer =
+        Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
+    answer.refusals = [observe::missing(state, wanted), plan.refusals.clone(), conflicts::find(state, &plan)].concat();
+    answer.warnings = crate::pods::hidden_services(state, wanted);
+    let mut changes = Vec::new();
+    for step in &plan.steps {
+        match target(step, request, state) {
+            (name, Ok(object)) => changes.push((name, object)),
+            (name, Err(message)) => answer.refusals.push(Refusal { about: name.clone(), message }),
+        }
+    }
+    answer.refusals.extend(crate::consent::missing(&plan.losses, request));
+    let stack = state.stack(&wanted.name).map_err(|error| StackError::Invalid(error.to_string()))?;
+    if request.dry_run || !answer.refusals.is_empty() || (request.stop_at_doubts && !plan.doubts.is_empty()) {
+        return Ok(Decision { answer, targets: Vec::new() });
+    }
+    if history.last_number() != request.last_revision {
+        return Err(StackError::Conflict(wanted.name.clone()));
+    }
+    let mut targets = Targets::default();
+    if state.managers_support(Feature::Stacks) && stack.clone().with(remarks.change.clone()) != stack {
+        targets.push(&wanted.name, Object::Stack(Box::new(remarks.change)));
+    }
+    let attempt = if plan.is_empty() { Vec::new() } else { history.pack_attempt(attempted(wanted, &plan, &observed)) };
+    let mut obsolete: Vec<(String, String)> =
+        history.attempt_configs().map(|config| (config.spec.annotations.name.clone(), config.id.to_string())).collect();
+    if !attempt.is_empty() {
+        let own = attempt.iter().map(|(name, _)| (name.clone(), String::new())).collect();
+        targets.add_configs(attempt);
+        // The new attempt contains the earlier ones.
+        targets.remove_configs(std::mem::replace(&mut obsolete, own));
+    }
+    changes.into_iter().for_each(|(name, object)| targets.push(name, object));
+    let completed = releases::restored_one_offs(wanted, &history.revisions);
+    releases::prepare(&mut targets.all, wanted.is_return, &completed);
+    let whole = remembered(wanted, &plan, &observed);
+    // The same files again succeed only when their release does. Retries share a revision, or they would displace the
+    // good ones.
+    let last = history.last().filter(|last| revisions::are_same(&last.wanted, &whole));
+    let mut accepted = awaited(wanted, &plan, last, state);
+    accepted.awaited.retain(|name| releases::gets_tasks(name, &plan, &completed, state));
+    match last.filter(|last| plan.is_empty() || last.failed) {
+        Some(same) => {
+            accepted.revision = same.number;
+            targets.remove_configs(obsolete);
+        }
+        None => {
+            accepted.revision = history.next_number();
+            let (at, source, summary) = (rfc3339(now), request.source.clone(), plan.summary());
+            let revision =
+                Revision { number: accepted.revision, at, source, summary, wanted: whole, ..Revision::default() };
+            let revision = Revision {
+                completed_before: releases::completed(history.last(), state),
+                author: remarks.author,
+                ..revision
+            };
+            targets.add_configs(revisions::pack(&revision));
+            targets.remove_configs(obsolete);
+            targets.make_room(revision, &mut history, &mut observed, request);
+        }
+    }
+    answer.accepted = Some(accepted);
+    Ok(Decision { answer, targets: targets.all })
+}
+
+/// The services to wait for. `same` is the last revision, if the files are as they were then.
+fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn ClusterState) -> Accepted {
+    let is_retry = same.is_some_and(|same| same.failed);
+    let is_unfinished = |name: &str| {
+        let update = state.service_named(name).and_then(|service| Some(service.update_status.as_ref()?.state));
+        same.is_some() && plan.drift.is_empty() && matches!(update, Some(UpdateState::Updating | UpdateState::Paused))
+    };
+    let written = plan.steps.iter().filter_map(|step| match step {
+        Step::MakeService { name, .. } | Step::ChangeService { name, .. } => Some(name),
+        _ => None,
+    });
+    let others = wanted.services.keys().filter(|name| is_retry || is_unfinished(name));
+    Accepted { is_retry, awaited: written.chain(others).cloned().collect(), ..Accepted::default() }
+}
+
+/// The name of a step's object, and how it is to be.
+fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&'a String, Result<Object, String>) {
+    match step {
+        Step::MakeNetwork { name, spec } => {
+            let checked = NetworkSpec::from_json(spec.to_json()).map_err(|why| format!("the network {name}: {why}"));
+            (name, checked.map(Object::Network))
+        }
+        Step::MakeFile { kind, name, file } => (name, new_file(*kind, name, *file, request)),
+        Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
+            let present = state.service_named(name);
+            let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
+            let successors = present.map(|present| crate::record::successors(&present)).unwrap_or_default();
+            let spec = service(spec, request).map_err(|why| format!("the service {name}: {why}"));
+            (name, spec.map(|spec| Object::Service { spec: Box::new(Spec(spec)), replaces, successors }))
+        }
+        Step::SetNamespace { name, pods, .. } => {
+            (name, Ok(pods.clone().map_or(Object::NoNamespace {}, Object::Namespace)))
+        }
+        Step::RemoveService { name, id } => (name, Ok(Object::NoService(id.clone()))),
+        Step::RemoveNetwork { name, id } => (name, Ok(Object::NoNetwork(id.clone()))),
+        Step::RemoveFile { kind, name, id } => (name, Ok(Object::NoFile(*kind, id.clone()))),
+    }
+}
+
+fn new_file(kind: FileKind, name: &str, position: usize, request: &Request) -> Result<Object, String> {
+    let (word, limit) = (kind.word(), kind.limit());
+    let content = request.contents.get(position).cloned().flatten();
+    let mut content = content.ok_or_else(|| format!("the request has no content for the {word} {name}"))?;
+    if content.data.0.len() >= limit {
+        return Err(format!("the {word} {name} has {} bytes, and must have less than {limit}", content.data.0.len()));
+    }
+    content.labels.insert(FILE_LABEL.to_owned(), request.wanted.files[position].key.clone());
+    content.labels.extend(content.data.0.is_empty().then(|| (EMPTY_LABEL.to_owned(), "true".to_owned())));
+    Ok(Object::File(kind, content))
+}
+
+/// Reads a spec as `POST /services/create` does. Each container gets the credentials for its own image only.
+fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, String> {
+    let mut spec = ServiceSpec::from_json(spec.to_json())?;
+    validate::service(&spec).map_err(|error| error.to_string())?;
+    let headers = request.credentials.get(&spec.annotations.name).into_iter().chain([&request.user_credentials]);
+    let all: Vec<Credentials> = headers.filter_map(|header| Credentials::from_header(header)).collect();
+    for container in &mut spec.task.containers {
+        container.registry_auth = all.iter().find_map(|credentials| credentials.for_image(&container.image));
+    }
+    match encode(&spec).len() {
+        bytes if bytes > ServiceSpec::MAX_BYTES => {
+            Err(format!("its spec has {bytes} bytes: put large data into a config"))
+        }
+        _ => Ok(spec),
+    }
+}
+
+#[derive(Default)]
+struct Targets {
+    all: Vec<Target>,
+    phase: usize,
+}
+
+impl Targets {
+    /// Each kind of change begins a phase.
+    fn push(&mut self, name: &str, wanted: Object) {
+        if self.all.last().is_some_and(|last| discriminant(&last.wanted) != discriminant(&wanted)) {
+            self.phase += 1;
+        }
+        self.all.push(Target { phase: self.phase, name: name.to_owned(), wanted, restore: None });
+    }
+
+    /// Creates configs in a phase of their own.
+    fn add_configs(&mut self, configs: Vec<(String, FileContent)>) {
+        self.phase += 1;
+        configs.into_iter().for_each(|(name, content)| self.push(&name, Object::File(FileKind::Config, content)));
+        self.phase += 1;
+    }
+
+    /// Removes configs, given by name and id, after all earlier targets are reached.
+    fn remove_configs(&mut self, configs: Vec<(String, String)>) {
+        self.phase += 1;
+        configs.into_iter().for_each(|(name, id)| self.push(&name, Object::NoFile(FileKind::Config, id)));
+    }
+
+    /// Removes the oldest revisions for a new one, with the secrets and configs that only they needed.
+    fn make_room(&mut self, revision: Revision, history: &mut History, observed: &mut Observed, request: &Request) {
+        let dropped = history.push(revision);
+        for config in &dropped {
+            self.push(&config.spec.annotations.name, Object::NoFile(FileKind::Config, config.id.to_string()));
+        }
+        if dropped.is_empty() {
+            return;
+        }
+        observed.held = observe::held(history);
+        // Those that the plan has removed by then are no step.
+        for step in plan(&request.wanted, observed, request.how).steps {
+            if let Step::RemoveFile { kind, name, id } = step {
+                self.push(&name, Object::NoFile(kind, id));
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The files that a stack has, and that its revisions had. Pure.
+
+use std::collections::BTreeMap;
+
+use skep_backend::state::ClusterState;
+use skep_proto::model::ServiceSpec;
+use skep_proto::model::sent_files::{SentFiles, SentPart};
+
+use crate::StackError;
+use crate::observe::is_of;
+use crate::revisions::History;
+
+#[derive(Debug, Default)]
+pub struct Known {
+    /// By service and target.
+    pub present: BTreeMap<(String, String), SentFiles>,
+    /// Of revisions, newest first.
+    pub earlier: Vec<SentPart>,
+}
+
+impl Known {
+    pub fn of(state: &dyn ClusterState, stack: &str) -> Result<Self, StackError> {
+        let mut known = Self::default();
+        for service in state.services().iter().filter(|service| is_of(&service.spec.annotations, stack)) {
+            for mount in service.spec.task.containers.iter().flat_map(|container| &container.mounts) {
+                let key = (service.spec.annotations.name.clone(), mount.target.clone());
+                known.present.extend(mount.sent_files().map(|files| (key, files.clone())));
+            }
+        }
+        let history = History::of(state, stack)?;
+        let specs = history.revisions.iter().rev().flat_map(|revision| revision.wanted.services.values());
+        known.earlier = specs.flat_map(in_spec).flat_map(|(_, files)| files.parts).collect();
+        Ok(known)
+    }
+
+    pub fn of_mount(&self, service: &str, target: &str) -> Option<&SentFiles> {
+        self.present.get(&(service.to_owned(), target.to_owned()))
+    }
+
+    /// The parts with files that services have for a path.
+    pub fn current<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a SentPart> {
+        let all = self.present.values().flat_map(|files| &files.parts);
+        all.filter(move |part| part.path == path && !part.image.is_empty())
+    }
+
+    /// The same, and then those of revisions.
+    pub fn all<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a SentPart> {
+        self.current(path).chain(self.earlier.iter().filter(move |part| part.path == path && !part.image.is_empty()))
+    }
+
+    /// For a new mount of a path that is not sent now.
+    pub fn latest(&self, path: &str) -> Option<&SentPart> {
+        self.all(path).next()
+    }
+}
+
+/// The files of a spec, by target.
+pub fn in_spec(spec: &ServiceSpec) -> Vec<(String, SentFiles)> {
+    spec.mounts().filter_map(|mount| Some((mount.target.clone(), mount.sent_files()?.clone()))).collect()
+}

@@ -1,0 +1,270 @@
+use std::sync::Mutex;
+
+use async_trait::async_trait;
+use serde_json::json;
+use skep_plan::checkout::{Checkout, ClientPath, PathKind};
+use skep_proto::digest::Digest;
+use skep_proto::model::NodeId;
+use skep_proto::model::sent_files::{Content, Entry, Listing, Sample, SentPart, VolumeAnswer};
+
+use super::*;
+use crate::fake::{Fake, STACK};
+
+/// A cluster with one volume, and a client.
+struct World {
+    known: Known,
+    images: BTreeMap<String, Listing>,
+    volume: Result<VolumeAnswer, String>,
+    set_data: Mutex<Option<bool>>,
+    /// The texts of the files in each path that the client has.
+    client: BTreeMap<&'static str, Vec<&'static str>>,
+    node: Option<NodeId>,
+    /// What the client was asked for in the last apply.
+    asked: Vec<(String, Need)>,
+}
+
+#[async_trait]
+impl Nodes for World {
+    async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
+        if let Ask::SetData(is_data) = ask {
+            *self.set_data.lock().unwrap() = Some(*is_data);
+        }
+        tree.places.iter().filter(|(_, at)| at == "content/data").map(|_| self.volume.clone()).collect()
+    }
+
+    async fn fetch(&self, image: &str) -> bool {
+        self.images.contains_key(image)
+    }
+
+    async fn listing(&self, image: &str) -> Option<Listing> {
+        self.images.get(image).cloned()
+    }
+
+    async fn replicate(&self, _: &str) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+fn listing(texts: &[&str]) -> Listing {
+    let entry = |content| Entry { content, mode: 0o644, uid: 0, gid: 0, mtime: 0 };
+    let file = |(name, text): (usize, &&str)| {
+        let content = Content::File { size: text.len() as u64, digest: Digest::of(text.as_bytes()) };
+        (name.to_string().into_bytes(), entry(content))
+    };
+    Listing(texts.iter().enumerate().map(file).chain([(Vec::new(), entry(Content::Directory))]).collect())
+}
+
+impl World {
+    async fn applied() -> Self {
+        let client = [("./app", vec!["code"]), ("./app/data", vec!["a", "b"]), ("./conf", vec!["on"])].into();
+        let (known, images, volume) = (Known::default(), BTreeMap::new(), Ok(VolumeAnswer::default()));
+        let mut world = Self { known, images, volume, set_data: Mutex::default(), client, node: None, asked: vec![] };
+        assert_eq!(world.apply(|_| {}).await.1, ["app", "db", "web"]);
+        world
+    }
+
+    fn request(&self) -> Request {
+        let services = [
+            ("app", "./app", json!({"Type": "volume", "Source": "vol", "VolumeOptions": {"Subpath": "content"}})),
+            (
+                "db",
+                "./app/data",
+                json!({"Type": "volume", "Source": "vol", "VolumeOptions": {"Subpath": "content/data"}}),
+            ),
+            ("media", "./app/media", json!({"Type": "bind", "Source": "/p/app/media"})),
+            ("web", "./conf", json!({"Type": "volume", "ReadOnly": true})),
+        ];
+        let (mut request, mut checkout) = (Request::default(), Checkout { node: self.node, ..Checkout::default() });
+        for (name, path, mut mount) in services {
+            mount["Target"] = json!("/m");
+            let task = json!({"ContainerSpec": {"Image": "x", "Mounts": [mount]}});
+            let spec =
+                json!({"Name": name, "TaskTemplate": task, "Storage": {"Relative": [{"Target": "/m", "Path": path}]}});
+            request.wanted.services.insert(name.into(), skep_docker_json::requests::read_service_spec(spec).unwrap());
+            let kind =
+                if self.client.contains_key(path) || name == "media" { PathKind::Directory } else { PathKind::Missing };
+            checkout.paths.insert(
+                path.into(),
+                ClientPath { absolute: format!("/p{}", &path[1..]), kind, ..ClientPath::default() },
+            );
+        }
+        (request.wanted.name, request.wanted.checkout) = ("shop".into(), Some(checkout));
+        request
+    }
+
+    /// Plays the client. Returns the last result, and the services that have changed.
+    async fn apply(&mut self, change: impl FnOnce(&mut Request)) -> (Attached, Vec<String>) {
+        let mut given = self.request();
+        change(&mut given);
+        self.asked.clear();
+        let (attached, request) = loop {
+            let (mut request, mounts) = (given.clone(), layout::mounts(&given.wanted));
+            let attached = attach_with(self, &mut request, (&mounts, &self.known), 7).await.unwrap();
+            let needs = attached.question().map_or_else(|| attached.needs.clone(), |answer| answer.needs);
+            if needs.is_empty() || (attached.question().is_none() && !attached.refusals.is_empty()) {
+                break (attached, request);
+            }
+            assert!(request.dry_run);
+            for (path, need) in needs {
+                let (listing, offer) =
+                    (listing(&self.client[&*path]), given.offers.paths.entry(path.clone()).or_default());
+                match &need {
+                    Need::Id { .. } => offer.id = listing.id().to_string(),
+                    Need::Listing => offer.listing = Some(listing),
+                    Need::Upload { .. } => {
+                        offer.image = format!("{}@{}", repository("shop"), Digest::of(&listing.encode()));
+                        self.images.insert(offer.image.clone(), listing);
+                    }
+                }
+                self.asked.push((path, need));
+            }
+        };
+        let mut changed = Vec::new();
+        for (service, spec) in request.wanted.services.iter().filter(|_| !request.dry_run) {
+            for (target, files) in in_spec(spec) {
+                self.known.earlier.splice(..0, files.parts.clone());
+                if self.known.present.insert((service.clone(), target), files.clone()) != Some(files) {
+                    changed.push(service.clone());
+                }
+            }
+        }
+        (attached, changed)
+    }
+
+    fn files(&self, service: &str) -> &SentFiles {
+        self.known.of_mount(service, "/m").unwrap()
+    }
+
+    fn uploads(&self) -> Vec<(&str, &[usize])> {
+        let uploads = self.asked.iter().filter_map(|(path, need)| match need {
+            Need::Upload { positions, .. } => Some((path.as_str(), &positions[..])),
+            Need::Id { .. } | Need::Listing => None,
+        });
+        uploads.collect()
+    }
+}
+
+fn one(path: &str) -> Sample {
+    Sample { count: 1, paths: vec![path.into()] }
+}
+
+#[tokio::test]
+async fn unchanged_files_cost_their_ids_and_binds_are_not_read() {
+    let mut world = World::applied().await;
+    assert_eq!(world.apply(|_| {}).await, (Attached::default(), vec![]));
+    let id = |path: &str, nested: &[&str]| {
+        (path.into(), Need::Id { nested: nested.iter().map(|at| (*at).into()).collect() })
+    };
+    assert_eq!(world.asked, [id("./app", &["data", "media"]), id("./app/data", &[]), id("./conf", &[])]);
+}
+
+#[tokio::test]
+async fn a_changed_file_is_uploaded_alone_and_rolls_the_services_that_see_it() {
+    let mut world = World::applied().await;
+    world.client.insert("./app/data", vec!["a", "new"]);
+    let (planned, changed) = world.apply(|request| request.dry_run = true).await;
+    assert_eq!(planned.notes, ["./app/data: 1 file changed (1); 3 B to send"]);
+    assert!(changed.is_empty() && world.uploads().is_empty());
+    assert_eq!(world.apply(|_| {}).await, (planned, vec!["app".into(), "db".into()]));
+    assert_eq!(world.uploads(), [("./app/data", &[1][..])]);
+
+    world.client.insert("./app/data", vec!["a", "b"]);
+    assert_eq!(world.apply(|_| {}).await.1, ["app", "db"]);
+    assert!(world.uploads().is_empty(), "a revision has them");
+}
+
+#[tokio::test]
+async fn a_fresh_clone_changes_nothing_and_lost_files_are_sent_again() {
+    let mut world = World::applied().await;
+    world.client.retain(|path, _| *path == "./app");
+    assert_eq!(world.apply(|_| {}).await.1, [""; 0]);
+    world.client.insert("./conf", vec!["on"]);
+    let lost = world.files("web").parts[0].image.clone();
+    world.images.remove(&lost);
+    world.apply(|_| {}).await;
+    assert_eq!(world.uploads(), [("./conf", &[0][..])]);
+}
+
+#[tokio::test]
+async fn a_conflict_stops_the_plan_before_any_upload_and_has_two_ways_out() {
+    let mut world = World::applied().await;
+    world.client.extend([("./app/data", vec!["a", "new"]), ("./conf", vec!["off"])]);
+    world.volume = Ok(VolumeAnswer { conflicts: one("1"), ..VolumeAnswer::default() });
+    let (refused, changed) = world.apply(|_| {}).await;
+    assert_eq!(refused.refusals, [Refusal { about: "db".into(), message: text::conflict("./app/data", &one("1")) }]);
+    assert!(changed.is_empty() && world.uploads().is_empty());
+
+    let (_, changed) = world.apply(|request| request.offers.keep = ["./app/data".into()].into()).await;
+    assert_eq!((changed, *world.set_data.lock().unwrap()), (vec!["web".into()], Some(true)));
+    world.volume.as_mut().unwrap().is_data = true;
+    assert_eq!(world.apply(|_| {}).await.0.notes, [text::data("./app/data")]);
+    assert!(world.asked.iter().all(|(path, _)| path != "./app/data"));
+
+    let (_, changed) = world.apply(|request| request.offers.send = ["./app/data".into()].into()).await;
+    assert_eq!((changed, *world.set_data.lock().unwrap()), (vec!["app".into(), "db".into()], Some(false)));
+    assert_eq!(world.files("db").parts[0].overwrite, Some(7));
+    world.volume = Ok(VolumeAnswer::default());
+    assert_eq!(world.apply(|_| {}).await.1, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_folder_that_containers_changed_gets_no_files_and_a_node_that_is_down_is_named() {
+    let mut world = World::applied().await;
+    world.client.insert("./app/data", vec!["a", "b", "c"]);
+    world.volume = Ok(VolumeAnswer { changes: 1, modified: one("0"), ..VolumeAnswer::default() });
+    let (held, changed) = world.apply(|_| {}).await;
+    assert_eq!((held.warnings, changed), (vec![text::modified("./app/data", &one("0"))], vec![]));
+
+    world.volume = Err("its node n2 is down".into());
+    assert_eq!(world.apply(|_| {}).await.0.warnings, [text::not_compared("./app/data", "its node n2 is down")]);
+    assert_eq!(world.files("db").parts[0].overwrite, None);
+    world.volume = Ok(VolumeAnswer { is_withheld: true, conflicts: one("2"), ..VolumeAnswer::default() });
+    assert_eq!(world.apply(|_| {}).await.0.refusals.len(), 1, "the node has kept what containers wrote");
+}
+
+#[tokio::test]
+async fn files_that_a_failed_release_has_replaced_are_written_again() {
+    let mut world = World::applied().await;
+    world.volume =
+        Ok(VolumeAnswer { replaced: vec![listing(&["a", "b"]).id().to_string()], ..VolumeAnswer::default() });
+    assert_eq!(world.apply(|_| {}).await.1, ["app", "db"]);
+    assert!(world.uploads().is_empty());
+}
+
+#[tokio::test]
+async fn a_node_binds_its_original_until_another_checkout_changes_the_content() {
+    let mut world = World::applied().await;
+    world.node = Some(NodeId(1));
+    world.client.insert("./conf", vec!["off"]);
+    assert_eq!(world.apply(|_| {}).await.1, ["web"]);
+    assert_eq!((world.files("web").node, &*world.files("web").original), (Some(NodeId(1)), "/p/conf"));
+    world.node = None;
+    assert_eq!(world.apply(|_| {}).await.1, [""; 0]);
+    world.client.insert("./conf", vec!["on"]);
+    world.apply(|_| {}).await;
+    assert_eq!(world.files("web").node, None);
+}
+
+#[test]
+fn a_limited_token_names_neither_the_files_of_other_stacks_nor_paths_of_nodes() {
+    let fake = Fake::default();
+    let check = |files: SentFiles| {
+        let mut request = fake.request("services: {web: {image: x, volumes: [/m]}}");
+        request.wanted.services.values_mut().for_each(|spec| layout::set(spec, "/m", &files));
+        let limit = crate::StackLimit([STACK.to_owned()].into());
+        limit.check_request(&request, &fake).map_err(|error| error.to_string())
+    };
+    let of = |stack: &str| {
+        let image = format!("{}@{}", repository(stack), Digest::of(b""));
+        SentFiles { parts: vec![SentPart { image, ..SentPart::default() }], ..SentFiles::default() }
+    };
+    assert_eq!(check(of(STACK)), Ok(()));
+    for (files, part) in [
+        (of("other"), "the files of another stack"),
+        (SentFiles { node: Some(NodeId(1)), original: "/srv".into(), ..of(STACK) }, "the path /srv of a node"),
+        (SentFiles { import: "/srv".into(), ..of(STACK) }, "the path /srv of a node"),
+    ] {
+        let error = check(files).unwrap_err();
+        assert!(error.contains(part), "{error}");
+    }
+}

@@ -1,0 +1,99 @@
+//! The images of revisions: which ones each ran, and whether a rollback still finds them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use skep_backend::state::ClusterState;
+use skep_docker_json::credentials::Credentials;
+use skep_manifest::stack::STACK_LABEL;
+use skep_operations::Backend;
+use skep_plan::{Refusal, Wanted};
+use skep_proto::labels::REVISION_LABEL;
+use skep_proto::model::{ServiceSpec, sent_files};
+use skep_proto::reference::full_image;
+
+use crate::record::{Object, Target};
+use crate::revisions::{self, History};
+use crate::{Request, Revision};
+
+/// The images of all revisions of all stacks. One that cannot be read cannot be returned to either.
+pub fn of_revisions(state: &dyn ClusterState) -> BTreeSet<String> {
+    let configs = state.configs();
+    let labels = configs.iter().map(|config| &config.spec.annotations.labels);
+    let stacks =
+        labels.filter(|labels| labels.contains_key(REVISION_LABEL)).filter_map(|labels| labels.get(STACK_LABEL));
+    let histories = BTreeSet::from_iter(stacks).into_iter().filter_map(|stack| History::of(state, stack).ok());
+    histories.flat_map(|history| history.revisions).flat_map(|revision| of_stack(&revision.pinned())).collect()
+}
+
+pub fn of_stack(wanted: &Wanted) -> BTreeSet<String> {
+    wanted.services.values().flat_map(|spec| spec.task.images()).map(str::to_owned).collect()
+}
+
+impl Revision {
+    /// Its stack with the digests that the tags of its images stood for.
+    pub fn pinned(&self) -> Wanted {
+        let mut wanted = self.wanted.clone();
+        for (name, spec) in &mut wanted.services {
+            for image in spec.task.containers.iter_mut().map(|container| &mut container.image) {
+                let tag = full_image(image);
+                let is_it = |pinned: &&String| pinned.split_once('@').is_some_and(|(own, _)| full_image(own) == tag);
+                if let Some(pinned) = self.images.get(name).into_iter().flatten().find(is_it) {
+                    image.clone_from(pinned);
+                }
+            }
+        }
+        wanted
+    }
+}
+
+/// Adds to the revision among `targets` the digests that the services have after them.
+pub fn record(targets: &mut Vec<Target>, state: &dyn ClusterState) {
+    let pinned = |spec: &ServiceSpec| Vec::from_iter(spec.task.containers.iter().map(|own| own.image.clone()));
+    let written = targets.iter().filter_map(|target| match &target.wanted {
+        Object::Service { spec, .. } => Some((target.name.clone(), pinned(&spec.0))),
+        _ => None,
+    });
+    let mut written = BTreeMap::from_iter(written);
+    revisions::change_stored(targets, |revision| {
+        let named = revision.wanted.images();
+        for name in revision.wanted.services.keys() {
+            let present = || state.service_named(name).map(|service| pinned(&service.spec));
+            let mut images = written.remove(name).or_else(present).unwrap_or_default();
+            images.retain(|image| image.contains('@') && !named.contains(image));
+            revision.images.extend((!images.is_empty()).then(|| (name.clone(), images)));
+        }
+    });
+}
+
+/// Refusals for the services of a rollback whose images neither a node nor a registry has.
+pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterState) -> Vec<Refusal> {
+    let credentials = Credentials::from_header(&request.user_credentials);
+    let mut searches = Vec::new();
+    for spec in request.wanted.services.values() {
+        let (name, present) = (&spec.annotations.name, state.service_named(&spec.annotations.name));
+        let task = present.as_ref().map(|service| &service.spec.task);
+        let is_in_use =
+            |image: &str| task.is_some_and(|task| task.images().any(|own| full_image(own) == full_image(image)));
+        // Steps do not run in a rollback.
+        let needed = skep_proto::model::TaskSpec { pre_deploy: Vec::new(), ..spec.task.clone() };
+        // No registry is asked for sent files: their own stage looks for them.
+        for image in
+            needed.images().filter(|image| !is_in_use(image) && !sent_files::is_image(image)).map(str::to_owned)
+        {
+            let kept = || task.and_then(|task| task.containers.first()?.auth_for(&image));
+            let auth = credentials.as_ref().and_then(|all| all.for_image(&image)).or_else(kept);
+            let auth = backend.registry_auth(&spec.annotations.labels, &image, auth);
+            let name = name.clone();
+            searches.push(async move {
+                let why = backend.lacks_image(&image, auth).await?;
+                let message = format!(
+                    "the service {name} needs the image {image}, which no node has that is up ({why}): build or load it \
+                     again, or choose another revision"
+                );
+                Some(Refusal { about: name, message })
+            });
+        }
+    }
+    join_all(searches).await.into_iter().flatten().collect()
+}

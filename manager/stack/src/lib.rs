@@ -1,0 +1,66 @@
+//! Applies of stacks: a manager decides and stores what is wanted, and the leader makes it so.
+//!
+//! ```text
+//! skep apply, dashboard -> stacks.rs -> decide.rs -> record.rs: documents in the store
+//!                                                    planner.rs: documents -> services; the leader runs it
+//! ```
+
+mod conflicts;
+mod consent;
+mod decide;
+#[cfg(test)]
+mod fake;
+pub mod files;
+pub mod follow;
+mod kept_images;
+mod limit;
+mod messages;
+mod observe;
+mod orphaned_backups;
+mod pins;
+mod planner;
+mod pods;
+mod pulls;
+mod record;
+mod releases;
+mod revisions;
+pub mod sealed;
+mod single_host;
+mod stacks;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use skep_backend::ControlError;
+
+pub use limit::StackLimit;
+pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
+pub use planner::Applies;
+pub use revisions::Revision;
+pub use skep_manifest::export::Exported;
+pub use skep_manifest::kube::known::StackContext;
+pub use skep_manifest::reader::is_stack_name;
+pub use stacks::Stacks;
+
+/// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.
+pub const MAX_REQUEST_BYTES: usize = 128 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum StackError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    Forbidden(String),
+    #[error("another apply of the stack {0} came first; nothing was changed: apply again")]
+    Conflict(String),
+    #[error(
+        "a manager runs an earlier release of skep ({}); nothing was changed: upgrade all managers first, or until then \
+         use the `skep` of that release",
+        .0.join(", ")
+    )]
+    EarlierManagers(Vec<String>),
+    #[error(transparent)]
+    Control(#[from] ControlError),
+}

@@ -1,0 +1,200 @@
+//! Requests and answers of `/skep/stacks/…`. Clients and daemons of neighbouring releases exchange them, so fields may
+//! only be added.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use skep_docker_json::credentials::Credentials;
+use skep_manifest::Stack;
+use skep_plan::checkout::Checkout;
+use skep_plan::directives::Pull;
+use skep_plan::{FileWanted, How, Refusal, Report, Wanted};
+use skep_proto::model::Labels;
+
+use crate::Revision;
+use crate::files::{Need, Offers};
+
+/// Among [`Progress::failures`] of an apply that a client has stopped.
+pub const CANCELLED: &str = "the apply was cancelled";
+
+/// Asks for the plan of a stack, and for its execution. It holds secrets, and so has no `Debug`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Request {
+    pub wanted: Wanted,
+    /// The content of [`Wanted::files`], by position; `None` for those that must exist.
+    pub contents: Vec<Option<FileContent>>,
+    /// Names of the files or the revision, for the history.
+    pub source: String,
+    /// The last revision when the client read its files, which refer to its objects; 0 for none.
+    pub last_revision: u64,
+    pub how: How,
+    pub resolve: ResolveImage,
+    /// Registry credentials from manifests by service, as values of `X-Registry-Config`.
+    pub credentials: BTreeMap<String, String>,
+    /// Those of the user, for images that have none above.
+    pub user_credentials: String,
+    /// Only return the plan.
+    pub dry_run: bool,
+    /// Only return the plan if it has [`Answer::doubts`], so that the client can ask its user.
+    pub stop_at_doubts: bool,
+    /// The request has settings that a manager below cluster version 11 would drop. It refuses this field instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_version_11: bool,
+    /// The files beside a Compose file.
+    #[serde(skip_serializing_if = "Offers::is_empty")]
+    pub offers: Offers,
+    /// The names of the [losses](skep_plan::Loss) that the user accepts.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_losses: BTreeSet<String>,
+}
+
+impl Request {
+    pub fn of(stack: &Stack, source: String, last: Option<&Revision>) -> Self {
+        let contents = stack.parts.files.iter().map(|file| {
+            let data = Base64(file.content.as_ref()?.0.clone());
+            Some(FileContent { labels: file.labels.clone(), template_driver: file.template_driver.clone(), data })
+        });
+        let credentials = stack.parts.services.iter().filter_map(|service| {
+            let mut all = Credentials::default();
+            for container in &service.spec.task.containers {
+                container.registry_auth.iter().for_each(|auth| all.insert(&container.image, auth));
+            }
+            (!all.is_empty()).then(|| (service.spec.annotations.name.clone(), all.header()))
+        });
+        Self {
+            wanted: Wanted::from(stack),
+            contents: contents.collect(),
+            source,
+            last_revision: last.map_or(0, |last| last.number),
+            credentials: credentials.collect(),
+            needs_version_11: needs_version_11(stack),
+            ..Self::default()
+        }
+    }
+
+    /// Returns to `revision`. It names secrets and configs by their names in the cluster, where they still exist.
+    pub fn of_rollback(revision: &Revision, last: &Revision) -> Self {
+        let used: BTreeSet<_> = revision.wanted.references().collect();
+        let file = |(kind, name): (_, String)| FileWanted {
+            kind,
+            key: name.clone(),
+            name,
+            is_named: true,
+            has_content: false,
+        };
+        let wanted = Wanted {
+            files: used.into_iter().map(file).collect(),
+            is_return: true,
+            scope: revision.wanted.origins.values().flatten().cloned().collect(),
+            ..revision.pinned()
+        };
+        Self { wanted, source: format!("revision {}", revision.number), last_revision: last.number, ..Self::default() }
+    }
+}
+
+fn needs_version_11(stack: &Stack) -> bool {
+    let has_new_mounts = |checkout: &Checkout| {
+        !checkout.imports.is_empty() || checkout.services.values().any(|mounts| !mounts.volumes_from.is_empty())
+    };
+    stack.parts.services.iter().any(|service| service.spec.single_host_feature().is_some())
+        || stack.parts.directives.pulls.values().any(|pull| *pull == Pull::Now)
+        || stack.checkout.as_ref().is_some_and(has_new_mounts)
+}
+
+/// A secret or config without its name.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct FileContent {
+    pub labels: Labels,
+    pub template_driver: Option<String>,
+    pub data: Base64,
+}
+
+/// Bytes that are text in JSON.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Base64(pub Vec<u8>);
+
+impl Serialize for Base64 {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&BASE64_STANDARD.encode(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Base64 {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = BASE64_STANDARD.decode(String::deserialize(deserializer)?);
+        bytes.map(Self).map_err(|_| serde::de::Error::custom("the content is not base64"))
+    }
+}
+
+/// Which digests are looked up, as with `docker stack deploy --resolve-image`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ResolveImage {
+    Always,
+    /// Of images that were built or loaded in the cluster, and of new and changed services.
+    #[default]
+    Changed,
+    Never,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Answer {
+    pub plan: Report,
+    /// The plan for people.
+    pub text: String,
+    /// If there are any, nothing is changed.
+    pub refusals: Vec<Refusal>,
+    /// Services that may come from the given files or from others, and are kept.
+    pub doubts: Vec<String>,
+    pub warnings: Vec<String>,
+    /// The warnings about what is not done as the files say. Where nobody reads warnings, they are failures.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub omissions: Vec<String>,
+    /// `None` if the plan was only returned.
+    pub accepted: Option<Accepted>,
+    /// By relative path. The client adds it to [`Request::offers`], and asks again.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub needs: BTreeMap<String, Need>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Accepted {
+    /// The number under which the apply is stored; `None` if there is nothing to do.
+    pub apply: Option<u64>,
+    /// The revision that the stack has afterwards.
+    pub revision: u64,
+    /// That revision exists, and is marked as failed.
+    pub is_retry: bool,
+    /// Names of the services that must converge before the apply counts as a success.
+    pub awaited: BTreeSet<String>,
+}
+
+/// How far the leader is with an apply.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    pub apply: u64,
+    pub steps: usize,
+    pub pending: usize,
+    pub has_ended: bool,
+    pub failures: Vec<String>,
+}
+
+/// What a client found when it waited for the services of a revision.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct RevisionResult {
+    pub failed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ExportFormat {
+    #[default]
+    Compose,
+    Kube,
+}

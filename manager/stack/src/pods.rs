@@ -1,0 +1,92 @@
+//! The pods of a stack: what the reader of manifests must know of them, and the steps that add them to a namespace.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skep_backend::stacks::{Draft, Step};
+use skep_backend::state::ClusterState;
+use skep_manifest::kube::known::{Model, PresentPods, StackContext};
+use skep_plan::Wanted;
+use skep_proto::labels::{DOCUMENT_LABEL, IMAGE_LABEL};
+use skep_proto::model::document::{Kind, Stored};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::applied::AppliedPods;
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
+use skep_proto::model::{ContainerSpec, Document, Service, Timestamp};
+
+use crate::observe::is_of;
+
+/// How long the planner of the Kubernetes API may take to include applied pods. It needs a fraction of a second.
+const INCLUSION_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
+    let own = state.services().into_iter().filter(|service| is_of(&service.spec.annotations, stack));
+    let services: BTreeMap<_, _> = own.map(|one| (one.spec.annotations.name.clone(), present(state, &one))).collect();
+    // A node of an earlier release that joins later must not turn pods back.
+    let is_supported = state.nodes().iter().all(|node| node.supports(Feature::AppliedPods))
+        || seen(state, &Wanted { name: stack.to_owned(), ..Wanted::default() }).values().next().is_some();
+    StackContext { subnet: is_supported.then(|| skep_operations::pod_network::subnet(state)).flatten(), services }
+}
+
+fn present(state: &dyn ClusterState, service: &Service) -> PresentPods {
+    let task = &service.spec.task;
+    let first = task.networks.first().and_then(|first| state.network(first.target.parse().ok()?));
+    // An export describes a service of kubectl by its spec alone.
+    let details = PodDetails::of_task(task).filter(|_| !service.spec.annotations.labels.contains_key(DOCUMENT_LABEL));
+    let model = details.map_or(Model::First, |_| Model::Second {
+        shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
+        has_life_cycle: true,
+    });
+    let images =
+        |container: &ContainerSpec| [Some(container.image.clone()), container.labels.get(IMAGE_LABEL).cloned()];
+    PresentPods { model, images: task.containers.iter().flat_map(images).flatten().collect() }
+}
+
+/// See [`skep_plan::Observed::namespaces`]. One that cannot be read counts as missing, and is written again.
+pub fn seen(state: &dyn ClusterState, wanted: &Wanted) -> BTreeMap<String, AppliedPods> {
+    let all = state.documents(&Kind::Applied.prefix());
+    let all = all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.read::<AppliedPods>().ok()?)));
+    let is_wanted = |name: &String| wanted.namespaces.as_ref().is_some_and(|all| all.contains_key(name));
+    all.filter(|(name, pods)| pods.stack == wanted.name || is_wanted(name)).collect()
+}
+
+/// Warnings for the Services of the files whose names kubectl has too.
+pub fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
+    let all = wanted.namespaces.iter().flatten();
+    let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));
+    let hidden = all.filter(|(namespace, name)| state.document(&Document::path("services", namespace, name)).is_some());
+    let warning = |(namespace, name)| {
+        format!("the Service {name} has no effect while kubectl has one: kubectl delete service {name} -n {namespace}")
+    };
+    hidden.map(warning).collect()
+}
+
+/// How far a namespace is from having the wanted pods.
+pub enum Inclusion {
+    Write(Box<Step>),
+    /// Nodes are not sent the policies yet.
+    Pending,
+    Done,
+}
+
+pub fn inclusion(
+    state: &dyn ClusterState,
+    name: &str,
+    pods: &AppliedPods,
+    now: Timestamp,
+) -> Result<Inclusion, String> {
+    let (path, content) = (AppliedPods::path(name), pods.content());
+    let stored = state.document(&path);
+    let Some(stored) = stored.as_ref().filter(|stored| stored.content == content) else {
+        return Ok(Inclusion::Write(Box::new(Step::Put(Draft::new(stored.as_deref(), path, content)))));
+    };
+    let record = state.document(&Namespace::path(name)).and_then(|record| record.read::<Namespace>().ok());
+    if record.is_some_and(|record| record.applied == Some(stored.meta.version.0)) {
+        Ok(Inclusion::Done)
+    } else if now < stored.meta.updated_at.after(INCLUSION_TIMEOUT) {
+        Ok(Inclusion::Pending)
+    } else {
+        Err("it is being deleted, or one of its documents cannot be read: see `skep doctor`".to_owned())
+    }
+}

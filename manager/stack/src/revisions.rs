@@ -1,0 +1,381 @@
+//! Revisions: what each apply wanted, for pruning, history, rollback and finding manual changes.
+//!
+//! A revision is the desired stack as compressed JSON, in as many configs as it needs. They have the stack's label, so
+//! that `docker stack rm` removes them. Clients of earlier releases read and write them too.
+//!
+//! Before its first change, an apply stores an *attempt* in the same format, and it removes that at its end. An attempt
+//! that is left records what an incomplete apply may have written. Its label is not a number, so earlier
+//! releases ignore it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufReader, Read};
+use std::sync::Arc;
+
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use skep_backend::state::ClusterState;
+use skep_docker_json::as_json::AsJson;
+use skep_docker_json::visible::REVISION_LABEL;
+use skep_manifest::stack::{STACK_LABEL, origin_key};
+use skep_plan::{Fields, Wanted};
+use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
+use skep_proto::model::{Config, FileKind};
+
+use crate::StackError;
+use crate::messages::{Base64, FileContent};
+use crate::observe::is_of;
+use crate::record::{Object, Target};
+
+/// Older revisions are deleted.
+const MAX_REVISIONS: usize = 10;
+/// Bytes per part: below the limit of a config's content.
+const PART_BYTES: usize = 900 * 1024;
+/// Limit for an unpacked revision.
+const MAX_BYTES: u64 = 256 << 20;
+
+/// What one apply wanted. The format is stored: fields may only be added.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Revision {
+    /// Counts from 1.
+    pub number: u64,
+    /// Time of the apply (RFC 3339).
+    pub at: String,
+    /// Names of the files, or the revision that a rollback returned to.
+    #[serde(default)]
+    pub source: String,
+    /// Who applied it; earlier releases did not record that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
+    /// The changes in words.
+    #[serde(default)]
+    pub summary: String,
+    /// Its services did not converge. Stored as a label, because the content of a config cannot change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
+    /// A later apply has begun and is not complete. Not stored; only the last revision can have it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partly_replaced: bool,
+    /// The desired stack, with secrets and configs by their names in the cluster.
+    pub wanted: Wanted,
+    /// By service: its images with the digests that the cluster has added.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, Vec<String>>,
+    /// The one-offs of the revision before it that had completed by then; `None` if that is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub completed_before: Option<BTreeSet<String>>,
+}
+
+impl Revision {
+    /// Where a rollback without a number goes: to the newest revision that did not fail and that the stack has left.
+    pub fn previous(revisions: &[Self]) -> Option<&Self> {
+        let is_current = revisions.last().is_some_and(|last| !last.is_partly_replaced);
+        let mut sound = revisions.iter().rev().skip(usize::from(is_current)).filter(|revision| !revision.failed);
+        // An apply from another checkout may have changed nothing but the paths of the files.
+        let current = revisions.last().filter(|_| is_current).map(|last| canonical_services(&last.wanted));
+        sound.clone().find(|revision| Some(canonical_services(&revision.wanted)) != current).or_else(|| sound.next())
+    }
+
+    /// The first of `services` that has another spec in a `later` revision.
+    pub fn first_replaced<'a>(&self, later: &Self, services: &'a BTreeSet<String>) -> Option<&'a String> {
+        let spec = |revision: &Self, name: &String| revision.wanted.services.get(name).map(Fields::of);
+        services.iter().find(|name| spec(self, name) != spec(later, name))
+    }
+}
+
+/// The revisions of a stack.
+#[derive(Debug, Default)]
+pub struct History {
+    /// Complete revisions, oldest first.
+    pub revisions: Vec<Revision>,
+    /// Configs by revision, including those of incomplete ones.
+    configs: BTreeMap<u64, Vec<Arc<Config>>>,
+    /// The newest attempt since the last revision.
+    attempt: Option<Wanted>,
+    /// Configs of all attempts, by the revision that they follow (0 for none) and their count.
+    attempts: BTreeMap<(u64, u64), Vec<Arc<Config>>>,
+}
+
+impl History {
+    pub fn of(state: &dyn ClusterState, stack: &str) -> Result<Self, StackError> {
+        Self::read(state.configs().into_iter().filter(|config| is_of(&config.spec.annotations, stack)))
+    }
+
+    fn read(configs: impl Iterator<Item = Arc<Config>>) -> Result<Self, StackError> {
+        let mut history = Self::default();
+        for config in configs {
+            let Some(label) = config.spec.annotations.labels.get(REVISION_LABEL) else { continue };
+            let attempt = label.split_once('-').and_then(|(after, count)| after.parse().ok().zip(count.parse().ok()));
+            if let Ok(number) = label.parse() {
+                history.configs.entry(number).or_default().push(config);
+            } else if let Some(key) = attempt {
+                history.attempts.entry(key).or_default().push(config);
+            }
+        }
+        for (number, configs) in &history.configs {
+            let unreadable = |why| {
+                let names: Vec<&str> = configs.iter().map(|config| config.spec.annotations.name.as_str()).collect();
+                let command = format!("skep config rm {}", names.join(" "));
+                StackError::Invalid(format!(
+                    "revision {number} of the stack cannot be read ({why}); `{command}` removes it"
+                ))
+            };
+            history.revisions.extend(unpack(configs).map_err(unreadable)?);
+        }
+        let after = history.last_number();
+        let mut attempts = history.attempts.range((after, 0)..=(after, u64::MAX)).rev();
+        // One that cannot be read must not block the stack. The next apply removes it.
+        history.attempt = attempts.find_map(|(_, configs)| unpack(configs).ok().flatten()).map(|found| found.wanted);
+        if let Some(last) = history.revisions.last_mut() {
+            last.is_partly_replaced = history.attempt.is_some();
+        }
+        Ok(history)
+    }
+
+    /// The stack at the last apply, complete or not.
+    pub fn last_wanted(&self) -> Option<&Wanted> {
+        self.attempt.as_ref().or(self.last().map(|last| &last.wanted))
+    }
+
+    /// 0 without a revision.
+    pub fn last_number(&self) -> u64 {
+        self.last().map_or(0, |last| last.number)
+    }
+
+    pub fn attempt_configs(&self) -> impl Iterator<Item = &Arc<Config>> {
+        self.attempts.values().flatten()
+    }
+
+    /// The configs that store the next attempt, with their names.
+    pub fn pack_attempt(&self, wanted: Wanted) -> Vec<(String, FileContent)> {
+        let count = self.attempts.keys().map(|(_, count)| count.saturating_add(1)).max().unwrap_or(1);
+        pack_as(&Revision { wanted, ..Revision::default() }, &format!("{}-{count}", self.last_number()))
+    }
+
+    pub fn last(&self) -> Option<&Revision> {
+        self.revisions.last()
+    }
+
+    pub fn next_number(&self) -> u64 {
+        self.configs.keys().next_back().map_or(1, |last| last.saturating_add(1))
+    }
+
+    /// Adds a revision. Returns the configs of the oldest ones, which make room for it.
+    pub fn push(&mut self, revision: Revision) -> Vec<Arc<Config>> {
+        let mut dropped = Vec::new();
+        while self.configs.len() >= MAX_REVISIONS {
+            dropped.extend(self.configs.pop_first().into_iter().flat_map(|(_, configs)| configs));
+        }
+        self.revisions.retain(|kept| self.configs.contains_key(&kept.number));
+        self.revisions.push(revision);
+        dropped
+    }
+}
+
+/// `None` if a part is missing, as after an interrupted apply.
+fn unpack(configs: &[Arc<Config>]) -> Result<Option<Revision>, serde_json::Error> {
+    let (mut parts, mut total, mut failed) = (BTreeMap::new(), None, false);
+    for config in configs {
+        let labels = &config.spec.annotations.labels;
+        let Some((index, of)) = labels.get(PART_LABEL).and_then(|part| part.split_once('/')) else { continue };
+        if let (Ok(index), Ok(of)) = (index.parse::<usize>(), of.parse::<usize>()) {
+            parts.insert(index, &config.spec.data[..]);
+            total = Some(of);
+            failed |= labels.get(FAILED_LABEL).is_some_and(|value| value == "true");
+        }
+    }
+    if total != Some(parts.len()) {
+        return Ok(None);
+    }
+    let (packed, mut plain) = (parts.into_values().collect::<Vec<_>>().concat(), Vec::new());
+    GzDecoder::new(packed.as_slice()).take(MAX_BYTES).read_to_end(&mut plain).map_err(serde_json::Error::io)?;
+    Ok(Some(Revision { failed, ..serde_json::from_slice(&plain)? }))
+}
+
+/// The configs that store a revision, with their names.
+pub fn pack(revision: &Revision) -> Vec<(String, FileContent)> {
+    pack_as(revision, &revision.number.to_string())
+}
+
+/// Changes the revision that `targets` store, if they store one.
+pub fn change_stored(targets: &mut Vec<Target>, change: impl FnOnce(&mut Revision)) {
+    fn part(target: &Target) -> Option<&[u8]> {
+        let Object::File(_, content) = &target.wanted else { return None };
+        content.labels.get(REVISION_LABEL)?.parse::<u64>().ok().map(|_| &content.data.0[..])
+    }
+    // They follow each other, after the files of the user.
+    let Some(last) = targets.iter().rposition(|target| part(target).is_some()) else { return };
+    let phase = targets[last].phase;
+    let first = targets.partition_point(|target| target.phase < phase);
+    let packed = Vec::from_iter(targets[first..=last].iter().filter_map(part)).concat();
+    let Ok(mut revision) = serde_json::from_reader(BufReader::new(GzDecoder::new(&packed[..]).take(MAX_BYTES))) else {
+        return;
+    };
+    change(&mut revision);
+    let target =
+        |(name, content)| Target { phase, name, wanted: Object::File(FileKind::Config, content), restore: None };
+    targets.splice(first..=last, pack(&revision).into_iter().map(target));
+}
+
+fn pack_as(revision: &Revision, number: &str) -> Vec<(String, FileContent)> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    let plain = serde_json::to_vec(revision).expect("a revision has no key that is not text");
+    let packed = std::io::Write::write_all(&mut encoder, &plain).and_then(|()| encoder.finish());
+    let packed = packed.expect("writing to memory cannot fail");
+    let (stack, total) = (&revision.wanted.name, packed.len().div_ceil(PART_BYTES));
+    let config = |(part, index): (&[u8], usize)| {
+        let labels = [
+            (STACK_LABEL, stack.clone()),
+            (REVISION_LABEL, number.to_owned()),
+            (PART_LABEL, format!("{index}/{total}")),
+        ];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
+        (config_name(stack, number, index), FileContent { labels, template_driver: None, data: Base64(part.to_vec()) })
+    };
+    packed.chunks(PART_BYTES).zip(1..).map(config).collect()
+}
+
+pub fn config_name(stack: &str, number: impl std::fmt::Display, part: usize) -> String {
+    format!("{}{number}.{part}", config_prefix(stack))
+}
+
+/// Names of configs have at most 64 characters: a long name of a stack is truncated and gets a checksum (FNV-1a).
+pub fn config_prefix(stack: &str) -> String {
+    if stack.len() <= 32 {
+        return format!("{stack}.revision.");
+    }
+    let sum = stack.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    format!("{}-{:08x}.revision.", &stack[..stack.floor_char_boundary(23)], sum >> 32)
+}
+
+/// Whether two desired stacks are the same, whichever of the stack's files was applied last.
+pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
+    let objects = |wanted: &Wanted| -> BTreeMap<String, String> {
+        wanted.objects.iter().map(|object| (as_text(&object.document).to_string(), object.file.clone())).collect()
+    };
+    // The origins of networks do not count: a network that several files use belongs to the last one, and is never
+    // removed while a service uses it.
+    let origins = |wanted: &Wanted| -> BTreeMap<String, Vec<String>> {
+        let of_services = wanted.services.keys().map(|name| origin_key("service", name));
+        of_services.filter_map(|key| wanted.origins.get(&key).map(|files| (key, files.clone()))).collect()
+    };
+    a.networks.to_json() == b.networks.to_json()
+        && a.namespaces.iter().flatten().eq(b.namespaces.iter().flatten())
+        && a.unsettled == b.unsettled
+        && origins(a) == origins(b)
+        && objects(a) == objects(b)
+        && canonical_services(a) == canonical_services(b)
+}
+
+/// Earlier releases stored the numbers and booleans of objects as text.
+fn as_text(value: &Value) -> Value {
+    match value {
+        Value::Object(map) => Value::Object(map.iter().map(|(key, value)| (key.clone(), as_text(value))).collect()),
+        Value::Array(list) => list.iter().map(as_text).collect(),
+        Value::Bool(_) | Value::Number(_) => value.to_string().into(),
+        Value::Null | Value::String(_) => value.clone(),
+    }
+}
+
+fn canonical_services(wanted: &Wanted) -> BTreeMap<&String, Fields> {
+    wanted.services.iter().map(|(name, spec)| (name, Fields::of(spec))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use skep_plan::FileWanted;
+    use skep_proto::model::{Annotations, ConfigId, ConfigSpec, Meta};
+
+    use super::*;
+
+    fn revision(number: u64, noise: usize) -> Revision {
+        // Incompressible text, so that several parts are needed.
+        let mut seed = 1_u64;
+        let mut next = || {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            char::from(b'!' + u8::try_from(seed >> 33 & 63).unwrap())
+        };
+        let text: String = (0..noise).map(|_| next()).collect();
+        let task = json!({"ContainerSpec": {"Image": "x"}});
+        let spec = AsJson::from_json(json!({"Name": "demo_web", "Labels": {"x": text}, "TaskTemplate": task})).unwrap();
+        let services = BTreeMap::from([("demo_web".to_owned(), spec)]);
+        let wanted = Wanted { name: "demo".into(), services, ..Wanted::default() };
+        Revision { number, at: "2026-01-01T00:00:00Z".into(), wanted, ..Revision::default() }
+    }
+
+    fn stored(revision: &Revision) -> Vec<Arc<Config>> {
+        let config = |(name, content): (String, FileContent)| {
+            let annotations = Annotations { name, labels: content.labels };
+            let spec = ConfigSpec { annotations, data: content.data.0.into(), templating: None };
+            Arc::new(Config { id: ConfigId(0), meta: Meta::default(), spec })
+        };
+        pack(revision).into_iter().map(config).collect()
+    }
+
+    #[test]
+    fn a_large_revision_is_stored_in_several_configs() {
+        let large = revision(3, 3 << 20);
+        let mut configs = stored(&large);
+        assert!(configs.len() > 1);
+        assert!(configs.iter().all(|c| c.spec.data.len() < FileKind::Config.limit()));
+        configs.reverse();
+        configs.extend(stored(&revision(2, 10)));
+        let read = History::read(configs.iter().cloned()).unwrap();
+        assert_eq!(read.revisions.iter().map(|r| r.number).collect::<Vec<_>>(), [2, 3]);
+        assert_eq!(read.last().unwrap().wanted, large.wanted);
+        configs.remove(0);
+        let cut = History::read(configs.iter().cloned()).unwrap();
+        assert_eq!(
+            (cut.last().unwrap().number, cut.next_number()),
+            (2, 4),
+            "a revision without all its parts does not count"
+        );
+    }
+
+    #[test]
+    fn applying_the_files_of_a_stack_in_turn_creates_no_new_revision() {
+        let wanted = |files: Vec<FileWanted>, spec: Value| Wanted {
+            files,
+            services: BTreeMap::from([("demo_web".to_owned(), AsJson::from_json(spec).unwrap())]),
+            ..Wanted::default()
+        };
+        let file = FileWanted {
+            kind: FileKind::Config,
+            key: "k".into(),
+            name: "n".into(),
+            is_named: false,
+            has_content: true,
+        };
+        let spec = json!({"Name": "demo_web", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}});
+        let longer =
+            json!({"Name": "demo_web", "TaskTemplate": {"ContainerSpec": {"Image": "x:latest", "TTY": false}}});
+        assert!(are_same(&wanted(vec![file], spec.clone()), &wanted(Vec::new(), longer)));
+        let from = |kind: &str, file: &str| Wanted {
+            origins: [(origin_key(kind, "demo_web"), vec![file.to_owned()])].into(),
+            ..wanted(Vec::new(), spec.clone())
+        };
+        assert!(are_same(&from("network", "a.yml"), &from("network", "b.yml")), "both files have the network");
+        assert!(!are_same(&from("service", "a.yml"), &from("service", "b.yml")), "the service has another origin");
+        let other = json!({"Name": "demo_web", "TaskTemplate": {"ContainerSpec": {"Image": "y"}}});
+        assert!(!are_same(&wanted(Vec::new(), spec), &wanted(Vec::new(), other)));
+    }
+
+    #[test]
+    fn the_oldest_revisions_are_deleted() {
+        let mut history = History::read((1..=12).flat_map(|n| stored(&revision(n, 1)))).unwrap();
+        let dropped: Vec<_> = history.push(revision(13, 1)).iter().map(|c| c.spec.annotations.name.clone()).collect();
+        assert_eq!(dropped, ["demo.revision.1.1", "demo.revision.2.1", "demo.revision.3.1"]);
+        assert_eq!(history.revisions.iter().map(|r| r.number).collect::<Vec<_>>(), Vec::from_iter(4..=13));
+    }
+
+    #[test]
+    fn names_of_configs_are_short_enough_and_differ() {
+        let long = "a".repeat(63);
+        let other = format!("{}b", "a".repeat(62));
+        let names = [config_name(&long, 1_000_000, 99), config_name(&other, 1_000_000, 99)];
+        assert!(names[0].len() <= 64 && names[0] != names[1], "{names:?}");
+    }
+}

@@ -1,0 +1,120 @@
+//! Secrets that are encrypted for a repository. Each stack has its own key, which follows from one key of the cluster, and
+//! only an apply of that stack opens them.
+
+mod age;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+use skep_backend::state::ClusterState;
+use skep_backend::{ControlError, ControlPlane};
+use skep_manifest::reader::is_stack_name;
+use skep_operations::documents::{change, require_version};
+use skep_plan::Refusal;
+use skep_proto::model::FileKind;
+use skep_proto::model::document::Kind;
+use skep_proto::model::document::records::SealingKey;
+use skep_proto::model::repository::Confidential;
+use x25519_dalek::{PublicKey, StaticSecret};
+
+use crate::{Request, StackError};
+use age::{AgeError, Encrypted};
+
+/// The name of the cluster's key.
+const KEY: &str = "age";
+/// The stanza that names the stack. Without it, a file for another key may be meant for the container.
+const NOTE: &str = "skep-stack";
+
+/// The public key of a stack.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recipient {
+    pub stack: String,
+    /// For `age --recipient`.
+    pub recipient: String,
+    key: [u8; 32],
+}
+
+impl Recipient {
+    fn new(stack: &str, identity: &StaticSecret) -> Self {
+        let key = PublicKey::from(identity);
+        Self { stack: stack.to_owned(), recipient: age::recipient(&key), key: key.to_bytes() }
+    }
+
+    pub fn encrypt(&self, plain: &[u8]) -> String {
+        age::encrypt(plain, &self.key.into(), &[NOTE, &self.stack])
+    }
+}
+
+pub fn is_encrypted(content: &[u8]) -> bool {
+    age::is_age(content)
+}
+
+/// Creates the cluster's key on first use.
+///
+/// # Errors
+/// For an invalid name, while a manager runs an earlier release, and when the key cannot be read or stored.
+pub async fn recipient(control: &dyn ControlPlane, stack: &str) -> Result<Recipient, StackError> {
+    if !is_stack_name(stack) {
+        return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
+    }
+    require_version(&*control.current_state().await?, "an encrypted secret")?;
+    let new = || SealingKey { key: Confidential(hex::encode(rand::random::<[u8; 32]>())) };
+    let key = change(control, ("", KEY), |stored| Ok::<_, ControlError>(stored.unwrap_or_else(new))).await?;
+    Ok(Recipient::new(stack, &identity(&key, stack)))
+}
+
+fn identity(key: &SealingKey, stack: &str) -> StaticSecret {
+    age::derive(key.key.0.as_bytes(), stack.as_bytes(), b"skep stack").into()
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Opened {
+    pub refusals: Vec<Refusal>,
+    pub warnings: Vec<String>,
+}
+
+/// Replaces the encrypted secrets of a request by their content.
+pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
+    let stack = &request.wanted.name;
+    let key = state.document(&Kind::SealingKey.path("", KEY)).map(|stored| stored.read::<SealingKey>());
+    let mut opened = Opened::default();
+    let files = request.wanted.files.iter().zip(&mut request.contents);
+    for (file, content) in files.filter_map(|(file, content)| Some((file, &mut content.as_mut()?.data.0))) {
+        if !age::is_age(content) {
+            continue;
+        }
+        let parsed = Encrypted::parse(content);
+        let meant = parsed.as_ref().ok().and_then(|file| file.note(NOTE)?.first().cloned());
+        let plain = parsed.and_then(|parsed| match &key {
+            Some(Ok(key)) => parsed.decrypt(&identity(key, stack)),
+            Some(Err(_)) | None => Err(AgeError::NotRecipient),
+        });
+        let why = match (plain, meant, file.kind) {
+            (Ok(plain), _, FileKind::Secret) => {
+                *content = plain;
+                continue;
+            }
+            (Err(_), None, FileKind::Config) => continue,
+            (_, _, FileKind::Config) => {
+                "it is a config, whose content viewers can read: declare it as a secret".to_owned()
+            }
+            (Err(AgeError::Damaged), _, FileKind::Secret) => AgeError::Damaged.to_string(),
+            (Err(AgeError::NotRecipient), meant, FileKind::Secret) => match (&key, meant) {
+                (Some(Err(unreadable)), _) => unreadable.to_string(),
+                (_, Some(other)) if other != *stack => format!("it is for the stack {other}"),
+                (_, Some(_)) => "it is for another cluster, or its header is damaged".to_owned(),
+                (_, None) => {
+                    let name = &file.key;
+                    opened
+                        .warnings
+                        .push(format!("the secret {name} is encrypted for another key, and stays encrypted"));
+                    continue;
+                }
+            },
+        };
+        let message =
+            format!("the encrypted file of {} is not opened: {why} (`skep secret encrypt --stack {stack}`)", file.key);
+        opened.refusals.push(Refusal { about: file.name.clone(), message });
+    }
+    opened
+}

@@ -1,0 +1,85 @@
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use skep_backend::stacks::Draft;
+use skep_backend::state::testing::World;
+use skep_plan::{FileWanted, Wanted};
+
+use super::*;
+use crate::messages::{Base64, FileContent};
+
+/// The identity of the example in age's specification.
+fn example() -> StaticSecret {
+    [0x42; 32].into()
+}
+
+#[test]
+fn the_recipient_is_that_of_the_specification() {
+    assert_eq!(age::recipient(&(&example()).into()), "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj");
+}
+
+/// Written by age 1.1.1 for that recipient.
+#[test]
+fn a_file_of_age_is_opened_however_it_was_saved() {
+    let file = include_str!("testdata/by-age.txt");
+    for saved in [file.to_owned(), format!("\u{feff}{}", file.replace('\n', "\r\n")), file.replace('\n', "\n    ")] {
+        assert!(is_encrypted(saved.as_bytes()));
+        assert_eq!(Encrypted::parse(saved.as_bytes()).unwrap().decrypt(&example()).unwrap(), b"hunter2\n");
+    }
+}
+
+#[test]
+fn content_of_any_length_survives() {
+    for length in [0, 1, 65_535, 65_536, 65_537, 131_072] {
+        let plain = vec![7; length];
+        let file = Recipient::new("shop", &example()).encrypt(&plain);
+        assert_eq!(Encrypted::parse(file.as_bytes()).unwrap().decrypt(&example()), Ok(plain));
+    }
+}
+
+/// The content after an apply of `stack`, or the first message.
+fn opened(stack: &str, kind: FileKind, content: &str) -> String {
+    let mut world = World::new(&["m1"]);
+    world.documents.push(Arc::new(Draft::create("", KEY, &key("this")).into_document()));
+    let file = FileWanted { kind, key: "db".into(), name: format!("{stack}_db"), is_named: false, has_content: true };
+    let content = FileContent { labels: [].into(), template_driver: None, data: Base64(content.into()) };
+    let wanted = Wanted { name: stack.into(), files: vec![file], ..Wanted::default() };
+    let mut request = Request { wanted, contents: vec![Some(content)], ..Request::default() };
+    let Opened { refusals, warnings } = open(&mut request, &world);
+    let mut messages = refusals.into_iter().map(|refusal| refusal.message).chain(warnings);
+    messages.next().unwrap_or_else(|| String::from_utf8(request.contents.remove(0).unwrap().data.0).unwrap())
+}
+
+fn key(cluster: &str) -> SealingKey {
+    SealingKey { key: Confidential(cluster.into()) }
+}
+
+#[test]
+fn only_its_cluster_opens_a_secret_and_only_for_its_stack() {
+    let of = |cluster| Recipient::new("shop", &identity(&key(cluster), "shop")).encrypt(b"hunter2");
+    assert_eq!(opened("shop", FileKind::Secret, &of("this")), "hunter2");
+    assert_eq!(opened("shop", FileKind::Secret, "plain"), "plain");
+    for (stack, kind, file, reason) in [
+        ("blog", FileKind::Secret, of("this"), "it is for the stack shop"),
+        ("shop", FileKind::Secret, of("other"), "it is for another cluster"),
+        ("shop", FileKind::Config, of("this"), "declare it as a secret"),
+        ("shop", FileKind::Secret, of("this").replacen('\n', "\nA", 2), "it is damaged"),
+        ("shop", FileKind::Secret, include_str!("testdata/by-age.txt").into(), "stays encrypted"),
+    ] {
+        let message = opened(stack, kind, &file);
+        assert!(message.contains(reason), "{message}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_changed_or_cut_file_is_never_opened(at in 0..230_usize, byte: u8, is_cut: bool) {
+        use base64::Engine;
+        let armored = Recipient::new("shop", &example()).encrypt(b"a password of some length");
+        let text: String = armored.lines().filter(|line| !line.starts_with('-')).collect();
+        let mut file = base64::prelude::BASE64_STANDARD.decode(text).unwrap();
+        prop_assume!(file[at] != byte);
+        if is_cut { file.truncate(at) } else { file[at] = byte }
+        prop_assert!(Encrypted::parse(&file).and_then(|file| file.decrypt(&example())).is_err());
+    }
+}

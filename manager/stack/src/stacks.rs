@@ -1,0 +1,352 @@
+//! What clients can ask of a manager about stacks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use skep_backend::control::Resolve;
+use skep_backend::state::{ClusterState, Followed};
+use skep_backend::{ControlError, ControlPlane};
+use skep_docker_json::as_json::AsJson;
+use skep_docker_json::spec::network::show_cluster;
+use skep_io::task::boxed;
+use skep_io::thread::Workers;
+use skep_manifest::export::{Export, Exported};
+use skep_manifest::kube::known::StackContext;
+use skep_manifest::{compose, kube};
+use skep_operations::Backend;
+use skep_plan::Wanted;
+use skep_proto::labels::FAILED_LABEL;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::{Clock, NodeId};
+
+use crate::decide::{self, Decision, Remarks};
+use crate::files;
+use crate::orphaned_backups;
+use crate::pins::OpenImages;
+use crate::record::{Apply, Object, Record, Stage, Target};
+use crate::revisions::{self, History};
+use crate::storage::Resolver;
+use crate::{
+    Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, kept_images,
+    observe,
+};
+
+/// Services whose images are looked up at a time.
+const PARALLEL_PINS: usize = 16;
+/// Documents that are written at a time. Managers put many into one entry of the log.
+const PARALLEL_WRITES: usize = 64;
+
+/// The stacks of the cluster, as one manager serves them.
+pub struct Stacks {
+    control: Arc<dyn ControlPlane>,
+    node: Option<NodeId>,
+    clock: Clock,
+    workers: Workers,
+    /// Looks up images, and names the author.
+    backend: Option<Backend>,
+    limit: Option<StackLimit>,
+}
+
+impl Stacks {
+    /// # Errors
+    /// When this node is not a manager.
+    pub fn new(backend: Backend) -> Result<Self, StackError> {
+        let stacks =
+            Self::without_images(backend.control()?, backend.node(), Arc::clone(&backend.clock), Workers::Threads);
+        Ok(Self { backend: Some(backend), ..stacks })
+    }
+
+    /// For the manager of `node` where there is no engine, as in the simulation. It pins no images.
+    pub fn without_images(
+        control: Arc<dyn ControlPlane>,
+        node: Option<NodeId>,
+        clock: Clock,
+        workers: Workers,
+    ) -> Self {
+        Self { control, node, clock, workers, backend: None, limit: None }
+    }
+
+    /// Applies are then checked against the limit. Other calls are the caller's to check.
+    #[must_use]
+    pub fn within(self, limit: Option<StackLimit>) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Returns the plan, and unless the request or a refusal says otherwise, stores it for the leader.
+    ///
+    /// # Cancel safety
+    /// The apply is stored as a whole or not at all.
+    #[boxed]
+    pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
+        let (stack, limit) = (request.wanted.name.clone(), self.limit.clone());
+        let (mut request, open, sealed) = self
+            .compute(move |state| {
+                let mut request = request;
+                decide::check(&request)?;
+                limit.iter().try_for_each(|limit| limit.check_stack(&request.wanted.name))?;
+                let open = (OpenImages::of(&request.wanted, state), crate::pulls::due(&request, state));
+                let sealed = crate::sealed::open(&mut request, state);
+                Ok((request, open, sealed))
+            })
+            .await?;
+        if !sealed.refusals.is_empty() {
+            return Ok(Answer { refusals: sealed.refusals, ..Answer::default() });
+        }
+        let (resolve, mut warnings) = (request.resolve, sealed.warnings);
+        // A revision has the digests that it had.
+        if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
+            warnings.extend(crate::pulls::pin(open.1, backend, &mut request.wanted).await?);
+            open.0.pin(backend, &mut request.wanted, resolve).await;
+        }
+        let state = self.control.current_state().await?;
+        let resolver =
+            Resolver { state, backend: self.backend.as_ref(), limit: self.limit.as_ref(), workers: self.workers };
+        let (mut request, remarks) = resolver.run(request).await?;
+        let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
+        let remarks = Remarks { author: author.clone(), ..remarks };
+        let missing = self.check_images(&request).await;
+        request.dry_run |= !missing.is_empty();
+        let attached = match &self.backend {
+            Some(backend) => files::attach(backend, &mut request).await?,
+            None => files::Attached::default(),
+        };
+        if let Some(question) = attached.question() {
+            return Ok(question);
+        }
+        let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
+        let is_limited = self.limit.is_some();
+        let (Decision { mut answer, mut targets }, index, new_volumes) = self
+            .compute(move |state| {
+                if !request.dry_run {
+                    next_number(state, &request.wanted.name, state.index())?;
+                }
+                let decision = decide::decide(&request, remarks, state, now)?;
+                if is_limited {
+                    StackLimit::check_targets(&request.wanted.name, &decision.targets, state)?;
+                }
+                let mut new_volumes = orphaned_backups::new_volumes(&request.wanted, state);
+                new_volumes.retain(|name| !is_limited || name.starts_with(&format!("{}_", request.wanted.name)));
+                Ok((decision, state.index(), new_volumes))
+            })
+            .await?;
+        answer.refusals.extend(missing);
+        answer.warnings.extend(warnings);
+        answer.warnings.extend(orphaned_backups::warnings(new_volumes, &*self.control).await);
+        attached.add_to(&mut answer);
+        if targets.is_empty() {
+            return Ok(answer);
+        }
+        check_managers(&*self.control.state(), self.node)?;
+        if resolve != ResolveImage::Never {
+            answer.warnings.extend(self.pin(&mut targets).await);
+        }
+        let recorded = self.compute(move |state| {
+            kept_images::record(&mut targets, state);
+            Ok(targets)
+        });
+        let targets = recorded.await?;
+        answer.warnings.extend(targets.iter().find_map(|target| {
+            let Object::Service { spec, .. } = &target.wanted else { return None };
+            skep_backend::gateway::terms(&spec.0, &*self.control)
+        }));
+        let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
+        let storing = skep_io::task::spawn(store(Arc::clone(&self.control), stack, index, record, targets));
+        let number = storing.await.map_err(internal)??;
+        answer.accepted.iter_mut().for_each(|accepted| accepted.apply = Some(number));
+        Ok(answer)
+    }
+
+    /// Refuses a rollback whose images are gone. This node may be the only one that has those of an apply, and never
+    /// run a task with them, so it learns here that a stack uses them.
+    async fn check_images(&self, request: &Request) -> Vec<skep_plan::Refusal> {
+        let Some(backend) = &self.backend else { return Vec::new() };
+        // A limited token may name any image, but must not have those of others removed.
+        let state = self.control.state();
+        let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &*state));
+        if !request.dry_run {
+            let images = kept_images::of_stack(&request.wanted).into_iter().filter(is_own).collect();
+            backend.engine.mark_stack_images(&request.wanted.name, images).await;
+        }
+        if request.wanted.is_return { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
+    }
+
+    /// Pins the images of new and changed services, here and not on the leader: what a name stands for depends on the
+    /// node that the user works on. Returns warnings.
+    async fn pin(&self, targets: &mut [Target]) -> Vec<String> {
+        let Some(backend) = &self.backend else { return Vec::new() };
+        let mut searches = Vec::new();
+        for Target { name, wanted, .. } in targets {
+            if let Object::Service { spec, replaces, .. } = wanted {
+                let changed = replaces.is_some().then_some(name.as_str());
+                searches.push(backend.pin_images(&mut spec.0, changed, Resolve::Changed));
+            }
+        }
+        let mut warnings = stream::iter(searches).buffered(PARALLEL_PINS).concat().await;
+        warnings.sort();
+        warnings.dedup();
+        warnings
+    }
+
+    /// The progress of an apply, or without a number of the last one. Waits up to `wait` for its end.
+    pub async fn progress(
+        &self,
+        stack: &str,
+        number: Option<u64>,
+        wait: Duration,
+    ) -> Result<Option<Progress>, StackError> {
+        let find = |state: &dyn ClusterState, number: Option<u64>| {
+            Apply::all(state, stack).into_iter().rfind(|apply| number.is_none_or(|number| apply.number == number))
+        };
+        let Some(mut apply) = find(&*self.control.current_state().await?, number) else { return Ok(None) };
+        let Followed { mut state, changes } = self.control.follow();
+        let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(wait)));
+        loop {
+            match state.document(&apply.document.path) {
+                Some(document) if document.meta.version != apply.document.meta.version => apply = Apply::read(document),
+                _ => {}
+            }
+            match if apply.is_open() { changes.next().await } else { None } {
+                Some(change) => state = change.state,
+                None => return Ok(Some(apply.progress(&*state))),
+            }
+        }
+    }
+
+    /// Stops the apply that is in progress. Once this returns, it changes nothing more.
+    pub async fn cancel(&self, stack: &str) -> Result<(), StackError> {
+        loop {
+            let state = self.control.current_state().await?;
+            let Some(apply) = Apply::all(&*state, stack).into_iter().find(Apply::is_open) else { return Ok(()) };
+            let targets = apply.targets(&*state);
+            match self.control.put_document(apply.end(Some(CANCELLED)).into_document()).await {
+                Err(ControlError::OutOfSequence) => continue,
+                ended => drop(ended?),
+            }
+            // Steps that the leader has planned already are refused without their targets.
+            let removals: Vec<_> = targets.iter().map(|t| self.control.remove_document(t.id, t.meta.version)).collect();
+            let mut results: Vec<_> = stream::iter(removals).buffer_unordered(PARALLEL_WRITES).collect().await;
+            results.retain(|result| !matches!(result, Err(ControlError::NotFound { .. })));
+            return Ok(results.into_iter().collect::<Result<(), _>>()?);
+        }
+    }
+
+    /// The complete revisions, oldest first.
+    pub async fn revisions(&self, stack: &str) -> Result<Vec<Revision>, StackError> {
+        let stack = stack.to_owned();
+        self.compute(move |state| Ok(History::of(state, &stack)?.revisions)).await
+    }
+
+    /// What a client needs to read manifests for the stack.
+    pub async fn context(&self, stack: &str) -> Result<StackContext, StackError> {
+        let stack = stack.to_owned();
+        self.compute(move |state| Ok(crate::pods::context(state, &stack))).await
+    }
+
+    /// Records whether the services of a revision converged.
+    pub async fn mark(&self, stack: &str, revision: u64, has_failed: bool) -> Result<(), StackError> {
+        let config = self.control.config(&revisions::config_name(stack, revision, 1)).await?;
+        let mut spec = config.spec.clone();
+        spec.annotations.labels.insert(FAILED_LABEL.to_owned(), has_failed.to_string());
+        Ok(self.control.update_config(&config.id.to_string(), config.meta.version, spec).await?)
+    }
+
+    /// Writes what the cluster has of a stack as a file. Applying it changes nothing.
+    pub async fn export(&self, stack: &str, format: ExportFormat) -> Result<Exported, StackError> {
+        let wanted = Wanted { name: stack.to_owned(), ..Wanted::default() };
+        self.compute(move |state| {
+            let (stack, observed) = (&wanted.name, observe::observe(state, &wanted, &[], &History::default()));
+            if observed.services.is_empty() {
+                return Err(StackError::NotFound(format!("nothing found in stack: {stack}")));
+            }
+            let mut services = observed.services;
+            if format == ExportFormat::Kube {
+                services.values_mut().for_each(|seen| seen.spec.storage = None);
+            }
+            let networks = state.networks().into_iter().filter(|found| observe::is_of(&found.spec.annotations, stack));
+            let mut from = Export {
+                stack,
+                services: services.into_iter().map(|(name, seen)| (name, seen.spec.to_json())).collect(),
+                networks: networks
+                    .map(|found| (found.spec.annotations.name.clone(), serde_json::json!(show_cluster(&found, &[]))))
+                    .collect(),
+                ..Export::default()
+            };
+            let exported = match format {
+                ExportFormat::Compose => {
+                    compose::export::export(&from).map(|text| Exported { text, warnings: Vec::new() })
+                }
+                ExportFormat::Kube => {
+                    from.files = observe::exported_files(state, stack);
+                    from.objects =
+                        History::of(state, stack)?.last().map(|last| last.wanted.objects.clone()).unwrap_or_default();
+                    from.cluster = crate::pods::context(state, stack);
+                    kube::export::export(&from)
+                }
+            };
+            exported
+                .map_err(|problems| StackError::Invalid(format!("the stack {stack} cannot be exported\n{problems}")))
+        })
+        .await
+    }
+
+    /// Runs `work` on the current state and on a thread of its own: large stacks take seconds.
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn ClusterState) -> Result<T, StackError> + Send + 'static,
+    ) -> Result<T, StackError> {
+        let state = self.control.current_state().await?;
+        self.workers.run(move || work(&*state)).await.map_err(internal)?
+    }
+}
+
+/// Writes the record, the targets, and then the record again, which starts the apply. Returns its number.
+async fn store(
+    control: Arc<dyn ControlPlane>,
+    stack: String,
+    decided_at: u64,
+    record: Record,
+    targets: Vec<Target>,
+) -> Result<u64, StackError> {
+    let number = next_number(&*control.current_state().await?, &stack, decided_at)?;
+    let mut apply = match control.put_document(Apply::create(&stack, number, &record).into_document()).await {
+        Err(ControlError::NameConflict(_)) => return Err(StackError::Conflict(stack)),
+        stored => Apply::read(stored?),
+    };
+    let write =
+        |(position, target): (usize, Target)| control.put_document(apply.target(position, &target).into_document());
+    let writes: Vec<_> = targets.into_iter().enumerate().map(write).collect();
+    if let Err(error) = stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<Vec<_>>().await {
+        // If this fails too, the leader ends it after a while.
+        let _ = control.put_document(apply.abandon().into_document()).await;
+        return Err(error.into());
+    }
+    apply.record.stage = Stage::Running;
+    match control.put_document(apply.draft().into_document()).await {
+        Err(ControlError::OutOfSequence) => Err(StackError::Conflict(stack)),
+        started => Ok(started.map(|_| number)?),
+    }
+}
+
+/// The number for a new apply, unless another one is in progress or has been since the Raft index `decided_at`.
+fn next_number(state: &dyn ClusterState, stack: &str, decided_at: u64) -> Result<u64, StackError> {
+    let applies = Apply::all(state, stack);
+    if applies.iter().any(|apply| apply.is_open() || apply.document.meta.version.0 > decided_at) {
+        return Err(StackError::Conflict(stack.to_owned()));
+    }
+    Ok(applies.last().map_or(1, |last| last.number + 1))
+}
+
+/// A leader of an earlier release would leave a stored apply undone.
+fn check_managers(state: &dyn ClusterState, own: Option<NodeId>) -> Result<(), StackError> {
+    // Such a leader may also have dropped the version that this node reported.
+    let nodes: Vec<_> = state.nodes().into_iter().filter(|node| Some(node.id) != own).collect();
+    let earlier = nodes.iter().filter(|node| node.manager.is_some() && !node.supports(Feature::StoredApplies));
+    let mut names: Vec<String> = earlier.map(|node| node.description.hostname.clone()).collect();
+    names.sort();
+    if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }
+}
+
+pub(crate) fn internal(error: impl std::error::Error + Send + Sync + 'static) -> ControlError {
+    ControlError::Internal { context: "the stack cannot be planned: see the daemon's log".into(), source: error.into() }
+}

@@ -1,0 +1,155 @@
+//! Collects the facts for [`resolve`] from nodes and registries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+use skep_backend::state::ClusterState;
+use skep_docker_json::credentials::Credentials;
+use skep_io::thread::Workers;
+use skep_operations::Backend;
+use skep_plan::checkout::FileIdentity;
+use skep_plan::{Field, Refusal, Step, plan};
+use skep_proto::model::NodeState;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::survey::SurveyQuery;
+
+use super::{Facts, Resolved, resolve};
+use crate::decide::Remarks;
+use crate::revisions::History;
+use crate::stacks::internal;
+use crate::{Request, StackError, StackLimit, observe};
+
+/// Images that are looked up at a time.
+const PARALLEL: usize = 8;
+
+/// Resolves the storage of requests on one version of the state.
+pub struct Resolver<'a> {
+    pub state: Arc<dyn ClusterState>,
+    /// `None` where there is no engine.
+    pub backend: Option<&'a Backend>,
+    pub limit: Option<&'a StackLimit>,
+    pub workers: Workers,
+}
+
+impl Resolver<'_> {
+    /// Rewrites the wanted services.
+    pub async fn run(&self, mut request: Request) -> Result<(Request, Remarks), StackError> {
+        if request.wanted.checkout.is_some() && self.has_earlier_managers() {
+            self.limit.iter().try_for_each(|limit| limit.check_request(&request, &*self.state))?;
+            let result = unresolved(&mut request);
+            return Ok((request, result));
+        }
+        self.find_checkout(&mut request).await;
+        let (request, mut facts) = (Arc::new(request), Facts::default());
+        let mut result = self.resolve(&request, &facts).await?;
+        // Such a token learns nothing about the nodes' paths, or about volumes of others.
+        if let Some(limit) = self.limit {
+            limit.check_request(&with_specs(&request, &result), &*self.state)?;
+            result.query.paths.clear();
+        }
+        if let Some(backend) = self.backend.filter(|_| result.query != SurveyQuery::default()) {
+            let ready = self.state.nodes().into_iter().filter(|node| node.state == NodeState::Ready);
+            facts.surveys = backend.survey(ready.map(|node| node.id).collect(), &result.query).await;
+            result = self.resolve(&request, &facts).await?;
+        }
+        if request.wanted.checkout.is_some() {
+            let (state, planned) = (Arc::clone(&self.state), with_specs(&request, &result));
+            let images = self.workers.run(move || new_images(&planned, &*state)).await.map_err(internal)??;
+            facts.replaced = self.image_volumes(&request, images).await;
+            if !facts.replaced.is_empty() {
+                result = self.resolve(&request, &facts).await?;
+            }
+        }
+        let mut request = Arc::unwrap_or_clone(request);
+        request.wanted.services.extend(result.services);
+        Ok((request, Remarks { notes: result.notes, refusals: result.refusals, ..Remarks::default() }))
+    }
+
+    async fn resolve(&self, request: &Arc<Request>, facts: &Facts) -> Result<Resolved, StackError> {
+        let (request, state, facts) = (Arc::clone(request), Arc::clone(&self.state), facts.clone());
+        let work = move || resolve(&request.wanted, &*state, &facts, request.how.force);
+        Ok(self.workers.run(work).await.map_err(internal)?)
+    }
+
+    fn has_earlier_managers(&self) -> bool {
+        let nodes = self.state.nodes();
+        nodes.iter().any(|node| node.manager.is_some() && !node.supports(Feature::Compose))
+    }
+
+    /// Sets the checkout's node if this one sees the client's directory.
+    async fn find_checkout(&self, request: &mut Request) {
+        let (Some(backend), Some(checkout), None) = (self.backend, &mut request.wanted.checkout, self.limit) else {
+            return;
+        };
+        let (Some(identity), Some(node)) = (&checkout.identity, backend.node()) else { return };
+        let query = SurveyQuery { paths: [checkout.directory.clone()].into(), ..SurveyQuery::default() };
+        let surveys = backend.survey(vec![node], &query).await;
+        let found = surveys.get(&node).and_then(|survey| survey.paths.get(&checkout.directory));
+        let is_same = found.is_some_and(|found| FileIdentity { device: found.device, inode: found.inode } == *identity);
+        checkout.node = is_same.then_some(node);
+    }
+
+    /// `images` are by service, and so is the result.
+    async fn image_volumes(
+        &self,
+        request: &Request,
+        images: BTreeMap<String, String>,
+    ) -> BTreeMap<String, Option<Vec<String>>> {
+        let mut found = BTreeMap::new();
+        if let Some(backend) = self.backend {
+            let credentials = Credentials::from_header(&request.user_credentials);
+            let of_stack = [(skep_proto::labels::STACK_LABEL.to_owned(), request.wanted.name.clone())].into();
+            let search = |image: String| {
+                let auth = credentials.as_ref().and_then(|credentials| credentials.for_image(&image));
+                let auth = backend.registry_auth(&of_stack, &image, auth);
+                async move { backend.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
+            };
+            let distinct: BTreeSet<String> = images.values().cloned().collect();
+            let answers: Vec<_> = stream::iter(distinct).map(search).buffer_unordered(PARALLEL).collect().await;
+            found.extend(answers.into_iter().flatten());
+        }
+        images.into_iter().map(|(service, image)| (service, found.get(&image).cloned())).collect()
+    }
+}
+
+fn with_specs(request: &Request, result: &Resolved) -> Request {
+    let mut request = request.clone();
+    request.wanted.services.extend(result.services.clone());
+    request
+}
+
+/// The images of the services of Compose files whose tasks the request creates or replaces.
+fn new_images(request: &Request, state: &dyn ClusterState) -> Result<BTreeMap<String, String>, StackError> {
+    let wanted = &request.wanted;
+    let observed = observe::observe(state, wanted, &request.contents, &History::of(state, &wanted.name)?);
+    // Sent files are added to the specs later.
+    let replaces = |field: &Field| {
+        field.is_of_task() && !field.is_aliases() && !field.is_of_sent_files() && !field.is_protection()
+    };
+    let image = |step: Step| match step {
+        Step::MakeService { name, spec, .. } => Some((name, spec)),
+        Step::ChangeService { name, spec, fields, .. } if fields.iter().any(replaces) => Some((name, spec)),
+        _ => None,
+    };
+    let specs = plan(wanted, &observed, request.how).steps.into_iter().filter_map(image);
+    let specs = specs.filter(|(name, _)| wanted.checkout.iter().any(|checkout| checkout.services.contains_key(name)));
+    Ok(specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect())
+}
+
+/// While a manager of an earlier release would drop the record, mounts mean what they meant in that release.
+fn unresolved(request: &mut Request) -> Remarks {
+    let mut result = Remarks::default();
+    let Some(checkout) = request.wanted.checkout.take() else { return result };
+    for (name, _) in checkout.services.iter().filter(|(_, mounts)| !mounts.volumes_from.is_empty()) {
+        let message = "volumes_from: a manager runs an earlier release of skep: upgrade all managers first".to_owned();
+        result.refusals.push(Refusal { about: name.clone(), message });
+    }
+    let has_mounts = |spec: &skep_proto::model::ServiceSpec| spec.mounts().next().is_some();
+    result.notes.extend(request.wanted.services.values().any(has_mounts).then(|| {
+        "a manager runs an earlier release of skep: until all are upgraded, no files are sent, and services that share \
+         storage may get a copy each"
+            .to_owned()
+    }));
+    result
+}

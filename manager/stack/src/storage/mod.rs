@@ -1,0 +1,277 @@
+//! Decides what the mounts of a Compose file become, so that they mean in a cluster what they mean on one host. The
+//! manual is `docs/storage.md`.
+//!
+//! [`resolve`] is pure. It rewrites the wanted specs in these steps, and the result is planned like any other spec:
+//!
+//! | step | decides |
+//! |---|---|
+//! | `implied` | names for anonymous volumes and those of images; the mounts of `volumes_from` |
+//! | `relative` | whether a relative path is a folder of a node, storage of the stack, or files to copy |
+//! | `volumes` | which volumes exist once |
+//! | `paths` | which nodes have the host paths |
+//! | `groups` | which services run together, and where |
+//!
+//! Earlier decisions are read from the services' records, and are kept. `gather` asks nodes and registries for the
+//! [`Facts`]. `carry` keeps the decisions in applies that have no checkout.
+
+mod ambiguous;
+mod carry;
+mod gather;
+mod groups;
+mod implied;
+mod paths;
+mod relative;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skep_backend::state::ClusterState;
+use skep_plan::checkout::Checkout;
+use skep_plan::{Refusal, Wanted, listed};
+use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::model::container::Mount;
+use skep_proto::model::service_storage::ServiceStorage;
+use skep_proto::model::survey::{Survey, SurveyQuery};
+use skep_proto::model::task::Placement;
+use skep_proto::model::volume::{EMPTY, MOVE};
+use skep_proto::model::{Node, NodeId, Service, ServiceSpec, TaskState};
+
+use crate::observe::is_of;
+pub use gather::Resolver;
+
+/// What the cluster's state does not say.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    /// Without the nodes that have not answered.
+    pub surveys: BTreeMap<NodeId, Survey>,
+    /// The services whose tasks the apply creates or replaces anyway, with the volumes of their images if those are known.
+    pub replaced: BTreeMap<String, Option<Vec<String>>>,
+}
+
+#[derive(Debug, Default)]
+pub struct Resolved {
+    /// The changed specs, by name.
+    pub services: BTreeMap<String, ServiceSpec>,
+    pub notes: Vec<String>,
+    pub refusals: Vec<Refusal>,
+    /// What the result depends on. Without a survey it is provisional.
+    pub query: SurveyQuery,
+}
+
+/// `force` allows a start on an empty folder in place of one that is out of reach.
+pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, force: bool) -> Resolved {
+    let Some(checkout) = &wanted.checkout else { return carry::carry(wanted, state) };
+    let mut project = Project::of(wanted, checkout, state, facts);
+    project.name_anonymous_volumes();
+    project.inherit_mounts();
+    project.place_relative_paths(force);
+    let mut ties = project.tie_volumes();
+    ties.extend(project.tie_paths(force));
+    project.place_groups(ties);
+    let Project { members, mut result, .. } = project;
+    for Member { mut spec, storage, present, .. } in members {
+        // A spec without a record would keep the present one.
+        let had_record = present.is_some_and(|present| present.spec.storage.is_some());
+        spec.storage = (had_record || storage != ServiceStorage::default()).then(|| Box::new(storage));
+        result.services.insert(spec.annotations.name.clone(), spec);
+    }
+    result
+}
+
+/// The services of the Compose files, while their storage is decided.
+struct Project<'a> {
+    stack: &'a str,
+    checkout: &'a Checkout,
+    state: &'a dyn ClusterState,
+    facts: &'a Facts,
+    /// By name. The steps refer to them by position.
+    members: Vec<Member>,
+    /// The services that the stack has now, also those of other files.
+    existing: Vec<Arc<Service>>,
+    nodes: Vec<Arc<Node>>,
+    /// The nodes that have a volume: by its records, or else by their reports.
+    copies: BTreeMap<String, BTreeSet<NodeId>>,
+    recorded_volumes: BTreeSet<String>,
+    /// The host paths that relative paths have become. New ones are on [`Checkout::node`].
+    folders: BTreeSet<String>,
+    result: Resolved,
+}
+
+struct Member {
+    spec: ServiceSpec,
+    storage: ServiceStorage,
+    present: Option<Arc<Service>>,
+    /// The relative paths of its mounts, by target.
+    relative: BTreeMap<String, String>,
+    /// The nodes that satisfy its constraints and allow its privileges; `None` without any.
+    suitable: Option<BTreeSet<NodeId>>,
+    /// The nodes that have its host paths; `None` for all.
+    allowed: Option<BTreeSet<NodeId>>,
+}
+
+/// Storage that keeps its users on one node.
+struct Tie {
+    storage: Shared,
+    users: BTreeSet<usize>,
+}
+
+/// Only a volume on a disk can move.
+enum Shared {
+    Volume(String),
+    /// A volume that is a tmpfs.
+    Memory(String),
+    Path(String),
+}
+
+impl Tie {
+    fn movable(&self) -> Option<&String> {
+        match &self.storage {
+            Shared::Volume(name) => Some(name),
+            Shared::Memory(_) | Shared::Path(_) => None,
+        }
+    }
+}
+
+impl<'a> Project<'a> {
+    fn of(wanted: &'a Wanted, checkout: &'a Checkout, state: &'a dyn ClusterState, facts: &'a Facts) -> Self {
+        let mut existing = state.services();
+        existing.retain(|service| is_of(&service.spec.annotations, &wanted.name));
+        let by_name: BTreeMap<&String, _> = existing.iter().map(|one| (&one.spec.annotations.name, one)).collect();
+        let nodes = state.nodes();
+        let suitable = |placement: &Placement, needs: &[skep_proto::model::node::Allowance]| {
+            let granting = nodes.iter().filter(|node| needs.iter().all(|what| node.grants(*what)));
+            granting.filter(|node| placement.allows(node)).map(|node| node.id).collect()
+        };
+        let member = |(name, mounts): (&String, &skep_plan::checkout::ServiceMounts)| {
+            let spec = wanted.services.get(name)?.clone();
+            let constraints = &spec.task.placement.constraints;
+            // Without any node that allows them, the plan says which one should.
+            let mut needs = spec.task.allowances();
+            if !nodes.iter().any(|node| needs.iter().all(|what| node.grants(*what))) {
+                needs.clear();
+            }
+            (spec.annotations.name == *name && !spec.task.containers.is_empty()).then_some(())?;
+            Some(Member {
+                suitable: (!constraints.is_empty() || !needs.is_empty())
+                    .then(|| suitable(&spec.task.placement, &needs)),
+                spec,
+                storage: ServiceStorage::default(),
+                present: by_name.get(name).map(|service| Arc::clone(service)),
+                relative: mounts.relative.clone(),
+                allowed: None,
+            })
+        };
+        let members = checkout.services.iter().filter_map(member).collect();
+        let mut copies: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
+        for record in state.volumes() {
+            copies.entry(record.name().to_owned()).or_default().insert(record.owner);
+        }
+        let recorded_volumes: BTreeSet<String> = copies.keys().cloned().collect();
+        for node in &nodes {
+            let reported = node.description.volumes.iter().chain(&node.description.local_volumes);
+            for name in reported.filter(|name| !recorded_volumes.contains(*name)) {
+                copies.entry(name.clone()).or_default().insert(node.id);
+            }
+        }
+        let (stack, folders, result) = (wanted.name.as_str(), BTreeSet::new(), Resolved::default());
+        Self { stack, checkout, state, facts, members, existing, nodes, copies, recorded_volumes, folders, result }
+    }
+
+    fn refuse(&mut self, member: usize, message: String) {
+        self.result.refusals.push(Refusal { about: self.members[member].name().to_owned(), message });
+    }
+
+    /// Whether the constraints of all these members allow the node.
+    fn suits(&self, users: &BTreeSet<usize>, node: NodeId) -> bool {
+        let allows = |user: &usize| self.members[*user].suitable.as_ref().is_none_or(|nodes| nodes.contains(&node));
+        self.state.node(node).is_some() && users.iter().all(allows)
+    }
+
+    /// Whether each of these members has a node, but no node suits all.
+    fn exclude_each_other(&self, users: &BTreeSet<usize>) -> bool {
+        let has_node = |user: &usize| self.members[*user].suitable.as_ref().is_none_or(|nodes| !nodes.is_empty());
+        !self.nodes.is_empty()
+            && users.iter().all(has_node)
+            && !self.nodes.iter().any(|node| self.suits(users, node.id))
+    }
+
+    /// The nodes on which the service's tasks run, or else the one on which it ran last.
+    fn nodes_of(&self, service: &Service) -> BTreeSet<NodeId> {
+        let mut tasks = self.state.tasks_of(service.id);
+        tasks.retain(|task| task.status.state >= TaskState::Starting && task.status.state != TaskState::Rejected);
+        let live = tasks.iter().filter(|task| task.status.state <= TaskState::Running).filter_map(|task| task.node);
+        let live: BTreeSet<NodeId> = live.collect();
+        let last = tasks.iter().filter(|task| task.node.is_some()).max_by_key(|task| task.meta.created_at);
+        if live.is_empty() { last.and_then(|task| task.node).into_iter().collect() } else { live }
+    }
+
+    /// `node w1`, `nodes w1 and w2`.
+    fn node_names<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
+        let name =
+            |id: &NodeId| self.state.node(*id).map_or_else(|| id.to_string(), |n| n.description.hostname.clone());
+        let mut names: Vec<String> = nodes.into_iter().map(name).collect();
+        names.sort();
+        format!("{} {}", if names.len() == 1 { "node" } else { "nodes" }, listed(&names, "and"))
+    }
+
+    fn service_names(&self, users: &BTreeSet<usize>) -> String {
+        listed(&Vec::from_iter(users.iter().map(|user| self.members[*user].name().to_owned())), "and")
+    }
+
+    /// Whether one of these members is new, or gets another record than it has.
+    fn is_news(&self, users: &BTreeSet<usize>, is_known: impl Fn(&ServiceSpec) -> bool) -> bool {
+        users.iter().any(|user| !self.members[*user].present.as_ref().is_some_and(|present| is_known(&present.spec)))
+    }
+}
+
+impl Member {
+    fn name(&self) -> &str {
+        &self.spec.annotations.name
+    }
+
+    /// A service of a Compose file has one container.
+    fn mounts_mut(&mut self) -> &mut Vec<Mount> {
+        &mut self.spec.task.containers[0].mounts
+    }
+
+    /// The record that it has in the cluster.
+    fn record(&self) -> Option<&ServiceStorage> {
+        self.present.as_ref()?.spec.storage.as_deref()
+    }
+
+    fn present_mount(&self, target: &str) -> Option<&Mount> {
+        self.present.as_ref()?.spec.mounts().find(|mount| mount.target == target)
+    }
+
+    /// Its label says that its volumes hold nothing that it needs.
+    fn may_start_empty(&self) -> bool {
+        let policy = self.spec.annotations.labels.get(VOLUME_POLICY_LABEL);
+        policy.is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
+    }
+
+    fn restrict(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.allowed = Some(self.allowed.take().map_or_else(|| nodes.clone(), |allowed| &allowed & nodes));
+    }
+}
+
+/// A part of a volume's name that shows a path, and differs for each path.
+fn slug(path: &str) -> String {
+    let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let words = Vec::from_iter(words).join("-");
+    let words = if words.is_empty() { "project" } else { &words[words.len().saturating_sub(32)..] };
+    format!("{}-{}", words.trim_start_matches('-'), &skep_proto::digest::Digest::of(path.as_bytes()).hex()[..8])
+}
+
+/// The rest of `path` after `root`: empty, or `/a/b`.
+fn below<'p>(root: &str, path: &'p str) -> Option<&'p str> {
+    let rest = path.strip_prefix(root)?;
+    (rest.is_empty() || (rest.starts_with('/') && rest.split('/').all(|part| part != ".."))).then_some(rest)
+}
+
+/// Whether one of the paths contains the other.
+fn overlap(a: &str, b: &str) -> bool {
+    below(a, b).or(below(b, a)).is_some()
+}

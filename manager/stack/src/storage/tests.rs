@@ -1,0 +1,377 @@
+use std::collections::BTreeMap;
+
+use skep_backend::state::testing::World;
+use skep_manifest::reader::Isolated;
+use skep_manifest::{Input, Options};
+use skep_plan::checkout::PathKind;
+use skep_plan::{How, Prune};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::survey::{FoundPath, FoundVolume};
+use skep_proto::model::{NodeId, ServiceSpec, TaskState};
+
+use super::{Facts, resolve};
+use crate::Request;
+use crate::fake::{Fake, STACK};
+
+const NODES: [&str; 3] = ["m1", "w1", "w2"];
+
+/// A cluster, and a client with a checkout.
+struct Site {
+    fake: Fake,
+    facts: Facts,
+    directory: &'static str,
+    /// The node that sees the directory.
+    client_node: Option<NodeId>,
+    is_swarm: bool,
+    imports: Vec<&'static str>,
+    /// Of the last apply.
+    notes: Vec<String>,
+    changes: usize,
+}
+
+fn id(node: &str) -> NodeId {
+    NodeId(NODES.iter().position(|name| *name == node).unwrap() as u128 + 1)
+}
+
+impl Site {
+    fn new() -> Self {
+        let mut fake = Fake::default();
+        let mut world = World::new(&NODES);
+        for name in NODES {
+            World::node(&mut world, name).description.cluster_version = Feature::Compose.version();
+        }
+        fake.nodes = world.nodes;
+        let surveys = NODES.iter().map(|node| (id(node), Default::default())).collect();
+        let facts = Facts { surveys, replaced: BTreeMap::new() };
+        let (imports, notes) = (Vec::new(), Vec::new());
+        Self { fake, facts, directory: "/laptop/demo", client_node: None, is_swarm: false, imports, notes, changes: 0 }
+    }
+
+    /// `services` are `KEY: SETTINGS`, without the image.
+    fn apply(&mut self, services: &[&str], volumes: &str) -> Result<(), String> {
+        let line = |service: &&str| format!("  {}}}\n", service.replacen(": ", ": {image: x, ", 1));
+        let text = format!("services:\n{}volumes: {{{volumes}}}\n", String::from_iter(services.iter().map(line)));
+        let input = Input { name: "compose.yml".into(), text, directory: self.directory.into() };
+        let options = Options {
+            stack: Some(STACK.into()),
+            directory: self.directory.into(),
+            env_files: Some(Vec::new()),
+            is_swarm: self.is_swarm,
+            ..Options::default()
+        };
+        let stack = skep_manifest::read(&[input], &options, &Isolated).unwrap_or_else(|problems| panic!("{problems}"));
+        let mut request = Request::of(&stack, "test".into(), self.fake.history().last());
+        if let Some(checkout) = &mut request.wanted.checkout {
+            checkout.node = self.client_node;
+            checkout.imports = self.imports.iter().map(|path| (*path).to_owned()).collect();
+            checkout.paths.values_mut().for_each(|path| path.kind = PathKind::Directory);
+        }
+        self.run(request)
+    }
+
+    fn run(&mut self, mut request: Request) -> Result<(), String> {
+        let mut facts = self.facts.clone();
+        for name in request.wanted.services.keys().filter(|name| !self.fake.services.contains_key(*name)) {
+            facts.replaced.entry(name.clone()).or_default();
+        }
+        let resolved = resolve(&request.wanted, &self.fake, &facts, false);
+        if let Some(refusal) = resolved.refusals.first() {
+            return Err(refusal.message.clone());
+        }
+        request.wanted.services.extend(resolved.services);
+        let answer = self.fake.run(Request { how: How { force: false, prune: Prune::Owned }, ..request });
+        assert_eq!(answer.refusals, []);
+        (self.notes, self.changes) = (resolved.notes, answer.plan.changes.len());
+        Ok(())
+    }
+
+    fn spec(&self, key: &str) -> &ServiceSpec {
+        &self.fake.services[&format!("{STACK}_{key}")].spec
+    }
+
+    /// `TARGET=SOURCE[/SUBPATH]`, without the checksums in names.
+    fn mounts(&self, key: &str) -> Vec<String> {
+        let show = |mount: &skep_proto::model::container::Mount| {
+            let is_sum = |end: &str| end.len() == 8 && end.bytes().all(|byte| byte.is_ascii_hexdigit());
+            let source =
+                mount.source.rsplit_once('-').filter(|(_, end)| is_sum(end)).map_or(&*mount.source, |(name, _)| name);
+            let subpath =
+                mount.volume.iter().filter(|own| !own.subpath.is_empty()).map(|own| format!("/{}", own.subpath));
+            format!("{}={source}{}", mount.target, String::from_iter(subpath))
+        };
+        let mut all = Vec::from_iter(self.spec(key).mounts().map(show));
+        all.sort();
+        all
+    }
+
+    fn nodes(&self, key: &str) -> Vec<NodeId> {
+        self.spec(key).storage.iter().flat_map(|storage| storage.nodes.clone()).collect()
+    }
+
+    fn once(&self, key: &str) -> Vec<String> {
+        self.spec(key).storage.iter().flat_map(|storage| storage.volumes.clone()).collect()
+    }
+
+    fn put_path(&mut self, node: &str, path: &str, found: FoundPath) {
+        self.facts.surveys.get_mut(&id(node)).unwrap().paths.insert(path.into(), found);
+    }
+
+    fn put_volume(&mut self, node: &str, name: &str) {
+        self.fake.nodes.iter_mut().find(|one| one.id == id(node)).unwrap().description.local_volumes.push(name.into());
+    }
+
+    fn start(&mut self, key: &str, node: &str) {
+        let mut world = World::new(&NODES);
+        world.add_service(key, 1).task(1, node, TaskState::Running);
+        world.tasks[0].service = Some(self.fake.services[&format!("{STACK}_{key}")].id);
+        self.fake.tasks.append(&mut world.tasks);
+    }
+
+    fn tasks(&self) -> Vec<skep_proto::model::TaskSpec> {
+        self.fake.services.values().map(|service| service.spec.task.clone()).collect()
+    }
+}
+
+#[test]
+fn a_volume_exists_once_unless_the_file_demands_several_nodes() {
+    let on = |node: &str| format!("volumes: ['v:/v'], deploy: {{placement: {{constraints: [node.hostname=={node}]}}}}");
+    let (left, right) = (format!("a: {}", on("w1")), format!("b: {}", on("w2")));
+    let limited = "b: volumes: ['v:/v'], deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}";
+    for (services, volume, why) in [
+        (["a: volumes: ['v:/v']", "b: volumes: ['v:/v:ro'], scale: 3"], "v: ", None),
+        (
+            ["a: volumes: ['v:/v']", "b: volumes: ['v:/v'], deploy: {mode: global}"],
+            "v: ",
+            Some("demo_b runs on several"),
+        ),
+        (["a: volumes: ['v:/v']", limited], "v: ", Some("demo_b runs on several")),
+        ([&*left, &*right], "v: ", Some("exclude each other")),
+        (["a: volumes: ['v:/v']", "b: volumes: ['v:/v']"], "v: {labels: {skep.per-node: yes}}", Some("its label")),
+    ] {
+        let mut site = Site::new();
+        site.apply(&services, volume).unwrap();
+        let once = Vec::from_iter(why.is_none().then_some("demo_v".to_owned()));
+        assert_eq!((site.once("a"), site.once("b")), (once.clone(), once), "{services:?}");
+        assert!(site.notes[0].contains(why.unwrap_or("demo_a and demo_b run together on node w2")), "{:?}", site.notes);
+        site.apply(&services, volume).unwrap();
+        assert_eq!((site.changes, &site.notes[..]), (0, &[][..]), "{services:?}");
+    }
+}
+
+#[test]
+fn nested_paths_are_one_tree_and_what_nobody_writes_is_copied() {
+    let mut site = Site::new();
+    let services = ["db: volumes: ['./data/db:/db', './conf:/conf:ro']", "backup: volumes: ['./data:/data:ro']"];
+    site.apply(&services, "").unwrap();
+    assert_eq!(site.mounts("db"), ["/conf=", "/db=demo_data/content/db"]);
+    assert_eq!(site.mounts("backup"), ["/data=demo_data/content"]);
+    assert_eq!(site.once("db"), site.once("backup"));
+    // Another checkout, even one on a node, changes nothing.
+    (site.directory, site.client_node) = ("/srv/other", Some(id("m1")));
+    site.apply(&services, "").unwrap();
+    assert_eq!(site.changes, 0);
+}
+
+#[test]
+fn a_tree_keeps_its_volume_when_the_paths_around_it_change() {
+    let mut site = Site::new();
+    site.apply(&["db: volumes: ['./data/db:/db']"], "").unwrap();
+    site.apply(&["db: volumes: ['./data/db:/db']", "all: volumes: ['./data:/data']"], "").unwrap();
+    assert_eq!(site.mounts("db"), ["/db=demo_data-db/content"]);
+    assert_eq!(site.mounts("all"), ["/data/db=demo_data-db/content", "/data=demo_data/content"]);
+    site.apply(&["db: volumes: ['./data/db/wal:/wal', './data/new:/new']"], "").unwrap();
+    assert_eq!(site.mounts("db"), ["/new=demo_data/content/new", "/wal=demo_data-db/content/wal"]);
+    // The stack is removed, and applied again on a node.
+    let name = site.spec("db").mounts().next().unwrap().source.clone();
+    site.put_volume("w1", &name);
+    site.fake.services.clear();
+    site.client_node = Some(id("m1"));
+    site.apply(&["db: volumes: ['./data/db/wal:/wal']"], "").unwrap();
+    assert_eq!(site.mounts("db"), ["/wal=demo_data-db/content/wal"]);
+}
+
+#[test]
+fn on_a_node_a_relative_path_is_its_folder_until_it_is_imported() {
+    let mut site = Site::new();
+    let services = ["db: volumes: ['./db:/db', 'v:/v']", "web: volumes: ['v:/v']"];
+    (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
+    site.apply(&services, "v: ").unwrap();
+    site.put_path("m1", "/srv/demo/db", FoundPath::default());
+    assert_eq!(site.mounts("db"), ["/db=/srv/demo/db", "/v=demo_v"]);
+    assert_eq!((site.nodes("db"), site.nodes("web")), (vec![id("m1")], vec![id("m1")]));
+    (site.directory, site.client_node) = ("/laptop/demo", None);
+    site.apply(&services, "v: ").unwrap();
+    assert_eq!(site.changes, 0);
+    assert!(site.notes[0].starts_with("./db is /srv/demo/db on node m1"), "{:?}", site.notes);
+
+    site.imports.push("./db");
+    site.apply(&services, "v: ").unwrap();
+    assert_eq!((site.mounts("db")[0].as_str(), site.nodes("db")), ("/db=demo_db/content", vec![id("m1")]));
+    assert_eq!(site.spec("db").storage.as_ref().unwrap().relative[0].import, "/srv/demo/db");
+    let name = site.spec("db").mounts().next().unwrap().source.clone();
+    site.put_volume("m1", &name);
+    let tasks = site.tasks();
+    site.imports.clear();
+    site.apply(&services, "v: ").unwrap();
+    assert_eq!((site.nodes("db"), site.tasks()), (vec![], tasks.clone()));
+    // The folder is out of date by now.
+    let revisions = site.fake.history().revisions;
+    site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap();
+    assert_eq!(site.tasks(), tasks);
+}
+
+#[test]
+fn data_is_not_left_behind_when_its_path_is_renamed_or_its_project_is_moved() {
+    let mut site = Site::new();
+    site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
+    let name = site.spec("db").mounts().next().unwrap().source.clone();
+    site.put_volume("w2", &name);
+    let refusal = site.apply(&["db: volumes: ['../data:/db']"], "").unwrap_err();
+    assert!(refusal.starts_with("/db was ./data and is now ../data") && refusal.contains(&name), "{refusal}");
+    site.apply(&["db: volumes: ['../data:/db', './data:/old']"], "").unwrap();
+
+    let mut site = Site::new();
+    (site.directory, site.client_node) = ("/srv/old", Some(id("m1")));
+    site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
+    site.directory = "/srv/new";
+    site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
+    assert_eq!((site.mounts("db"), site.nodes("db")), (vec!["/db=/srv/new/data".to_owned()], vec![id("m1")]));
+}
+
+#[test]
+fn files_from_two_directories_do_not_share_a_path_by_its_name() {
+    let mut site = Site::new();
+    site.apply(&["one: volumes: ['./data:/d']"], "").unwrap();
+    site.directory = "/laptop/two";
+    let refusal = site.apply(&["two: volumes: ['./data:/d']"], "").unwrap_err();
+    assert!(
+        refusal.starts_with("./data is storage of demo_one already, which was applied from /laptop/demo"),
+        "{refusal}"
+    );
+    // The same project from another checkout, with a further service.
+    site.apply(&["one: volumes: ['./data:/d']", "two: volumes: ['./data:/d']"], "").unwrap();
+}
+
+#[test]
+fn writers_of_a_host_path_go_to_its_content_and_stay() {
+    let mut site = Site::new();
+    site.put_path("m1", "/srv/a/x", FoundPath::default());
+    site.put_path("w1", "/srv/a", FoundPath { is_empty: true, ..FoundPath::default() });
+    site.put_path("w1", "/media", FoundPath::default());
+    site.put_path("w2", "/media", FoundPath::default());
+    NODES.iter().for_each(|node| site.put_path(node, "/nas", FoundPath { is_shared: true, ..FoundPath::default() }));
+    let mut services = vec![
+        "a: volumes: ['/srv/a:/a:ro']",
+        "x: volumes: ['/srv/a/x:/x']",
+        "new: volumes: ['/srv/new:/new']",
+        "reader: volumes: ['/media:/media:ro']",
+        "free: volumes: ['/nas:/nas', '/etc/localtime:/etc/localtime', '/dev/dri:/dev/dri', '/run/a.sock:/a.sock']",
+    ];
+    site.apply(&services, "").unwrap();
+    let nodes = |site: &Site| ["a", "x", "new", "reader", "free"].map(|key| site.nodes(key));
+    let expected = [vec![id("m1")], vec![id("m1")], vec![id("w2")], vec![id("w1"), id("w2")], vec![]];
+    assert_eq!(nodes(&site), expected);
+    site.put_path("w2", "/srv/a", FoundPath::default());
+    site.facts.surveys.remove(&id("w1"));
+    site.apply(&services, "").unwrap();
+    assert_eq!((nodes(&site), site.changes), (expected, 0));
+
+    site.put_path("w2", "/srv/new", FoundPath::default());
+    services[2] = "new: volumes: ['/srv/new:/new'], deploy: {placement: {constraints: [node.hostname==m1]}}";
+    assert!(site.apply(&services, "").unwrap_err().starts_with("/srv/new is on node w2, where demo_new can no longer"));
+    site.put_path("m1", "/srv/new", FoundPath::default());
+    site.apply(&services, "").unwrap();
+    assert_eq!(site.nodes("new"), [id("m1")]);
+}
+
+#[test]
+fn a_new_host_path_is_not_created_while_a_node_that_may_have_it_is_silent() {
+    let mut site = Site::new();
+    site.facts.surveys.remove(&id("w1"));
+    let refusal = site.apply(&["db: volumes: ['/srv/db:/db']"], "").unwrap_err();
+    assert!(refusal.starts_with("node w1 did not answer, and may have /srv/db"), "{refusal}");
+}
+
+#[test]
+fn a_first_writer_gathers_the_readers_of_a_path() {
+    let mut site = Site::new();
+    let mut services = vec!["a: volumes: ['/srv/x:/x:ro']", "b: volumes: ['/srv/x:/x:ro']"];
+    site.apply(&services, "").unwrap();
+    [("a", "m1"), ("b", "w1")].iter().for_each(|(key, node)| site.start(key, node));
+    services.push("writer: volumes: ['/srv/x:/x']");
+    site.apply(&services, "").unwrap();
+    assert_eq!(["a", "b", "writer"].map(|key| site.nodes(key)), [[id("w2")]; 3].map(Vec::from));
+}
+
+#[test]
+fn an_earlier_stack_is_recorded_where_it_runs_and_no_task_changes() {
+    let mut site = Site::new();
+    let services = [
+        "notes: volumes: ['./notes:/notes', /cache]",
+        "left: volumes: ['/srv/x:/x', 'v:/v']",
+        "right: volumes: ['/srv/x:/x']",
+    ];
+    (site.directory, site.is_swarm) = ("/srv/old", true);
+    site.apply(&services, "v: ").unwrap();
+    [("notes", "w1"), ("left", "m1"), ("right", "w2")].iter().for_each(|(key, node)| site.start(key, node));
+    site.put_volume("m1", "demo_v");
+    let tasks = site.tasks();
+    (site.directory, site.is_swarm) = ("/laptop/demo", false);
+    site.apply(&services, "v: ").unwrap();
+    assert_eq!(site.tasks(), tasks);
+    assert_eq!(["notes", "left", "right"].map(|key| site.nodes(key)), ["w1", "m1", "w2"].map(|node| vec![id(node)]));
+    // Neither does a client that knows no storage.
+    let specs: Vec<_> = site.fake.services.values().map(|service| service.spec.storage.clone()).collect();
+    site.is_swarm = true;
+    site.apply(&services, "v: ").unwrap();
+    assert_eq!(site.tasks(), tasks);
+    assert!(site.fake.services.values().map(|service| &service.spec.storage).eq(&specs));
+}
+
+#[test]
+fn anonymous_volumes_belong_to_their_slot_and_volumes_from_shares_them() {
+    let mut site = Site::new();
+    site.facts.replaced.insert("demo_app".into(), Some(vec!["/image/".into(), "/conf".into()]));
+    let services = ["app: volumes: [/own, './conf:/conf:ro'], tmpfs: /tmp", "copy: volumes_from: ['app:ro']"];
+    site.apply(&services, "").unwrap();
+    let own = ["/conf=", "/image=demo_app-{{.Task.Slot}}-image", "/own=demo_app-{{.Task.Slot}}-own", "/tmp="];
+    assert_eq!(site.mounts("app"), own);
+    assert_eq!(site.mounts("copy"), ["/conf=", "/image=demo_app-1-image", "/own=demo_app-1-own"]);
+    assert!(site.spec("copy").mounts().all(|mount| mount.read_only));
+    assert!(site.notes[0].starts_with("demo_app and demo_copy run together"), "{:?}", site.notes);
+    // The image cannot be read this time.
+    site.facts.replaced.insert("demo_app".into(), None);
+    site.apply(&services, "").unwrap();
+    assert_eq!(site.changes, 0);
+}
+
+#[test]
+fn an_external_volume_must_exist_and_options_cannot_change() {
+    let mut site = Site::new();
+    let services = ["db: volumes: ['v:/v']"];
+    let missing = site.apply(&services, "v: {external: true, name: old}").unwrap_err();
+    assert!(missing.starts_with("external volume \"old\" not found:"), "{missing}");
+    site.put_volume("w1", "old");
+    site.apply(&services, "v: {external: true, name: old}").unwrap();
+    assert_eq!(site.notes, ["demo_db runs on node w1, with the volume old"]);
+
+    let options = BTreeMap::from([("type", "nfs"), ("device", ":/a")].map(|(key, value)| (key.into(), value.into())));
+    site.facts
+        .surveys
+        .get_mut(&id("w2"))
+        .unwrap()
+        .volumes
+        .insert("demo_v".into(), FoundVolume { driver: "local".into(), options });
+    site.apply(&services, "v: {driver_opts: {type: nfs, device: ':/a'}}").unwrap();
+    assert_eq!((site.once("db"), site.nodes("db")), (vec![], vec![]));
+    let changed = site.apply(&services, "v: {driver_opts: {type: nfs, device: ':/b'}}").unwrap_err();
+    assert!(changed.starts_with("the volume demo_v exists on node w2 with another driver"), "{changed}");
+}
+
+#[test]
+fn services_in_one_network_namespace_follow_each_others_volumes() {
+    let mut site = Site::new();
+    site.apply(&["vpn: volumes: ['a:/a']", "app: volumes: ['b:/b'], network_mode: 'service:vpn'"], "a: , b: ").unwrap();
+    let beside = |key| site.spec(key).storage.as_ref().unwrap().beside.clone();
+    assert_eq!((beside("vpn"), beside("app")), (vec!["demo_b".to_owned()], vec!["demo_a".to_owned()]));
+}

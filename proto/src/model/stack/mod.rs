@@ -1,0 +1,63 @@
+//! An application: what outlives its services and its releases.
+
+pub mod rights;
+pub mod storage;
+pub mod variables;
+
+use serde::{Deserialize, Serialize};
+
+use self::rights::Rights;
+use self::storage::StackStorage;
+use self::variables::Variables;
+use super::document::{Kind, Stored};
+
+/// The name of the document in the stack's namespace.
+pub const NAME: &str = "stack";
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Stack {
+    pub name: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub storage: StackStorage,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub variables: Variables,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rights: Rights,
+}
+
+/// The parts of a [`Stack`] that an apply replaces.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackChange {
+    pub storage: Option<StackStorage>,
+    pub variables: Option<Variables>,
+}
+
+impl Stored for Stack {
+    const KIND: Kind = Kind::Stack;
+}
+
+impl Stack {
+    pub fn new(name: &str) -> Self {
+        Self { name: name.to_owned(), ..Self::default() }
+    }
+
+    pub fn path(name: &str) -> String {
+        Kind::Stack.path(name, NAME)
+    }
+
+    #[must_use]
+    pub fn with(mut self, change: StackChange) -> Self {
+        if let Some(storage) = change.storage {
+            self.storage = storage;
+        }
+        if let Some(variables) = change.variables {
+            self.variables = variables;
+        }
+        self
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
