@@ -18,6 +18,7 @@ mod images;
 mod info;
 mod lifecycle;
 mod links;
+mod listening;
 pub mod networks;
 mod recovery;
 mod resources;

@@ -24,7 +24,8 @@ const NETWORK_FILE_SYSTEMS: [u32; 10] = [
 
 impl NodeEngine {
     pub(super) async fn survey(&self, query: SurveyQuery) -> Result<Survey, EngineError> {
-        let SurveyQuery { paths, volumes } = query;
+        let SurveyQuery { listening, paths, volumes } = query;
+        let listening = self.listening(&listening).await;
         let volume = |name: String| {
             let found = self.runner.volumes.get(&name).ok()?;
             Some((name, FoundVolume { driver: found.driver, options: found.options }))
@@ -32,7 +33,11 @@ impl NodeEngine {
         let volumes = volumes.into_iter().filter_map(volume).collect();
         let paths = move || paths.into_iter().filter_map(|path| find(&path).map(|found| (path, found))).collect();
         let paths = skep_io::task::spawn_blocking(paths).await;
-        Ok(Survey { paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?, volumes })
+        Ok(Survey {
+            listening,
+            paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?,
+            volumes,
+        })
     }
 }
 

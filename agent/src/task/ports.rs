@@ -1,4 +1,4 @@
-//! Waits until a task accepts connections on the ports of its routes.
+//! Waits until a task accepts connections on the ports of its routes, and on published ones in an update.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 ///
 /// # Cancel safety
 /// Safe.
-pub(super) async fn probe(deps: &Deps, task: TaskId, started_at: Timestamp) -> Ports {
+pub(super) async fn probe(deps: &Deps, task: TaskId, started_at: Timestamp, is_healthy: bool) -> Ports {
     let (began, before) = (Instant::now(), (deps.clock)().since(started_at));
     loop {
         let Some(awaited) = deps.desired.unit(task).and_then(|unit| unit.task.awaited) else { return Ports::Open };
         let mut closed = None;
-        for port in awaited.ports {
+        for port in if is_healthy { awaited.published } else { awaited.ports } {
             if !deps.executor.accepts(task, port).await {
                 closed = Some(port);
                 break;

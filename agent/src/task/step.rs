@@ -11,7 +11,7 @@
 //! | ready, running | running, unhealthy | live | stop |
 //! | ready, running | running, more to start | live | prepare, wait |
 //! | ready, running | running, health not known yet | below running | wait |
-//! | ready, running | running, no health check, a port is awaited | below running | probe |
+//! | ready, running | running, healthy or without a check, a port is awaited | below running | probe |
 //! | ready, running | running, the time for a port is over | below running | stop |
 //! | ready, running | running | below running | report running |
 //! | ready, running | running | running | wait |
@@ -178,9 +178,9 @@ fn bring_up(situation: &Situation) -> Step {
             Some(HealthStatus::Starting) if reached < TaskState::Starting => Outcome::of(TaskState::Starting),
             Some(HealthStatus::Starting) => Step::Wait,
             // It is reported as failed after its end, so that no replacement shares its volumes.
-            None if matches!(situation.ports, Ports::Closed(_)) => Step::Stop,
-            None if situation.ports != Ports::Open && reached < TaskState::Starting => Outcome::of(TaskState::Starting),
-            None if situation.ports != Ports::Open => Step::Probe,
+            _ if matches!(situation.ports, Ports::Closed(_)) => Step::Stop,
+            _ if situation.ports != Ports::Open && reached < TaskState::Starting => Outcome::of(TaskState::Starting),
+            _ if situation.ports != Ports::Open => Step::Probe,
             Some(HealthStatus::Healthy | HealthStatus::Unhealthy) | None => Outcome::of(TaskState::Running),
         },
         Containers::Running(_) => Step::Wait,
@@ -359,7 +359,7 @@ mod tests {
         let next = |ports, containers, reached| step(&Situation { ports, ..at(Goal::Running, containers, reached) });
         assert_eq!(next(Ports::Awaited(80), running(), Starting), Step::Probe);
         assert_eq!(next(Ports::Open, running(), Starting), report(Running));
-        assert_eq!(next(Ports::Awaited(80), with_health(HealthStatus::Healthy), Starting), report(Running));
+        assert_eq!(next(Ports::Awaited(80), with_health(HealthStatus::Healthy), Starting), Step::Probe);
         // After a restart of the daemon.
         assert_eq!(next(Ports::Awaited(80), running(), Running), Step::Wait);
         assert_eq!(next(Ports::Awaited(80), ended(0), Running), report_exit(Complete, 0, None));

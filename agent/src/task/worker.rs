@@ -224,11 +224,13 @@ impl Worker {
         }
     }
 
-    /// The time counts from the state `starting`, which is on disk.
+    /// The time counts from the state `starting`, which is on disk, or from its first healthy moment.
     async fn probe(&mut self) {
-        let (deps, task, started_at) = (Arc::clone(&self.deps), self.unit.task.id, self.status.at);
+        let (deps, task) = (Arc::clone(&self.deps), self.unit.task.id);
+        let is_healthy = matches!(&self.situation.containers, Containers::Running(running) if running.health.is_some());
+        let started_at = if is_healthy { (deps.clock)() } else { self.status.at };
         let ports = tokio::select! {
-            ports = ports::probe(&deps, task, started_at) => ports,
+            ports = ports::probe(&deps, task, started_at, is_healthy) => ports,
             () = self.wait() => return,
         };
         self.situation.ports = ports;

@@ -42,6 +42,11 @@ pub trait ClusterState: Send + Sync + 'static {
     }
     /// Running and desired tasks of a service.
     fn task_counts(&self, service: ServiceId) -> TaskCounts;
+    /// How far the tasks of a service's spec in force have come.
+    fn rollout(&self, _: &Service, _now: Timestamp) -> Rollout {
+        Rollout::default()
+    }
+
     /// All tasks, those that have ended included.
     fn tasks(&self) -> Vec<Task>;
     /// Tasks of a service by slot, those that have ended included.
@@ -143,6 +148,37 @@ pub struct TaskCounts {
     pub desired: u64,
     /// Completed tasks of a job's current iteration.
     pub completed: u64,
+}
+
+/// See [`ClusterState::rollout`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Rollout {
+    /// Slots.
+    pub wanted: u64,
+    /// Slots whose task runs or has completed. Those of a job or a migration must have completed.
+    pub ready: u64,
+    /// When the last of them became ready.
+    pub ready_at: Timestamp,
+    /// The last change of a task that is not in a loop of restarts.
+    pub changed_at: Timestamp,
+    /// A task of this spec has begun to run its program.
+    pub has_started: bool,
+    /// Something takes its time without an error: a pull, a start, a job, a migration, the move of a volume.
+    pub is_busy: bool,
+    /// The last failure of a slot that keeps failing.
+    pub looping_at: Option<Timestamp>,
+    /// The restart policy allows a slot no further attempt.
+    pub has_given_up: bool,
+    /// Tasks exit with 0, and are started again.
+    pub restarts_after_success: bool,
+    /// The newest failed task of this spec, unless its slot is ready.
+    pub failed: Option<TaskId>,
+    /// The newest failed task of any spec, and when it failed.
+    pub last_failure: Option<(Timestamp, TaskId)>,
+    /// A live task that is not ready.
+    pub waiting: Option<TaskId>,
+    /// A migration of an earlier spec, which is left to end.
+    pub earlier_migration: Option<TaskId>,
 }
 
 /// See [`ClusterState::tasks_revision`].

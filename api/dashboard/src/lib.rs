@@ -83,6 +83,8 @@ struct Shared {
     pages: Pages,
     /// Loads of the services that somebody looks at, with the time when they were read.
     loads: Mutex<HashMap<ServiceId, (Timestamp, Arc<ContainerLoads>)>>,
+    /// By the address of a stack's page.
+    pasts: Mutex<HashMap<String, routes::stack::SharedPast>>,
     streams: Streams,
     /// The result of each session's last action, until it is shown.
     notes: Mutex<HashMap<String, Note>>,
@@ -106,6 +108,7 @@ impl Dashboard {
             links: Links::default(),
             pages: Pages::default(),
             loads: Mutex::default(),
+            pasts: Mutex::default(),
             streams: Streams::default(),
             notes: Mutex::default(),
             terminals: Terminals::default(),

@@ -8,7 +8,7 @@ mod live;
 mod login;
 mod logs;
 mod page;
-mod stack;
+pub mod stack;
 pub mod storage;
 pub mod terminal;
 

@@ -14,6 +14,7 @@ mod placement;
 mod protection;
 #[cfg(test)]
 mod reference;
+pub(crate) mod releases;
 pub(crate) mod repositories;
 mod routes;
 mod services;
@@ -51,6 +52,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(gateway::find(overview));
     found.extend(documents::find(overview));
     found.extend(deletions::find(overview));
+    found.extend(releases::find(overview));
     found.extend(repositories::find(overview));
     found.extend(settings::find(overview));
     found.extend(split::find(overview));

@@ -18,9 +18,12 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
+use skep_proto::model::stack::release::Release;
 use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::{TransferReport, TransferStage};
-use skep_proto::model::{Availability, ClusterVolume, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp};
+use skep_proto::model::{
+    Availability, ClusterVolume, Meta, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp,
+};
 use skep_proto::reference::without_digest;
 
 use skep_backend::control::ManagerStatus;
@@ -99,6 +102,8 @@ pub struct Overview {
     /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
     pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
     pub documents: DocumentChecks,
+    /// The last release of each stack.
+    pub releases: BTreeMap<String, (Meta, Release)>,
     /// The followed stacks, each with the time of its last change.
     pub follows: Vec<(String, Timestamp, skep_proto::model::follow::Follow)>,
     /// The objects of Kubernetes whose settings do not all become labels of a service.
@@ -290,6 +295,7 @@ impl Overview {
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
             ingress_routes: state.documents(&Kind::Routes.prefix()),
+            releases: crate::findings::releases::last(state),
             follows: crate::findings::repositories::stored(state),
             backup_targets: state.cluster().iter().flat_map(|cluster| &cluster.backup_targets).map(node_of).collect(),
             restored_at: state.document(&restored_path()).map(|mark| mark.meta.created_at),

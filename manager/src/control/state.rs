@@ -72,6 +72,10 @@ impl ClusterState for View {
         TaskCounts { running: status.running, desired: status.desired, completed: status.completed }
     }
 
+    fn rollout(&self, service: &Service, now: Timestamp) -> skep_backend::state::Rollout {
+        crate::orchestrator::rollout::of(&self.0, service, now)
+    }
+
     fn tasks(&self) -> Vec<Task> {
         self.0.tasks().collect()
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use skep_proto::model::dependency::{self, Condition, Dependency};
 use skep_proto::model::service::UpdateState;
+use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 
 use super::restart::Decision;
@@ -22,7 +23,7 @@ use crate::store::{State, TaskRow};
 /// How long a restart waits for its dependencies.
 pub(super) const RESTART_WAIT: Duration = Duration::from_secs(60);
 /// Consecutive failures of a slot after which a service that is started again and again counts as failed.
-const FAILURES: usize = 3;
+pub(super) const FAILURES: usize = 3;
 
 /// Whether a condition of the service is not met.
 pub fn waits(state: &State, service: &Service) -> bool {
@@ -44,6 +45,21 @@ pub(super) fn delays_restart(state: &State, service: &Service, now: Timestamp) -
 pub(super) fn failed(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let mut all = unmet(state, service);
     all.find(|(_, other)| other.is_some_and(|other| has_failed(state, other, now))).map(|(found, _)| found.service)
+}
+
+/// Whether it is a single one-off whose completion another service waits for.
+pub(super) fn is_migration(state: &State, service: &Service) -> bool {
+    let spec = &service.spec;
+    let awaits = |found: &Dependency| {
+        found.condition == Condition::CompletedSuccessfully && found.service == spec.annotations.name
+    };
+    spec.mode == ServiceMode::Replicated { replicas: 1 }
+        && spec.update.is_none()
+        && spec.task.restart.as_ref().is_some_and(|policy| policy.condition != RestartCondition::Any)
+        && state
+            .services()
+            .values()
+            .any(|other| dependency::read(&other.spec.annotations.labels).is_ok_and(|all| all.iter().any(awaits)))
 }
 
 fn unmet<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = (Dependency, Option<&'a Service>)> + use<'a> {

@@ -13,6 +13,7 @@ pub mod rebalance;
 pub mod release;
 mod replicated;
 pub mod restart;
+pub mod rollout;
 pub mod slot;
 #[cfg(test)]
 mod tests;

@@ -128,14 +128,18 @@ fn cleared(service: &Service) -> Service {
     Service { release: Some(Release::CLEARED), update_status, ..service.clone() }
 }
 
-/// Stops the steps that have ended or that another spec has overtaken. Returns whether one of them may still run.
+/// Stops the steps that have ended or that another spec has overtaken before their start. One that runs is left to end.
+/// Returns whether one of them may still run.
 fn stop_other_steps(input: &Input<'_>, plan: &mut Plan) -> bool {
     let own = run_of(input.service).and_then(|run| run.task);
     let steps = input.state.rows_of_service(input.reference).filter(|(_, row)| row.is_step() && Some(row.id) != own);
     let mut may_run = false;
     for (handle, row) in steps {
-        plan.groups.extend(desire(handle, row, TaskState::Shutdown).map(Group::of));
-        may_run |= !row.is_dead() && must_move(input.state, row) != Some(MustMove::Lost);
+        let is_alive = !row.is_dead() && must_move(input.state, row) != Some(MustMove::Lost);
+        if !is_alive || row.state < TaskState::Starting {
+            plan.groups.extend(desire(handle, row, TaskState::Shutdown).map(Group::of));
+        }
+        may_run |= is_alive;
     }
     may_run
 }

@@ -103,6 +103,10 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
         }
         return;
     }
+    // A migration that is cut short may leave a schema that neither release can use.
+    if outdated.iter().any(|slot| slot.occupant.is_running) && super::dependency::is_migration(input.state, service) {
+        return;
+    }
     let width =
         if config.parallelism == 0 { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     // The delay begins when the last group was done.

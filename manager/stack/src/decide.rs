@@ -21,6 +21,7 @@ use skep_wire::convert::{WireForm, encode};
 use crate::StackError;
 use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
 use crate::record::{Object, Spec, Target, digest};
+use crate::release::begin::{self, NewRelease};
 use crate::revisions::{self, History, Revision};
 use crate::{conflicts, observe, releases};
 
@@ -31,6 +32,8 @@ pub struct Decision {
     pub answer: Answer,
     /// In order of execution.
     pub targets: Vec<Target>,
+    /// `None` if there is nothing to store.
+    pub release: Option<NewRelease>,
 }
 
 /// What the steps before the plan have to say.
@@ -97,7 +100,7 @@ pub fn decide(
     answer.refusals.extend(crate::consent::missing(&plan.losses, request));
     let stack = state.stack(&wanted.name).map_err(|error| StackError::Invalid(error.to_string()))?;
     if request.dry_run || !answer.refusals.is_empty() || (request.stop_at_doubts && !plan.doubts.is_empty()) {
-        return Ok(Decision { answer, targets: Vec::new() });
+        return Ok(Decision { answer, targets: Vec::new(), release: None });
     }
     if history.last_number() != request.last_revision {
         return Err(StackError::Conflict(wanted.name.clone()));
@@ -144,8 +147,13 @@ pub fn decide(
             targets.make_room(revision, &mut history, &mut observed, request);
         }
     }
+    if targets.all.is_empty() {
+        accepted.release = begin::running(state, &wanted.name, accepted.revision);
+    }
+    let is_new = !targets.all.is_empty() || (accepted.release.is_none() && !accepted.awaited.is_empty());
+    let release = is_new.then(|| NewRelease::of(request, &plan, &accepted, state, now));
     answer.accepted = Some(accepted);
-    Ok(Decision { answer, targets: targets.all })
+    Ok(Decision { answer, targets: targets.all, release })
 }
 
 /// The services to wait for. `same` is the last revision, if the files are as they were then.

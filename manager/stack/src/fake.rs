@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skep_backend::ControlError;
 use skep_backend::stacks::{Action, Failure, StackPlanner, Step};
-use skep_backend::state::{ClusterState, GroupFit, ServiceGroup, TaskCounts};
+use skep_backend::state::{ClusterState, GroupFit, Rollout, ServiceGroup, TaskCounts};
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_plan::{How, Prune};
@@ -35,6 +35,8 @@ pub struct Fake {
     pub refused: Vec<&'static str>,
     pub nodes: Vec<Node>,
     pub tasks: Vec<Task>,
+    /// By image. Services of other images have no task to wait for.
+    pub rollouts: BTreeMap<&'static str, Rollout>,
     pub volumes: Vec<Arc<ClusterVolume>>,
 }
 
@@ -66,11 +68,15 @@ impl Fake {
     }
 
     fn store_request(&mut self, request: Request, stage: Stage) -> Answer {
-        let Decision { answer, targets } = decide(&request, Default::default(), self, self.now).unwrap();
-        if !targets.is_empty() {
+        let Decision { answer, targets, release } = decide(&request, Default::default(), self, self.now).unwrap();
+        if let Some(release) = release {
+            let number = crate::record::next_number(self, STACK);
+            for draft in release.drafts(STACK, number) {
+                self.execute(Step::Put(draft).into()).unwrap();
+            }
             let services = request.wanted.services.into_keys().collect();
             let record = Record { stage, targets: targets.len(), services, ..Record::default() };
-            self.execute(Step::Put(Apply::create(STACK, self.index, &record)).into()).unwrap();
+            self.execute(Step::Put(Apply::create(STACK, number, &record)).into()).unwrap();
             let apply = self.last();
             for (position, target) in targets.iter().enumerate() {
                 self.execute(Step::Put(apply.target(position, target)).into()).unwrap();
@@ -220,6 +226,10 @@ impl ClusterState for Fake {
     fn task_counts(&self, _: ServiceId) -> TaskCounts {
         TaskCounts::default()
     }
+    fn rollout(&self, service: &Service, _: Timestamp) -> Rollout {
+        self.rollouts.get(&*service.spec.task.containers[0].image).copied().unwrap_or_default()
+    }
+
     fn tasks(&self) -> Vec<Task> {
         Vec::new()
     }

@@ -22,6 +22,7 @@ mod planner;
 mod pods;
 mod pulls;
 mod record;
+pub mod release;
 mod releases;
 mod revisions;
 pub mod sealed;

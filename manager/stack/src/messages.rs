@@ -166,6 +166,8 @@ pub struct Answer {
 pub struct Accepted {
     /// The number under which the apply is stored; `None` if there is nothing to do.
     pub apply: Option<u64>,
+    /// The release to watch: that of the apply, or an open one of the same files. A daemon of 0.4.0 has none.
+    pub release: Option<u64>,
     /// The revision that the stack has afterwards.
     pub revision: u64,
     /// That revision exists, and is marked as failed.
@@ -185,7 +187,7 @@ pub struct Progress {
     pub failures: Vec<String>,
 }
 
-/// What a client found when it waited for the services of a revision.
+/// What a client of 0.4.0 found when it waited for the services of a revision.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct RevisionResult {
     pub failed: bool,

@@ -1,4 +1,4 @@
-//! The leader's part of an apply: the next steps towards its targets.
+//! The leader's part of an apply: the next steps towards its targets, and then towards the verdict on its release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use skep_proto::model::{
 use crate::pods::{self, Inclusion};
 use crate::record::{self, Apply, Object, Stage, Target};
 use crate::releases::{self, Restore};
-use crate::{kept_images, observe};
+use crate::{kept_images, observe, release};
 
 /// Targets in one plan.
 const BATCH: usize = 64;
@@ -55,7 +55,11 @@ impl StackPlanner for Applies {
         let mut plan = StackPlan { resolve: Resolve::Never, ..StackPlan::default() };
         match open.into_iter().next() {
             _ if !obsolete.is_empty() => plan.actions = obsolete.iter().map(|document| remove(document)).collect(),
-            None => plan.recheck_at = ended.iter().map(expires).min(),
+            None => {
+                let (steps, recheck_at) = release::plan(&**state, stack, now);
+                plan.actions = steps.into_iter().map(Action::from).collect();
+                plan.recheck_at = ended.iter().map(expires).chain(recheck_at).min();
+            }
             Some(apply) if apply.record.stage == Stage::Running => {
                 plan.author = apply.record.author.as_deref().map(Arc::from);
                 plan.actions = advance(&**state, apply, now);
@@ -79,6 +83,9 @@ impl StackPlanner for Applies {
             return end(apply, Some(&defect.error.to_string()));
         }
         let may_wait = now < apply.document.meta.created_at.after(IN_USE_TIMEOUT);
+        if let (Some(_), Some(failure), false) = (apply.record.undoes, failures.first(), may_wait) {
+            return end(apply, Some(&failure.error.to_string()));
+        }
         let failed = apply.targets(&**state).into_iter().filter_map(|document| {
             let failure = failures.iter().find(|failure| failure.concerns(document.id))?;
             // `advance` ends the apply of one that cannot be read.
@@ -94,6 +101,10 @@ impl StackPlanner for Applies {
 
 /// The steps for the first targets of the current phase; none while they wait.
 fn advance(state: &dyn ClusterState, apply: Apply, now: Timestamp) -> Vec<Action> {
+    if apply.record.undoes.is_some() {
+        let steps = release::undo::steps(state, &apply);
+        return if steps.is_empty() { end(apply, None) } else { steps };
+    }
     let documents = apply.targets(state);
     if documents.is_empty() {
         return end(apply, None);
@@ -104,8 +115,7 @@ fn advance(state: &dyn ClusterState, apply: Apply, now: Timestamp) -> Vec<Action
         let text = format!("the service {name} was removed during the apply, which stopped there");
         return end(apply, Some(&text));
     }
-    let files: Files =
-        observe::files(state).into_iter().map(|file| ((file.kind, file.annotations.name), file.id.0)).collect();
+    let files = file_ids(state);
     let (mut actions, mut failed, mut phase) = (Vec::new(), Vec::new(), apply.record.failed_phase);
     let (mut earlier, mut is_waiting) = (BTreeSet::new(), false);
     for document in documents.iter().take(BATCH) {
@@ -154,6 +164,10 @@ fn restoring(step: Step, restore: Option<Restore>) -> Step {
 
 /// Ids of secrets and configs by name.
 type Files = BTreeMap<(FileKind, String), u128>;
+
+pub fn file_ids(state: &dyn ClusterState) -> Files {
+    observe::files(state).into_iter().map(|file| ((file.kind, file.annotations.name), file.id.0)).collect()
+}
 
 /// The step that reaches a target; `None` if it is reached.
 fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Option<Step>, String> {
@@ -204,7 +218,7 @@ fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Opti
 }
 
 /// The cluster refuses a reference that finds no id here, and names it.
-fn with_ids(mut spec: ServiceSpec, files: &Files) -> ServiceSpec {
+pub fn with_ids(mut spec: ServiceSpec, files: &Files) -> ServiceSpec {
     let id = |kind, name: &String| files.get(&(kind, name.clone())).copied().unwrap_or_default();
     for container in &mut spec.task.containers {
         container.secrets.iter_mut().for_each(|used| used.id = SecretId(id(FileKind::Secret, &used.name)));

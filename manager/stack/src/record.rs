@@ -60,8 +60,14 @@ impl Apply {
     }
 
     /// Ends an apply that never started.
-    pub fn abandon(self) -> Draft {
+    pub fn abandon(mut self) -> Draft {
+        self.record.targets = 0;
         self.end(Some("the apply was not stored completely; nothing was changed"))
+    }
+
+    /// Whether it has ended without a change.
+    pub fn is_abandoned(&self) -> bool {
+        self.record.targets == 0 && !self.record.failures.is_empty()
     }
 
     /// The documents of its remaining targets, in order.
@@ -97,15 +103,21 @@ impl Apply {
     }
 }
 
-/// The stacks that have records or targets, each with the sum of their versions.
+/// The stacks that have records, targets or releases, each with the sum of their versions.
 pub fn versions(state: &dyn ClusterState) -> BTreeMap<String, u64> {
     let mut sums: BTreeMap<String, u64> = BTreeMap::new();
-    for document in [Kind::Apply, Kind::Target].iter().flat_map(|kind| state.documents(&kind.prefix())) {
+    for document in [Kind::Apply, Kind::Target, Kind::Release].iter().flat_map(|kind| state.documents(&kind.prefix())) {
         // With the id, since a sum of versions alone can repeat.
         let sum = sums.entry(document.namespace().to_owned()).or_default();
         *sum = sum.wrapping_add(document.meta.version.0).wrapping_add(document.id.0 as u64);
     }
     sums
+}
+
+/// The number of a stack's next apply. Releases have the same numbers, and outlive the records.
+pub fn next_number(state: &dyn ClusterState, stack: &str) -> u64 {
+    let all = [Kind::Apply, Kind::Release].into_iter().flat_map(|kind| state.documents(&kind.path(stack, "")));
+    all.filter_map(|document| document.name().parse::<u64>().ok()).max().map_or(1, |last| last.saturating_add(1))
 }
 
 /// The targets of all applies of a stack.

@@ -98,7 +98,7 @@ fn has_given_up(service: &Service, state: &dyn ClusterState) -> bool {
     states.iter().all(|state| state.is_terminal()) && states.iter().any(|state| *state != TaskState::Complete)
 }
 
-fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
+pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
     let states = states(service, state);
     service.release.is_some_and(|release| release.has_completed)
         || (!states.is_empty() && states.iter().all(|state| *state == TaskState::Complete))

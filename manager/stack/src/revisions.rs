@@ -22,12 +22,14 @@ use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::stack::{STACK_LABEL, origin_key};
 use skep_plan::{Fields, Wanted};
 use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
+use skep_proto::model::stack::release::{Release, State};
 use skep_proto::model::{Config, FileKind};
 
 use crate::StackError;
 use crate::messages::{Base64, FileContent};
 use crate::observe::is_of;
 use crate::record::{Object, Target};
+use crate::release::StoredRelease;
 
 /// Older revisions are deleted.
 const MAX_REVISIONS: usize = 10;
@@ -52,9 +54,12 @@ pub struct Revision {
     /// The changes in words.
     #[serde(default)]
     pub summary: String,
-    /// Its services did not converge. Stored as a label, because the content of a config cannot change.
+    /// A rollback skips it. Without a verdict, a label of its config says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
+    /// The state of its last release; not stored here. Revisions of 0.4.0 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<State>,
     /// A later apply has begun and is not complete. Not stored; only the last revision can have it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partly_replaced: bool,
@@ -69,6 +74,11 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// For people.
+    pub fn status(&self) -> &'static str {
+        self.state.as_ref().map_or(if self.failed { "failed" } else { "applied" }, State::word)
+    }
+
     /// Where a rollback without a number goes: to the newest revision that did not fail and that the stack has left.
     pub fn previous(revisions: &[Self]) -> Option<&Self> {
         let is_current = revisions.last().is_some_and(|last| !last.is_partly_replaced);
@@ -76,12 +86,6 @@ impl Revision {
         // An apply from another checkout may have changed nothing but the paths of the files.
         let current = revisions.last().filter(|_| is_current).map(|last| canonical_services(&last.wanted));
         sound.clone().find(|revision| Some(canonical_services(&revision.wanted)) != current).or_else(|| sound.next())
-    }
-
-    /// The first of `services` that has another spec in a `later` revision.
-    pub fn first_replaced<'a>(&self, later: &Self, services: &'a BTreeSet<String>) -> Option<&'a String> {
-        let spec = |revision: &Self, name: &String| revision.wanted.services.get(name).map(Fields::of);
-        services.iter().find(|name| spec(self, name) != spec(later, name))
     }
 }
 
@@ -92,7 +96,7 @@ pub struct History {
     pub revisions: Vec<Revision>,
     /// Configs by revision, including those of incomplete ones.
     configs: BTreeMap<u64, Vec<Arc<Config>>>,
-    /// The newest attempt since the last revision.
+    /// The stack as it may be after an incomplete apply or an undo.
     attempt: Option<Wanted>,
     /// Configs of all attempts, by the revision that they follow (0 for none) and their count.
     attempts: BTreeMap<(u64, u64), Vec<Arc<Config>>>,
@@ -100,7 +104,55 @@ pub struct History {
 
 impl History {
     pub fn of(state: &dyn ClusterState, stack: &str) -> Result<Self, StackError> {
-        Self::read(state.configs().into_iter().filter(|config| is_of(&config.spec.annotations, stack)))
+        let mut history =
+            Self::read(state.configs().into_iter().filter(|config| is_of(&config.spec.annotations, stack)))?;
+        let releases = StoredRelease::all(state, stack).into_iter().map(|one| one.release);
+        history.add_verdicts(&Vec::from_iter(releases.filter(|one| one.written.is_some() || one.state.is_open())));
+        Ok(history)
+    }
+
+    fn add_verdicts(&mut self, releases: &[Release]) {
+        for revision in &mut self.revisions {
+            let Some(Release { state, .. }) = releases.iter().rfind(|one| one.revision == revision.number) else {
+                continue;
+            };
+            revision.failed = state.is_bad() || (revision.failed && state.is_open());
+            revision.state = Some(state.clone());
+        }
+        // A later release was planned with the undo in mind, and its revision says so.
+        let newest = releases.last().map(|last| last.number);
+        for release in releases {
+            if let Some(failure) = release.state.failure().filter(|failure| failure.undo.apply > newest) {
+                self.attempt = self.undone(release.revision, &failure.undo.restored);
+            }
+        }
+    }
+
+    /// The last apply's stack, with `restored` as they were before the revision `failed`. That is no manual change.
+    fn undone(&self, failed: u64, restored: &BTreeSet<String>) -> Option<Wanted> {
+        let mut wanted = self.last_wanted()?.clone();
+        for name in restored {
+            let earlier =
+                self.revisions.iter().filter(|one| one.number < failed && one.wanted.services.contains_key(name));
+            let Some(Revision { wanted: before, .. }) = earlier.max_by_key(|one| (!one.failed, one.number)) else {
+                // The empty path stands for all fields.
+                wanted.unsettled.entry(name.clone()).or_default().insert(Vec::new());
+                continue;
+            };
+            let (spec, key) = (&before.services[name], origin_key("service", name));
+            match wanted.services.insert(name.clone(), spec.clone()) {
+                Some(undone) => {
+                    let fields = Fields::of(&undone).diff(&Fields::of(spec));
+                    wanted
+                        .unsettled
+                        .entry(name.clone())
+                        .or_default()
+                        .extend(fields.into_iter().map(|field| field.path));
+                }
+                None => wanted.origins.extend(before.origins.get(&key).map(|files| (key, files.clone()))),
+            }
+        }
+        Some(wanted)
     }
 
     fn read(configs: impl Iterator<Item = Arc<Config>>) -> Result<Self, StackError> {
@@ -162,16 +214,24 @@ impl History {
         self.configs.keys().next_back().map_or(1, |last| last.saturating_add(1))
     }
 
-    /// Adds a revision. Returns the configs of the oldest ones, which make room for it.
+    /// Adds a revision. Returns the configs of the oldest ones, which make room for it. Failures never displace the last
+    /// good one.
     pub fn push(&mut self, revision: Revision) -> Vec<Arc<Config>> {
-        let mut dropped = Vec::new();
-        while self.configs.len() >= MAX_REVISIONS {
-            dropped.extend(self.configs.pop_first().into_iter().flat_map(|(_, configs)| configs));
-        }
+        let good =
+            self.revisions.iter().rfind(|one| !one.failed && one.state != Some(State::Running)).map(|one| one.number);
+        let excess = (self.configs.len() + 1).saturating_sub(MAX_REVISIONS);
+        let oldest = Vec::from_iter(self.configs.keys().copied().filter(|number| Some(*number) != good).take(excess));
+        let dropped = oldest.iter().filter_map(|number| self.configs.remove(number)).flatten().collect();
         self.revisions.retain(|kept| self.configs.contains_key(&kept.number));
         self.revisions.push(revision);
         dropped
     }
+}
+
+/// The numbers of a stack's revisions, without reading them.
+pub fn numbers(state: &dyn ClusterState, stack: &str) -> BTreeSet<u64> {
+    let own = state.configs().into_iter().filter(|config| is_of(&config.spec.annotations, stack));
+    own.filter_map(|config| config.spec.annotations.labels.get(REVISION_LABEL)?.parse().ok()).collect()
 }
 
 /// `None` if a part is missing, as after an interrupted apply.

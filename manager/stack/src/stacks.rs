@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_backend::control::Resolve;
+use skep_backend::stacks::Step;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
 use skep_docker_json::as_json::AsJson;
@@ -18,6 +19,7 @@ use skep_operations::Backend;
 use skep_plan::Wanted;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::release::Release;
 use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision, Remarks};
@@ -25,6 +27,8 @@ use crate::files;
 use crate::orphaned_backups;
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
+use crate::release::begin::NewRelease;
+use crate::release::{self, ReleaseStatus, StoredRelease};
 use crate::revisions::{self, History};
 use crate::storage::Resolver;
 use crate::{
@@ -115,8 +119,9 @@ impl Stacks {
             return Ok(question);
         }
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
+        let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
         let is_limited = self.limit.is_some();
-        let (Decision { mut answer, mut targets }, index, new_volumes) = self
+        let (Decision { mut answer, mut targets, release }, index, new_volumes) = self
             .compute(move |state| {
                 if !request.dry_run {
                     next_number(state, &request.wanted.name, state.index())?;
@@ -134,12 +139,13 @@ impl Stacks {
         answer.warnings.extend(warnings);
         answer.warnings.extend(orphaned_backups::warnings(new_volumes, &*self.control).await);
         attached.add_to(&mut answer);
-        if targets.is_empty() {
-            return Ok(answer);
-        }
+        let Some(mut release) = release else { return Ok(answer) };
         check_managers(&*self.control.state(), self.node)?;
         if resolve != ResolveImage::Never {
             answer.warnings.extend(self.pin(&mut targets).await);
+        }
+        if is_compose && let Some(backend) = &self.backend {
+            release::ports::record(backend, &*self.control.state(), &mut targets).await;
         }
         let recorded = self.compute(move |state| {
             kept_images::record(&mut targets, state);
@@ -150,10 +156,14 @@ impl Stacks {
             let Object::Service { spec, .. } = &target.wanted else { return None };
             skep_backend::gateway::terms(&spec.0, &*self.control)
         }));
+        release.describe(&answer, author.clone());
         let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
-        let storing = skep_io::task::spawn(store(Arc::clone(&self.control), stack, index, record, targets));
+        let storing = skep_io::task::spawn(store(Arc::clone(&self.control), stack, index, record, targets, release));
         let number = storing.await.map_err(internal)??;
-        answer.accepted.iter_mut().for_each(|accepted| accepted.apply = Some(number));
+        answer
+            .accepted
+            .iter_mut()
+            .for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
         Ok(answer)
     }
 
@@ -213,6 +223,34 @@ impl Stacks {
         }
     }
 
+    /// The releases that are kept, oldest first.
+    pub async fn releases(&self, stack: &str) -> Result<Vec<Release>, StackError> {
+        let state = self.control.current_state().await?;
+        Ok(StoredRelease::all(&*state, stack).into_iter().map(|one| one.release).collect())
+    }
+
+    /// The state of a release and of its services.
+    pub async fn release(&self, stack: &str, number: u64) -> Result<ReleaseStatus, StackError> {
+        let (stack, now) = (stack.to_owned(), (self.clock)());
+        let read = self.compute(move |state| {
+            let missing = || StackError::NotFound(format!("the stack {stack} has no release {number}"));
+            let document = state.document(&Release::path(&stack, number)).ok_or_else(missing)?;
+            let release = document.read().map_err(|error| StackError::Invalid(error.to_string()))?;
+            // A leader of 0.4.0 gives no verdict, so during an upgrade this manager takes its steps.
+            let steps =
+                if state.managers_support(Feature::Stacks) { Vec::new() } else { release::plan(state, &stack, now).0 };
+            Ok((ReleaseStatus::of(state, &StoredRelease { document, release }, now), steps))
+        });
+        let (status, steps) = read.await?;
+        if let Some(Step::Put(draft)) = steps.into_iter().next() {
+            match self.control.put_document(draft.into_document()).await {
+                Ok(_) | Err(ControlError::OutOfSequence) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(status)
+    }
+
     /// Stops the apply that is in progress. Once this returns, it changes nothing more.
     pub async fn cancel(&self, stack: &str) -> Result<(), StackError> {
         loop {
@@ -243,7 +281,7 @@ impl Stacks {
         self.compute(move |state| Ok(crate::pods::context(state, &stack))).await
     }
 
-    /// Records whether the services of a revision converged.
+    /// Records what a client of 0.4.0 has seen of a revision. The verdict on its release overrides that.
     pub async fn mark(&self, stack: &str, revision: u64, has_failed: bool) -> Result<(), StackError> {
         let config = self.control.config(&revisions::config_name(stack, revision, 1)).await?;
         let mut spec = config.spec.clone();
@@ -300,22 +338,24 @@ impl Stacks {
     }
 }
 
-/// Writes the record, the targets, and then the record again, which starts the apply. Returns its number.
+/// Writes the record, the targets and the release, and then the record again, which starts the apply. Returns its number.
 async fn store(
     control: Arc<dyn ControlPlane>,
     stack: String,
     decided_at: u64,
     record: Record,
     targets: Vec<Target>,
+    release: NewRelease,
 ) -> Result<u64, StackError> {
     let number = next_number(&*control.current_state().await?, &stack, decided_at)?;
     let mut apply = match control.put_document(Apply::create(&stack, number, &record).into_document()).await {
         Err(ControlError::NameConflict(_)) => return Err(StackError::Conflict(stack)),
         stored => Apply::read(stored?),
     };
-    let write =
-        |(position, target): (usize, Target)| control.put_document(apply.target(position, &target).into_document());
-    let writes: Vec<_> = targets.into_iter().enumerate().map(write).collect();
+    let drafts = targets.into_iter().enumerate().map(|(position, target)| apply.target(position, &target));
+    let writes = Vec::from_iter(
+        drafts.chain(release.drafts(&stack, number)).map(|draft| control.put_document(draft.into_document())),
+    );
     if let Err(error) = stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<Vec<_>>().await {
         // If this fails too, the leader ends it after a while.
         let _ = control.put_document(apply.abandon().into_document()).await;
@@ -334,7 +374,7 @@ fn next_number(state: &dyn ClusterState, stack: &str, decided_at: u64) -> Result
     if applies.iter().any(|apply| apply.is_open() || apply.document.meta.version.0 > decided_at) {
         return Err(StackError::Conflict(stack.to_owned()));
     }
-    Ok(applies.last().map_or(1, |last| last.number + 1))
+    Ok(crate::record::next_number(state, stack))
 }
 
 /// A leader of an earlier release would leave a stored apply undone.

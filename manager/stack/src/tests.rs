@@ -336,16 +336,6 @@ fn the_plan_refuses_names_and_subnets_that_are_taken() {
 }
 
 #[test]
-fn a_later_revision_replaces_only_the_services_that_it_changes() {
-    let mut fake = Fake::default();
-    fake.apply("services: {a: {image: 'x:1'}, b: {image: 'x:1'}}");
-    fake.apply("services: {a: {image: 'x:1'}, b: {image: 'x:2'}}");
-    let all = fake.history().revisions;
-    let replaced = |name: &str| all[0].first_replaced(&all[1], &[name.to_owned()].into()).is_some();
-    assert_eq!((replaced("demo_a"), replaced("demo_b")), (false, true));
-}
-
-#[test]
 fn a_limited_token_sets_the_labels_that_the_table_allows() {
     let mut fake = Fake::default();
     fake.apply("services: {shop: {image: x, x-route: a.test}}");

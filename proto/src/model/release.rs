@@ -67,6 +67,8 @@ pub struct AwaitedPorts {
     pub ports: Vec<u16>,
     /// From its start.
     pub timeout: Duration,
+    /// Those among them that a healthy task must accept connections on too: its check may only look at loopback.
+    pub published: Vec<u16>,
 }
 
 impl Release {
@@ -74,16 +76,25 @@ impl Release {
 }
 
 impl AwaitedPorts {
-    /// `None` without a route to its tasks. Pods are ready as Kubernetes defines it.
-    pub fn of(spec: &ServiceSpec) -> Option<Self> {
+    /// Those of its routes, and during an update those that accepted before. Pods are ready as Kubernetes defines it.
+    pub fn of(spec: &ServiceSpec, is_updating: bool) -> Option<Self> {
+        let published = match &spec.update {
+            Some(update) if is_updating => update.awaited_ports.clone(),
+            Some(_) | None => Vec::new(),
+        };
         let labels = &spec.annotations.labels;
-        if !route::has_any(labels) || labels.contains_key(OBJECT_LABEL) || spec.mode.is_job() {
+        if (!route::has_any(labels) && published.is_empty()) || labels.contains_key(OBJECT_LABEL) || spec.mode.is_job()
+        {
             return None;
         }
         let Ok(Some(Value::Duration(timeout))) = settings::read(labels, START_TIMEOUT_LABEL) else { return None };
         let forwarded = route::of(labels).into_iter().filter(|route| route.redirect_to.is_empty());
-        let ports = BTreeSet::from_iter(forwarded.map(|route| route.port));
-        (!ports.is_empty() && !timeout.is_zero()).then(|| Self { ports: ports.into_iter().collect(), timeout })
+        let ports = BTreeSet::from_iter(forwarded.map(|route| route.port).chain(published.iter().copied()));
+        (!ports.is_empty() && !timeout.is_zero()).then(|| Self {
+            ports: ports.into_iter().collect(),
+            timeout,
+            published,
+        })
     }
 }
 
@@ -185,7 +196,7 @@ mod tests {
     #[test]
     fn a_task_is_awaited_on_each_port_that_a_route_forwards_to() {
         let awaited = |labels: &[(&str, &str)]| {
-            AwaitedPorts::of(&service(labels)).map(|awaited| (awaited.ports, awaited.timeout.as_secs()))
+            AwaitedPorts::of(&service(labels), false).map(|awaited| (awaited.ports, awaited.timeout.as_secs()))
         };
         let route = ("skep.route", "a.test -> 3000, b.test -> 3000, c.test -> 81");
         assert_eq!(awaited(&[route]), Some((vec![81, 3000], 180)));
@@ -208,7 +219,7 @@ mod tests {
             healthcheck: Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() }),
             ..service.task.containers[0].clone()
         };
-        assert_eq!((AwaitedPorts::of(&spec), spec.task.containers), (None, vec![expected]));
+        assert_eq!((AwaitedPorts::of(&spec, false), spec.task.containers), (None, vec![expected]));
         let other = PreDeployStep { image: "busybox".into(), ..step }.spec(&service).task.containers.remove(0);
         assert_eq!((other.image.as_str(), other.command, other.registry_auth), ("busybox", Vec::new(), None));
     }

@@ -102,6 +102,9 @@ pub struct UpdateConfig {
     /// Share of failed tasks, from 0 to 1, above which `failure_action` applies.
     pub max_failure_ratio: f32,
     pub order: UpdateOrder,
+    /// Ports of the container behind published ones that accepted connections before the update. A new task is ready
+    /// once they do again. An apply sets them. Stored since cluster version 16.
+    pub awaited_ports: Vec<u16>,
 }
 
 // `decode` and the API refuse NaN, so equality is total.
@@ -124,6 +127,7 @@ impl Default for UpdateConfig {
             monitor: Duration::from_secs(5),
             max_failure_ratio: 0.0,
             order: UpdateOrder::StopFirst,
+            awaited_ports: Vec::new(),
         }
     }
 }

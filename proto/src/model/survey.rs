@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct SurveyQuery {
+    /// Ids of containers.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub listening: BTreeSet<String>,
     pub paths: BTreeSet<String>,
     pub volumes: BTreeSet<String>,
 }
@@ -16,6 +19,9 @@ pub struct SurveyQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Survey {
+    /// By running container, the TCP ports on which it listens on all addresses.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub listening: BTreeMap<String, BTreeSet<u16>>,
     pub paths: BTreeMap<String, FoundPath>,
     pub volumes: BTreeMap<String, FoundVolume>,
 }

@@ -172,7 +172,7 @@ table! {
     DEPENDS_ON_LABEL = "skep.depends-on", [Service], Text("a list of SERVICE:CONDITION"), "", Stack,
         "What the tasks wait for; `depends_on` of a Compose file sets it";
     START_TIMEOUT_LABEL = "skep.start-timeout", [Service], seconds(0, DAY), "3m", Stack,
-        "The time in which a routed task without a health check must listen; with `0s` it is ready at its start";
+        "The time in which a new task must listen on the ports of its routes, and on published ones; with `0s` it is ready at its start";
     CONTAINER_NAME_LABEL = "skep.container-name", [Service], Text("a name"), "", Stack,
         "A name for the container of its task; `container_name` of a Compose file sets it";
     REACHABLE_LABEL = "skep.reachable", [Service], Choice(&["healthy", "started"]), "healthy", Stack,

@@ -64,7 +64,7 @@ fn an_apply_shows_progress_and_reports_the_outcome_in_its_exit_code() {
     who_does_not_want_to_wait_does_not(&files);
     ctrl_c_while_things_are_made_leaves_them_to_the_cluster(&files);
     ctrl_c_while_waiting_leaves_the_rest_to_the_cluster(&files);
-    a_timeout_reports_the_failing_task(&files);
+    a_crash_loop_ends_the_wait_and_so_does_a_timeout(&files);
     a_rolled_back_update_is_a_failure(&files);
     what_is_given_up_is_not_waited_for(&files);
     everything_that_is_missing_is_reported_at_once(&files);
@@ -154,18 +154,21 @@ fn ctrl_c_while_waiting_leaves_the_rest_to_the_cluster(files: &Files<'_>) {
     files.remove("left");
 }
 
-fn a_timeout_reports_the_failing_task(files: &Files<'_>) {
+fn a_crash_loop_ends_the_wait_and_so_does_a_timeout(files: &Files<'_>) {
     let text = one("bad", "command: [sh, -c, 'echo no such table; exit 7']\n    deploy: {restart_policy: {delay: 1s}}");
-    let (code, _, err) = texts(&files.apply("late", &text, &["--timeout", "10s"]));
+    let (code, _, err) = texts(&files.apply("late", &text, &[]));
     assert_eq!(code, Some(1), "{err}");
-    for part in [
-        "not done after 10 s",
-        "service late_bad: 0/1",
-        "non-zero exit (7)",
-        "last lines of its log:\n    no such table",
-    ] {
+    for part in
+        ["it keeps failing", "service late_bad: 0/1", "non-zero exit (7)", "last lines of its log:\n    no such table"]
+    {
         assert!(err.contains(part), "{part}: {err}");
     }
+    let nowhere = one("lost", "deploy: {placement: {constraints: [node.hostname==none]}}");
+    let (code, _, err) = texts(&files.apply("late", &nowhere, &["--timeout", "1s"]));
+    assert!(
+        code == Some(1) && err.contains("not done after 1 s; the cluster continues\nservice late_lost: 0/1"),
+        "{err}"
+    );
     let (code, _, err) = texts(&files.apply("late", &text, &["--timeout", "soon"]));
     assert!(code == Some(1) && err.contains("--timeout soon: write a duration"), "{err}");
     files.remove("late");

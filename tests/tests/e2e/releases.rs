@@ -72,6 +72,39 @@ fn bad_releases_lose_no_request_and_a_rollback_repeats_no_migration() {
 
 #[test]
 #[ignore = "needs root"]
+fn the_leader_judges_and_undoes_a_release_that_no_client_waits_for() {
+    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
+    let apply = |flags: &str, (port, timeout): (u16, &str), worker: &str| {
+        let web = format!("command: [--port, '{port}'], deploy: {{labels: {{skep.start-timeout: {timeout}}}}}");
+        let file = format!(
+            "services:\n  web: {{image: skep/whoami, ports: ['8080:80', '8443:443'], {web}}}\n  \
+             worker: {{image: skep/whoami, command: [{worker}]}}\n"
+        );
+        std::fs::write(dir.path().join("compose.yml"), file).unwrap();
+        lab.skep("m1", format!("apply --stack shop {flags} {}", dir.path().display()).as_str())
+    };
+    let worker =
+        || lab.inspect("m1", "service", "shop_worker").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["Args"].take();
+    apply("--wait=ready", (80, "3m"), "--port, '1'").unwrap();
+    eventually("it serves", || lab.curl("w1", &format!("http://{}:8080/", lab.address("w1"))).map(drop));
+    let (first_worker, first_web) = (worker(), lab.running("m1", "shop_web"));
+
+    // Nothing has ever listened on 443.
+    apply("-d", (81, "2s"), "--port, '2'").unwrap();
+    eventually("the release is undone", || {
+        let history = lab.skep("m1", "stack history shop --json")?;
+        anyhow::ensure!(history.contains("\"undone\"") && history.contains("nothing listened on port 80"), "{history}");
+        Ok(())
+    });
+    assert_eq!((worker(), lab.running("m1", "shop_web")), (first_worker.clone(), first_web));
+
+    apply("--wait=ready", (80, "3m"), "--port, '3'").unwrap();
+    lab.skep("m1", "stack rollback --wait=ready shop").unwrap();
+    assert_eq!(worker(), first_worker);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_prune_keeps_the_images_of_revisions_and_the_names_of_containers() {
     let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
     let run = |command: &str| lab.docker("m1", command).unwrap_or_else(|error| panic!("{command}: {error:#}"));

@@ -53,7 +53,7 @@ fn check(lab: &Lab, version: &str) {
 fn upgrade(version: &str, commit: &str) {
     let Some(release) = programs_of(commit) else { return };
     let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut lab = boot(version, release);
+    let mut lab = boot(version, release.clone());
     let processes = |lab: &Lab| -> Vec<_> {
         check(lab, version);
         eventually("every service has all its tasks", || {
@@ -88,6 +88,23 @@ fn upgrade(version: &str, commit: &str) {
     let task = lab.running("m1", "site_notes").remove(0);
     let node = lab.inspect("m1", "node", task.split_once(' ').unwrap().1).unwrap();
     assert_eq!(notes["Spec"]["Storage"]["Nodes"], serde_json::json!([node["ID"]]));
+
+    if version == "0.4.0" {
+        let blog = "/var/tmp/skep-released/blog";
+        lab.skep("m1", &["apply", "--stack", "blog", blog]).unwrap();
+        assert_eq!(processes(&lab), before);
+        let configuration = |text: &str| {
+            eventually(text, || {
+                let shown = lab.skep("m1", "service exec blog_app cat /conf/app.ini")?;
+                ensure!(shown.contains(text), "{shown}");
+                Ok(())
+            })
+        };
+        lab.skep("m1", "stack rollback --wait=ready blog 1").unwrap();
+        configuration("first");
+        run(&format!("'{}' -H unix://{} apply -d --stack blog {blog}", release.skep.display(), lab.socket("m1")));
+        configuration("second");
+    }
 }
 
 fn boot(version: &str, programs: Programs) -> Lab {

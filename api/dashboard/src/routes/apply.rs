@@ -128,6 +128,7 @@ pub async fn apply_if_seen(
         plan: answer.text,
         is_other: seen.is_some_and(|seen| seen != shown),
         fingerprint: shown,
+        stack,
     }))
 }
 

@@ -49,6 +49,16 @@ impl Address {
 impl App {
     /// The page as it is now; `None` when there is no such page.
     pub(super) async fn page(&self, address: &Address, role: Role, snapshot: &Arc<Snapshot>) -> Option<Arc<Page>> {
+        let key = format!("{role} {address:?}");
+        if let Some(stack) =
+            address.path.strip_prefix("/stacks/").filter(|name| !name.is_empty() && !name.contains('/'))
+        {
+            let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(&address.query).finish();
+            let past = self.past_of(snapshot, stack, &query).await?;
+            let cx = Context { snapshot, role, path: "/services", loads: &view::ContainerLoads::new() };
+            let make = || view::shell(&cx, stack, true, &view::stack::page(&cx, &past)).0;
+            return Some(self.shared.pages.get(&key, snapshot.revision, make));
+        }
         let service = match address.service() {
             Some(name) => Some(snapshot.overview.service(name)?),
             None => None,
@@ -61,7 +71,6 @@ impl App {
             Some(service) => self.loads_of(snapshot, service).await,
             None => Arc::default(),
         };
-        let key = format!("{role} {address:?}");
         let make = || {
             let cx = Context { snapshot, role, path: &address.path, loads: &loads };
             let (title, main) = content(&cx, address, service);

@@ -1,5 +1,6 @@
 //! `/stacks/NAME`: asks the nodes for a stack's past. `/stacks/NAME/rollback/N`: the plan of a rollback, then its changes.
 
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use axum::Extension;
@@ -9,10 +10,12 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::StreamExt;
 use http::{HeaderMap, Method, StatusCode};
+use skep_observe::observer::Snapshot;
 use skep_operations::Backend;
 use skep_plan::{How, Prune};
 use skep_proto::model::history::HistoryQuery;
 use skep_proto::model::role::Role;
+use skep_proto::model::{Timestamp, Version};
 use skep_stack::{Request, StackError, Stacks, is_stack_name};
 
 use super::apply::{Refused, apply_if_seen};
@@ -26,6 +29,16 @@ use crate::view::{self, Context, messages};
 
 /// For the leader to confirm the state.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often nodes are asked again for an open page.
+const REFRESH: Duration = Duration::from_secs(10);
+
+/// What the open pages with one address share.
+pub struct SharedPast {
+    at: Timestamp,
+    release: Option<Version>,
+    past: Arc<Past>,
+}
 
 pub async fn show(
     State(app): State<App>,
@@ -46,9 +59,8 @@ pub async fn show(
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
+    let created = created_at(&snapshot, &name);
     let backend = app.observer.backend();
-    let services = snapshot.overview.services.iter().filter(|service| service.stack() == name);
-    let created = services.map(|service| service.service.meta.created_at).min();
     let past = gather(backend, name, Window::new(choice, created.unwrap_or_default(), (backend.clock)())).await;
     // A stack that was removed still has its past.
     let is_known = created.is_some()
@@ -61,7 +73,31 @@ pub async fn show(
     }
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &loads };
-    respond_once(&headers, &view::shell(&cx, &past.stack, false, &stack::page(&cx, &past)))
+    respond_once(&headers, &view::shell(&cx, &past.stack, true, &stack::page(&cx, &past)))
+}
+
+impl App {
+    /// The past for a page that is open. It is gathered again after a while, and when the last release changes.
+    pub(super) async fn past_of(&self, snapshot: &Snapshot, stack: &str, query: &str) -> Option<Arc<Past>> {
+        let Query(choice) = Query::<Choice>::try_from_uri(&format!("/?{query}").parse().ok()?).ok()?;
+        let backend = self.observer.backend();
+        let (key, now) = (format!("{stack}?{query}"), (backend.clock)());
+        let release = snapshot.overview.releases.get(stack).map(|(meta, _)| meta.version);
+        let shared = || self.shared.pasts.lock().unwrap_or_else(PoisonError::into_inner);
+        shared().retain(|_, one| now.since(one.at) < REFRESH);
+        if let Some(known) = shared().get(&key).filter(|one| one.release == release) {
+            return Some(Arc::clone(&known.past));
+        }
+        let window = Window::new(choice, created_at(snapshot, stack).unwrap_or_default(), now);
+        let past = Arc::new(gather(backend, stack.to_owned(), window).await);
+        shared().insert(key, SharedPast { at: (backend.clock)(), release, past: Arc::clone(&past) });
+        Some(past)
+    }
+}
+
+fn created_at(snapshot: &Snapshot, stack: &str) -> Option<Timestamp> {
+    let services = snapshot.overview.services.iter().filter(|service| service.stack() == stack);
+    services.map(|service| service.service.meta.created_at).min()
 }
 
 async fn gather(backend: &Backend, stack: String, window: Window) -> Past {

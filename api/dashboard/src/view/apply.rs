@@ -14,6 +14,7 @@ pub struct Applied {
 
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
+    pub stack: String,
     /// In the text of `skep apply`.
     pub plan: String,
     pub warnings: Vec<String>,
@@ -47,14 +48,14 @@ pub fn page(applied: &Applied) -> Markup {
                 @match &applied.output {
                     None => p.quiet { "Nothing changes before you have seen the plan." },
                     Some(Ok(output)) => {
-                        h2 { @if output.is_done { "Applied" } @else { "Plan" } }
+                        h2 { @if output.is_done { "Submitted" } @else { "Plan" } }
                         @if output.is_other { p { "Nothing was applied: the file or the cluster has changed. This is the new plan." } }
                         (plan(&output.plan))
                         input type="hidden" name="seen" value=(output.fingerprint);
                         @for warning in &output.warnings { p.quiet { "Warning: " (warning) } }
                         @if output.pending > 0 { p { "Steps that the cluster is still working on: " (output.pending) } }
                         @if has_changes { button.primary name="step" value="apply" { "Apply these changes" } }
-                        @if output.is_done { p { a href="/services" { "See the services" } } }
+                        @if output.is_done { p { a href={ "/stacks/" (output.stack) "#releases" } { "Watch the release" } } }
                     }
                     Some(Err(error)) => { h2 { "This cannot be applied" } pre.error { (error) } }
                 }

@@ -39,6 +39,7 @@ pub fn page(cx: &Context<'_>) -> Markup {
                 @if found.len() > FINDINGS.0 { p { (number(found.len() - FINDINGS.0)) " more: " (command("skep doctor")) } }
             }
         }))
+        (super::stack::list::section(cx))
         @if is_large { (all_nodes(cx)) }
         div.two {
             div {

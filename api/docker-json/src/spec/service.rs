@@ -109,14 +109,7 @@ pub fn show_service(status: &ServiceStatus, counts: bool) -> json::Service {
                 .collect(),
         },
         update_status: service.update_status.as_ref().map(|update| json::UpdateStatus {
-            state: match update.state {
-                UpdateState::Updating => "updating".to_owned(),
-                UpdateState::Paused => "paused".to_owned(),
-                UpdateState::Completed => "completed".to_owned(),
-                UpdateState::RollbackStarted => "rollback_started".to_owned(),
-                UpdateState::RollbackPaused => "rollback_paused".to_owned(),
-                UpdateState::RollbackCompleted => "rollback_completed".to_owned(),
-            },
+            state: update_word(update.state).to_owned(),
             started_at: rfc3339(update.started_at),
             completed_at: update.completed_at.map(rfc3339),
             message: update.message.clone(),
@@ -130,6 +123,17 @@ pub fn show_service(status: &ServiceStatus, counts: bool) -> json::Service {
             job_iteration: ObjectVersion { index: service.iteration() },
             last_execution: status.executed_at.map_or_else(|| ZERO.to_owned(), rfc3339),
         }),
+    }
+}
+
+pub fn update_word(state: UpdateState) -> &'static str {
+    match state {
+        UpdateState::Updating => "updating",
+        UpdateState::Paused => "paused",
+        UpdateState::Completed => "completed",
+        UpdateState::RollbackStarted => "rollback_started",
+        UpdateState::RollbackPaused => "rollback_paused",
+        UpdateState::RollbackCompleted => "rollback_completed",
     }
 }
 
@@ -191,6 +195,7 @@ fn read_update(update: json::UpdateConfig) -> Result<UpdateConfig, RequestError>
             given => given,
         },
         max_failure_ratio: max_failure_ratio.0,
+        awaited_ports: Vec::new(),
         order: match order.as_str() {
             "" | "stop-first" => UpdateOrder::StopFirst,
             "start-first" => UpdateOrder::StartFirst,

@@ -9,6 +9,8 @@ use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_proto::model::stack::release::Release;
+use skep_stack::release::ReleaseStatus;
 use skep_stack::sealed::{self, Recipient};
 use skep_stack::{
     Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult, StackContext,
@@ -27,6 +29,8 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/stacks/apply", post(apply))
         .route("/skep/stacks/{name}/progress", get(progress))
         .route("/skep/stacks/{name}/apply", delete(cancel))
+        .route("/skep/stacks/{name}/releases", get(releases))
+        .route("/skep/stacks/{name}/releases/{number}", get(release))
         .route("/skep/stacks/{name}/revisions", get(revisions))
         .route("/skep/stacks/{name}/revisions/{number}/result", post(mark))
         .route("/skep/stacks/{name}/export", get(export))
@@ -64,6 +68,18 @@ async fn cancel(app: App, Path(name): Path<String>) -> Result<StatusCode, ApiErr
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// `GET /skep/stacks/{name}/releases`: the releases of a stack with their plans and verdicts, oldest first.
+async fn releases(app: App, Path(name): Path<String>) -> Result<Json<Vec<Release>>, ApiError> {
+    Ok(Json(Stacks::new(app.backend)?.releases(&name).await?))
+}
+
+/// `GET /skep/stacks/{name}/releases/{number}`: the state of a release and of its services.
+async fn release(app: App, Path((name, number)): Path<(String, String)>) -> Result<Json<ReleaseStatus>, ApiError> {
+    let number =
+        number.parse().map_err(|_| ApiError::bad_request(format!("{number:?} is not the number of a release")))?;
+    Ok(Json(Stacks::new(app.backend)?.release(&name, number).await?))
+}
+
 #[derive(Deserialize)]
 struct RevisionsQuery {
     #[serde(default)]
@@ -80,7 +96,7 @@ async fn revisions(
     Ok(Json(if query.last.0 { all.pop().into_iter().collect() } else { all }))
 }
 
-/// `POST /skep/stacks/{name}/revisions/{number}/result`: records whether the services of a revision converged.
+/// `POST /skep/stacks/{name}/revisions/{number}/result`: records what a client of 0.4.0 has seen of a revision.
 async fn mark(
     app: App,
     Path((name, number)): Path<(String, String)>,

@@ -242,8 +242,8 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);
     for revision in revisions.iter().rev() {
-        let Revision { number, at, source, summary, failed, is_partly_replaced, wanted, .. } = revision;
-        let status = if *failed { "failed" } else { "applied" };
+        let Revision { number, at, source, summary, is_partly_replaced, wanted, .. } = revision;
+        let status = revision.status();
         let status = if *is_partly_replaced { format!("{status}, partly replaced") } else { status.to_owned() };
         table.row([
             number.to_string(),
@@ -255,6 +255,10 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
         ]);
     }
     table.print();
+    if let Some(failure) = revisions.last().and_then(|last| last.state.as_ref()?.failure()) {
+        let lines = [format!("the last release has failed: {failure}")].into_iter().chain(failure.undo.lines());
+        lines.for_each(|line| eprintln!("note: {}", skep_proto::text::printable(&line)));
+    }
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::model::feature::Feature;
 use skep_proto::model::release::{self, AwaitedPorts};
+use skep_proto::model::service::UpdateState;
 use skep_proto::model::service::{EndpointSpec, PublishMode};
 use skep_proto::model::session::{AssignedTask, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
@@ -48,9 +49,13 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
 fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
     let service = view.service(task.service.filter(|_| task.state < TaskState::Running)?)?;
     if service.spec_version == task.spec_version {
-        return AwaitedPorts::of(&service.spec);
+        let is_updating = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating);
+        return AwaitedPorts::of(&service.spec, is_updating);
     }
-    AwaitedPorts::of(&service.previous.as_ref().filter(|previous| previous.spec_version == task.spec_version)?.spec)
+    AwaitedPorts::of(
+        &service.previous.as_ref().filter(|previous| previous.spec_version == task.spec_version)?.spec,
+        false,
+    )
 }
 
 /// Whether a change of a task only records progress that its node has reported.

@@ -125,14 +125,44 @@ fn a_failed_step_leaves_the_old_release_restartable_and_runs_again_on_request() 
 }
 
 #[test]
-fn a_newer_release_stops_the_step_and_returns_to_the_one_that_ran() {
+fn a_newer_release_lets_the_step_end_and_returns_to_the_one_that_ran() {
     let mut world = world();
     let id = web(&mut world, FailureAction::Rollback, "");
     deploy(&mut world, id, "2", &["migrate"]);
     deploy(&mut world, id, "3", &["migrate"]);
+    world.pass(MOMENT);
+    assert_eq!(running(&world, id), ["1", "2 migrate"]);
+    end(&mut world, id, is_step, TaskState::Complete);
     assert_eq!(running(&world, id), ["1", "3 migrate"]);
     end(&mut world, id, is_step, TaskState::Failed);
     assert_eq!(world.service(id).unwrap().spec.task.containers[0].image, "1");
+}
+
+#[test]
+fn a_newer_release_lets_a_one_off_end_that_others_wait_for() {
+    let mut world = world();
+    let migrate = migration(&mut world, RestartCondition::OnFailure);
+    web(&mut world, FailureAction::Rollback, "migrate:service_completed_successfully");
+    deploy(&mut world, migrate, "2", &[]);
+    deploy(&mut world, migrate, "3", &[]);
+    world.pass(MOMENT);
+    assert_eq!(running(&world, migrate), ["2"]);
+    end(&mut world, migrate, |_| true, TaskState::Complete);
+    world.pass(MOMENT);
+    assert_eq!(running(&world, migrate), ["3"]);
+}
+
+#[test]
+fn the_third_failure_in_a_row_is_a_crash_loop() {
+    let mut world = world();
+    let id = web(&mut world, FailureAction::Rollback, "");
+    let looping = [(); 3].map(|()| {
+        world.pass(MOMENT);
+        end(&mut world, id, |_| true, TaskState::Failed);
+        let view = world.view();
+        crate::orchestrator::rollout::of(&view, &world.service(id).unwrap(), view.now()).looping_at.is_some()
+    });
+    assert_eq!(looping, [false, false, true]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use crate::model::kube::record::PodRecord;
 use crate::model::registry_auth::Logins;
 use crate::model::route::ingress::IngressRoutes;
 use crate::model::stack::Stack;
+use crate::model::stack::release::Release;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -31,12 +32,14 @@ pub enum Kind {
     Namespace,
     Pod,
     Problem,
+    Release,
     Routes,
     SealingKey,
     Setting,
     Stack,
     Target,
     Token,
+    Undo,
     Webhook,
 }
 
@@ -52,8 +55,19 @@ impl Stored for TargetOutline {
     const KIND: Kind = Kind::Target;
 }
 
+/// The same for what a release has replaced.
+#[derive(Serialize, Deserialize)]
+pub(super) struct UndoOutline {
+    name: String,
+    earlier: Map<String, Value>,
+}
+
+impl Stored for UndoOutline {
+    const KIND: Kind = Kind::Undo;
+}
+
 impl Kind {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::AcmeAccount,
         Self::Applied,
         Self::Apply,
@@ -65,12 +79,14 @@ impl Kind {
         Self::Namespace,
         Self::Pod,
         Self::Problem,
+        Self::Release,
         Self::Routes,
         Self::SealingKey,
         Self::Setting,
         Self::Stack,
         Self::Target,
         Self::Token,
+        Self::Undo,
         Self::Webhook,
     ];
 
@@ -93,12 +109,14 @@ impl Kind {
             Self::Namespace => "networks.skep",
             Self::Pod => "pods.skep",
             Self::Problem => "problems.skep",
+            Self::Release => "releases.skep",
             Self::Routes => "routes.skep",
             Self::SealingKey => "sealing-keys.skep",
             Self::Setting => "settings.skep",
             Self::Stack => "stacks.skep",
             Self::Target => "targets.skep",
             Self::Token => "tokens.skep",
+            Self::Undo => "undo.skep",
             Self::Webhook => "webhooks.skep",
         }
     }
@@ -142,6 +160,8 @@ impl Document {
             Some(Kind::Setting) => self.read::<ApiSetting>().map(drop),
             Some(Kind::Stack) => self.read::<Stack>().map(drop),
             Some(Kind::Target) => self.read::<TargetOutline>().map(drop),
+            Some(Kind::Release) => self.read::<Release>().map(drop),
+            Some(Kind::Undo) => self.read::<UndoOutline>().map(drop),
             Some(Kind::Token) => self.read::<TokenRecord>().map(drop),
             Some(Kind::Webhook) => self.read::<Webhook>().map(drop),
             // Nothing in this release depends on it.

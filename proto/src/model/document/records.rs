@@ -26,6 +26,9 @@ pub struct ApplyRecord {
     pub failures: Vec<String>,
     /// The phase in which a target failed. No later one begins.
     pub failed_phase: Option<usize>,
+    /// The failed release whose earlier specs it writes, in place of targets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -54,6 +54,8 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Setting => again::<ApiSetting>(&sample),
                 Kind::Stack => again::<crate::model::stack::Stack>(&sample),
                 Kind::Target => again::<TargetOutline>(&sample),
+                Kind::Release => again::<crate::model::stack::release::Release>(&sample),
+                Kind::Undo => again::<super::kind::UndoOutline>(&sample),
                 Kind::Token => again::<TokenRecord>(&sample),
                 Kind::Webhook => again::<Webhook>(&sample),
             };

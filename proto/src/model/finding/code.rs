@@ -117,6 +117,8 @@ codes! {
         RollbackPaused(Service): "failed",
         /// The managers have undone a failed update within the last hour.
         UpdateRolledBack(Service): "warning",
+        /// The last release of a stack has failed within the last hour, and its services were put back.
+        ReleaseUndone(Stack): "warning",
     }
     "Routes and certificates" {
         /// A node's gateway does not run, for example because another program has its port.

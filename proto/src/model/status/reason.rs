@@ -89,7 +89,7 @@ pub enum Reason {
         is_out_of_memory: bool,
         detail: String,
     },
-    /// It has no health check, and did not accept connections on a port of its routes in time, or before it ended.
+    /// It did not accept connections on an awaited port in time, or before it ended.
     NotListening {
         port: u16,
         seconds: u64,
@@ -175,12 +175,12 @@ impl fmt::Display for Reason {
             }
             Self::Unhealthy { detail, .. } => with_detail(f, "task: unhealthy container", detail),
             Self::NotListening { port, has_ended: true, .. } => {
-                write!(f, "it ended before it listened on port {port}, the port of its route")
+                write!(f, "it ended before it listened on port {port}")
             }
             Self::NotListening { port, seconds, has_ended: false } => write!(
                 f,
-                "nothing listened on port {port} within {seconds} s: listen on all addresses, correct the port of the \
-                 route, or raise the label {START_TIMEOUT_LABEL}"
+                "nothing listened on port {port} within {seconds} s: listen on all addresses, correct the port in the \
+                 route or in ports, or raise the label {START_TIMEOUT_LABEL}"
             ),
         }
     }

@@ -41,7 +41,7 @@ record!(RelativeMount { target, path, import });
 record!(Order { members, partition, deadline, failures });
 choice!(Members { Ordered, Parallel });
 record!(PreviousSpec { spec, spec_version });
-record!(UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order });
+record!(UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports });
 choice!(FailureAction { Pause, Continue, Rollback });
 choice!(UpdateOrder { StopFirst, StartFirst });
 record!(UpdateStatus { state, started_at, completed_at, message });

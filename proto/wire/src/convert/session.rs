@@ -43,7 +43,7 @@ record!(SpecKey { service, version });
 record!(AssignedSpec { key, service_name, service_labels, task, ports });
 record!(AssignedFile { id, content });
 record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited });
-record!(AwaitedPorts { ports, timeout });
+record!(AwaitedPorts { ports, timeout, published });
 
 impl From<&AgentMessage> for wire::AgentMessage {
     fn from(value: &AgentMessage) -> Self {

@@ -203,7 +203,7 @@ structs! {
     Release { is_cleared, pre_deploy, has_completed }
     PreDeployRun { step, task, has_failed }
     PreDeployStep { command, args, image, user, dir, env, privileged }
-    AwaitedPorts { ports, timeout }
+    AwaitedPorts { ports, timeout, published }
     Canary { stable, began, step, since }
     Decision { at, text }
     GatewaySettings {
@@ -217,7 +217,7 @@ structs! {
     RelativeMount { target, path, import }
     Order { members, partition, deadline, failures }
     PreviousSpec { spec, spec_version }
-    UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order }
+    UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports }
     UpdateStatus { state, started_at, completed_at, message }
     EndpointSpec { mode, ports, redirects }
     PortConfig { name, protocol, target, published, mode, address }

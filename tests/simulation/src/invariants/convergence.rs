@@ -13,9 +13,9 @@ use skep_proto::model::{Node, NodeId, NodeRole, NodeState, Service, ServiceMode,
 
 use super::own_secrets;
 use crate::machine::Machine;
-use crate::machine::containers::{secrets_of, volumes_of};
+use crate::machine::containers::{Program, secrets_of, volumes_of};
 use crate::observed::Observed;
-use crate::work::specs::SHARED_VOLUME;
+use crate::work::specs::{SHARED_VOLUME, STACK};
 use crate::world::World;
 
 pub const NAME: &str = "the cluster converges";
@@ -26,7 +26,15 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     managers(world, state)?;
     let tasks: Vec<&Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
     world.members().try_for_each(|(machine, node)| member(world, machine, node, state, &tasks))?;
-    state.services().values().try_for_each(|one| service(world, state, one))?;
+    // The other services of the stack depend on its database.
+    let is_of_stack = |one: &Service| one.spec.annotations.name.starts_with(STACK);
+    let stack_waits = state.services().values().any(|one| is_of_stack(one) && has_lost_data(world, one));
+    state
+        .services()
+        .values()
+        .filter(|one| !(stack_waits && is_of_stack(one)))
+        .try_for_each(|one| service(world, state, one))?;
+    super::releases::have_verdicts(world, state, stack_waits)?;
     let sharing = tasks.iter().filter(|task| volumes_of(&task.spec).any(|name| name == SHARED_VOLUME));
     let nodes: BTreeSet<_> = sharing.map(|task| task.node).collect();
     ensure!(nodes.len() <= 1, "the users of {SHARED_VOLUME} run on {nodes:?}");
@@ -45,7 +53,8 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
         let update = service.update_status.as_ref().map(|status| status.state);
         let is_held = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
         let name = &service.spec.annotations.name;
-        let waits = state.tasks_of_service(service.id).into_iter().any(is_waiting);
+        let waits = state.tasks_of_service(service.id).into_iter().any(is_waiting)
+            || service.release.is_some_and(|release| !release.is_cleared);
         ensure!(!is_held || waits, "the update of {name} is being monitored");
         let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
         ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
@@ -135,19 +144,26 @@ fn volumes(machine: &Machine, node: &Node, state: &Observed) -> anyhow::Result<(
     Ok(())
 }
 
+/// Its data has left the cluster, and it waits for an operator.
+fn has_lost_data(world: &World, service: &Service) -> bool {
+    let is_lost =
+        |volume| world.machines.iter().any(|m| world.has_left(&m.name) && m.containers.volumes().contains(volume));
+    volumes_of(&service.spec.task).any(is_lost)
+}
+
 fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result<()> {
     let name = &service.spec.annotations.name;
     ensure!(!service.pending_delete, "{name} is still being removed");
-    // Its data has left the cluster, and it waits for an operator.
-    let is_lost =
-        |volume| world.machines.iter().any(|m| world.has_left(&m.name) && m.containers.volumes().contains(volume));
-    if volumes_of(&service.spec.task).any(is_lost) {
+    if has_lost_data(world, service) || service.release.is_some_and(|release| release.has_completed) {
         return Ok(());
     }
     let update = service.update_status.as_ref().map(|status| status.state);
     let is_settled = matches!(update, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted));
     ensure!(is_settled, "the update of {name} is {update:?}");
     let (goal, wanted) = match service.spec.mode {
+        ServiceMode::Replicated { replicas } if Program::of(&service.spec.task) == Program::Completes => {
+            (TaskState::Complete, Some(replicas))
+        }
         ServiceMode::Replicated { replicas } => (TaskState::Running, Some(replicas)),
         ServiceMode::Global => (TaskState::Running, Some(state.nodes().len() as u64)),
         ServiceMode::ReplicatedJob { total_completions, .. } => (TaskState::Complete, Some(total_completions)),

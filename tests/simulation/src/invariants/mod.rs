@@ -1,8 +1,8 @@
 //! What must hold whatever happens, one invariant a file.
 
 pub mod acknowledged;
-pub mod applies;
 mod cluster_version;
+mod consent;
 pub mod convergence;
 mod justified_stops;
 mod kept_backups;
@@ -20,6 +20,7 @@ mod one_task_per_slot;
 mod own_secrets;
 mod plans;
 pub mod progress;
+pub mod releases;
 mod routes;
 mod same_state;
 mod sound_nodes;
@@ -75,7 +76,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(one_host::OneHost),
         Box::new(cluster_version::ClusterVersion),
         Box::new(left_workers::LeftWorkers),
-        Box::new(applies::Applies),
+        Box::<releases::Releases>::default(),
+        Box::<consent::Consent>::default(),
         Box::new(progress::Progress),
         Box::<no_harm::NoHarm>::default(),
         Box::<true_findings::TrueFindings>::default(),

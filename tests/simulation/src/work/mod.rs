@@ -7,7 +7,7 @@ pub mod specs;
 mod stacks;
 mod volumes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use skep_proto::model::NodeId;
 pub use phases::Phase;
 
 use crate::invariants::acknowledged::Writes;
-use crate::invariants::applies::{Applied, Failures};
+use crate::invariants::releases::Images;
 use crate::situation::Situation;
 use crate::trace;
 use crate::world::World;
@@ -46,7 +46,7 @@ pub enum Operation {
     ReplaceSecret,
     /// Creates, changes or removes a Deployment.
     Manifest,
-    /// `skep apply` of a Compose file.
+    /// `skep apply` of a Compose file, or a rollback.
     Apply,
     /// Asks for a move, and sometimes cancels it.
     MoveVolume,
@@ -74,8 +74,12 @@ pub struct Ledger {
     pub gone: BTreeSet<NodeId>,
     /// Whether the set of managers was asked to change.
     pub changes_roles: bool,
-    pub apply: Option<Applied>,
-    pub failures: Failures,
+    /// The acknowledged releases, by number.
+    pub releases: BTreeMap<u64, Images>,
+    /// A user has accepted that the database starts without its data.
+    pub accepts_loss: bool,
+    /// The storm is over, and users break nothing more.
+    pub is_recovering: bool,
     /// The managers may have forgotten moves and failovers of volumes.
     pub is_rewound: bool,
     /// When a write was last acknowledged.
@@ -86,7 +90,7 @@ impl Ledger {
     /// The cluster has returned to some state since `writes`.
     pub fn rewind(&mut self, writes: &Writes) {
         self.writes.rewind(writes);
-        self.apply = None;
+        self.releases.clear();
         self.is_rewound = true;
     }
 }

@@ -94,8 +94,8 @@ impl Client {
         members: &BTreeSet<NodeId>,
         homes: &BTreeMap<String, NodeId>,
     ) -> Result<(), ControlError> {
+        crate::machine::lock(&self.ledger).is_recovering = true;
         acknowledged::read(&*self.control, &self.ledger).await?;
-        self.await_apply().await?;
         let state = self.control.current_state().await?;
         for node in state.nodes() {
             let (id, at, spec) = (node.id, node.meta.version, node.spec.clone());
@@ -109,7 +109,11 @@ impl Client {
             self.control.remove_node(&id.to_string(), true).await?;
         }
         self.choose_copies(homes).await?;
+        let is_repaired = self.repair_stack().await?;
         for service in &state.services() {
+            if is_repaired && service.spec.annotations.name.starts_with(specs::STACK) {
+                continue;
+            }
             // An update that is under way may still pause, or return to a bad image.
             let is_settled = service
                 .update_status

@@ -1,6 +1,7 @@
 //! One stack over time: releases, failures, load and logs.
 
 mod chart;
+pub mod list;
 pub mod releases;
 mod window;
 
@@ -16,6 +17,7 @@ use skep_stack::Revision;
 
 use super::services::counts;
 use super::{Context, class, clock, command, overview, when};
+use crate::live::piece;
 pub use window::{Choice, Window};
 
 /// Lines of the logs on one page.
@@ -51,7 +53,7 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
     };
     let follow = cx.overview().follows.iter().find(|(stack, ..)| *stack == past.stack);
     html! {
-        div #state {
+        (piece("state", &html! { div #state {
             h1 { span.quiet { "Stack " } (past.stack) }
             p.links {
                 @if services.is_empty() { "It has no services." }
@@ -59,9 +61,10 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
                     span { i.cell.(class(service.condition)) {} " " a href={ "/services/" (service.name()) } { (service.short_name()) } " " (counts(service)) }
                 }
             }
+            p { (list::addresses(cx, &services)) }
             @if let Some((.., follow)) = follow { p { "It follows " code { (follow.source.url) } "." } }
             @for one in cx.snapshot.findings.iter().filter(is_own) { (overview::finding(cx, one, false)) }
-        }
+        } }))
         nav.inner aria-label="Time" {
             a href=(window.link_to_earlier()) { "← Earlier" }
             @for (hours, name) in window::LENGTHS {
@@ -69,11 +72,10 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
             }
             @if let Some(later) = window.link_to_later() { a href=(later) { "Later →" } }
         }
-        (missing(past))
-        (chart::section(past))
-        (releases::section(cx, past))
-        (failures(past))
-        (logs(past))
+        (piece("past", &html! { div #past { (missing(past)) (chart::section(past)) } }))
+        (piece("releases", &releases::section(cx, past)))
+        (piece("failures", &failures(past)))
+        (piece("logs", &logs(past)))
     }
 }
 

@@ -7,6 +7,7 @@ use skep_docker_json::as_json::AsJson;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::role::Role;
+use skep_proto::model::stack::release::State;
 use skep_proto::quantity::count;
 use skep_stack::Revision;
 
@@ -48,6 +49,8 @@ fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Markup 
     let is_current = is_last && !revision.is_partly_replaced;
     let look = if revision.failed {
         "bad"
+    } else if revision.state == Some(State::Running) {
+        "wait"
     } else if is_current {
         "run"
     } else {
@@ -57,8 +60,13 @@ fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Markup 
         details.release #{ "release-" (revision.number) }  {
             summary {
                 i.cell.(look) {} " " b { (title(revision)) } " " (when(time(revision)))
-                @if revision.failed { " " span.error { "failed" } } @else if is_current { ", current" }
+                @if revision.failed { " " span.error { (revision.status()) } }
+                @else if revision.state == Some(State::Running) { ", " (revision.status()) }
+                @else if is_current { ", current" }
                 small { (revision.source) @if !revision.summary.is_empty() { " · " (revision.summary) } }
+                @if let Some(failure) = revision.state.as_ref().and_then(State::failure) {
+                    small { (failure) @for line in failure.undo.lines() { br; (line) } }
+                }
             }
             @match index.checked_sub(1) {
                 Some(before) => (changes(cx, &past.stack, &all[before], revision)),

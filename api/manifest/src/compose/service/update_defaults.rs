@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::service::{UpdateConfig, UpdateOrder};
+use skep_proto::model::container::Mount;
+use skep_proto::model::service::{PublishMode, UpdateConfig, UpdateOrder};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ServiceSpec, route};
 
@@ -21,7 +21,12 @@ pub fn add(services: &mut [StackService]) {
         if spec.update.is_some() || is_one_off {
             continue;
         }
-        let order = if is_routed && can_run_twice(spec) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
+        let is_in_mesh = spec.ports().next().is_some() && spec.ports().all(|port| port.mode == PublishMode::Ingress);
+        let order = if (is_routed || is_in_mesh) && can_run_twice(spec) {
+            UpdateOrder::StartFirst
+        } else {
+            UpdateOrder::StopFirst
+        };
         let usual = UpdateConfig { order, ..UpdateConfig::default() };
         spec.update = Some(UpdateConfig::of_apply(order));
         if order == UpdateOrder::StartFirst {
@@ -33,16 +38,7 @@ pub fn add(services: &mut [StackService]) {
 /// Whether a new task can run beside the old one, which keeps its data and its devices until it stops.
 fn can_run_twice(spec: &ServiceSpec) -> bool {
     let containers = &spec.task.containers;
-    !containers.iter().flat_map(|container| &container.mounts).any(is_writable_storage)
+    !containers.iter().flat_map(|container| &container.mounts).any(Mount::is_writable_storage)
         && containers.iter().flat_map(|container| &container.privileges).all(|own| own.devices.is_empty())
         && spec.task.resources.reservations.iter().all(|reserved| reserved.generic.is_empty())
-}
-
-fn is_writable_storage(mount: &Mount) -> bool {
-    !mount.read_only
-        && match mount.kind {
-            MountKind::Bind => !mount.source.ends_with(".sock"),
-            MountKind::Volume => !mount.volume.as_ref().is_some_and(|volume| volume.scratch),
-            MountKind::Tmpfs => false,
-        }
 }

@@ -8,7 +8,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
 use skep_docker_json::credentials::Credentials;
 use skep_proto::model::container::RegistryAuth;
-use skep_stack::{Answer, Exported, Progress, Request, Revision, RevisionResult, StackContext};
+use skep_stack::release::ReleaseStatus;
+use skep_stack::{Answer, Exported, Progress, Request, Revision, StackContext};
 use tokio::time::Instant;
 
 use super::wait::{POLL, UNREACHABLE_TIMEOUT};
@@ -44,7 +45,13 @@ async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result
 }
 
 pub async fn submit(client: &Client, request: &Request) -> anyhow::Result<Answer> {
-    let answer = client.post("/skep/stacks/apply", request).await.map_err(explained)?;
+    let mut answer = client.post("/skep/stacks/apply", request).await;
+    // The leader may just have undone a release. After another client's revision, this is refused again.
+    if answer.as_ref().is_err_and(|error| error.downcast_ref::<ApiError>().is_some_and(|error| error.status == 409)) {
+        until_idle(client, &request.wanted.name, true).await?;
+        answer = client.post("/skep/stacks/apply", request).await;
+    }
+    let answer = answer.map_err(explained)?;
     serde_json::from_slice(&answer).context("the daemon's plan has an unexpected form")
 }
 
@@ -79,9 +86,8 @@ pub async fn context(client: &Client, stack: &str) -> anyhow::Result<StackContex
     }
 }
 
-pub async fn mark(client: &Client, stack: &str, revision: u64, failed: bool) -> anyhow::Result<()> {
-    let marked = client.post(&path(stack, &format!("revisions/{revision}/result")), &RevisionResult { failed }).await;
-    marked.context("recording the result of the revision").map(drop)
+pub async fn release(client: &Client, stack: &str, number: u64) -> anyhow::Result<ReleaseStatus> {
+    get(client, &path(stack, &format!("releases/{number}"))).await
 }
 
 pub async fn export(client: &Client, stack: &str, format: &str) -> anyhow::Result<Exported> {

@@ -1,7 +1,7 @@
 //! `skep apply`: changes the cluster to match files.
 //!
 //! `inputs` reads the files into a stack, and `builds` makes its images. `cluster` sends it to a manager, which plans and
-//! stores it, and follows the leader's progress; `files` adds the mounted files. `wait` waits for the services. `watch`
+//! stores it, and follows the leader's progress; `files` adds the mounted files. `wait` watches the release. `watch`
 //! repeats all of it.
 mod builds;
 mod checkout;
@@ -30,7 +30,7 @@ use files::FileFlags;
 pub use inputs::InputFlags;
 use inputs::reading_error;
 use interrupt::Interrupt;
-use wait::Show;
+use wait::{Show, Until};
 
 const DEFAULT_TIMEOUT: &str = "10m";
 
@@ -80,9 +80,9 @@ pub struct ApplyOptions {
     /// Send the stored credentials for the images' registries to the nodes that pull them
     #[arg(long)]
     with_registry_auth: bool,
-    /// Wait until the services have converged
-    #[arg(long, default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    wait: bool,
+    /// What to wait for
+    #[arg(long, value_enum, default_value = "true", action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    wait: Until,
     /// The same as --wait=false
     #[arg(short, long)]
     detach: bool,
@@ -116,7 +116,7 @@ impl ApplyOptions {
             force: false,
             accept_loss: Vec::new(),
             with_registry_auth,
-            wait: true,
+            wait: Until::Verdict,
             detach,
             quiet: false,
             timeout: "0s".to_owned(),
@@ -306,8 +306,7 @@ pub async fn apply(
         print(&answer, flags.output)?;
     }
     answer.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
-    let Accepted { apply, revision, is_retry, awaited } =
-        answer.accepted.context("the daemon did not accept the apply")?;
+    let Accepted { apply, release, awaited, .. } = answer.accepted.context("the daemon did not accept the apply")?;
     let show = match flags.output {
         _ if flags.quiet => Show::Nothing,
         Output::Json => Show::Json,
@@ -319,20 +318,22 @@ pub async fn apply(
         let failures = interrupt.or(cluster::until_ended(client, stack, number, show != Show::Text), stopped).await?;
         ensure!(failures.is_empty(), "{}", incomplete(&request, &failures));
     }
-    if !flags.wait || flags.detach {
+    if flags.wait == Until::Written || flags.detach {
         return Ok(());
     }
-    let converged = wait::wait(client, stack, &awaited, timeout, show, &mut interrupt).await?;
-    // The tasks that were seen may be those of a later apply.
-    let converged = match replaced(client, stack, revision, &awaited).await {
-        Ok(Some(text)) => Err(anyhow::Error::msg(text)),
-        Ok(None) | Err(_) => converged,
-    };
-    let recorded = match converged.is_err() == is_retry {
-        true => Ok(()),
-        false => cluster::mark(client, stack, revision, converged.is_err()).await,
-    };
-    converged.and(recorded)
+    let stopped = || "stopped waiting; the cluster has all changes, and continues to apply them".to_owned();
+    match release {
+        Some(number) => interrupt.or(wait::wait(client, (stack, number), flags.wait, timeout, show), stopped).await,
+        None => interrupt.or(wait_for_each(client, &awaited, timeout), stopped).await,
+    }
+}
+
+/// A daemon of 0.4.0 has no releases, so this waits as `service update` does.
+async fn wait_for_each(client: &Client, services: &BTreeSet<String>, timeout: Duration) -> anyhow::Result<()> {
+    let all = services.iter().map(|name| super::service::wait_until_converged(client, name));
+    let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
+    let ended = tokio::time::timeout(limit, futures_util::future::try_join_all(all)).await;
+    ended.with_context(|| format!("not done after {} s; the cluster continues", timeout.as_secs()))?.map(drop)
 }
 
 /// The failures of an apply, and what the user can do.
@@ -345,26 +346,6 @@ fn incomplete(request: &Request, failures: &[String]) -> String {
         }
     }
     text
-}
-
-/// The message for the user if a later revision has changed one of the awaited services.
-async fn replaced(
-    client: &Client,
-    stack: &str,
-    own: u64,
-    awaited: &BTreeSet<String>,
-) -> anyhow::Result<Option<String>> {
-    if awaited.is_empty() {
-        return Ok(None);
-    }
-    let Some(last) = cluster::last_revision(client, stack).await?.filter(|last| last.number > own) else {
-        return Ok(None);
-    };
-    let own = cluster::revisions(client, stack).await?.into_iter().find(|revision| revision.number == own);
-    let name = own.and_then(|own| own.first_replaced(&last, awaited));
-    Ok(name.map(|name| {
-        format!("another apply (revision {}) replaced the service {name} while waiting for it", last.number)
-    }))
 }
 
 fn print(answer: &Answer, output: Output) -> anyhow::Result<()> {

@@ -69,12 +69,6 @@ pub fn given_up(service: &Service, tasks: &[&Task]) -> Option<Duration> {
     Some(policy.delay.and_then(|nanos| u64::try_from(nanos).ok()).map_or(DELAY, Duration::from_nanos) + GRACE)
 }
 
-/// Whether tasks of a service that is no job exit successfully, and are started again each time.
-pub fn restarts_after_success(service: &Service, tasks: &[&Task]) -> bool {
-    let always = matches!(restart_policy(service).condition.as_str(), "" | "any");
-    !service.spec.mode.is_job() && always && tasks.iter().any(|task| task.status.state == "complete")
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};

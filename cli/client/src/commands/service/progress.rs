@@ -144,7 +144,7 @@ async fn fetch_progress(client: &Client, service: &str) -> anyhow::Result<Servic
     Ok(ServiceProgress {
         name: found.spec.name.clone(),
         wanted: outcome::wanted(&found, live.len()),
-        running: live.iter().filter(|task| task.status.state == goal).count(),
+        running: live.iter().filter(|task| [goal, "complete"].contains(&&*task.status.state)).count(),
         trouble: live.iter().find_map(error_of).or_else(|| outcome::failed(&all).map(outcome::end_of)),
         given_up: outcome::given_up(&found, &all),
         update: update.map(|update| update.state.clone()),

@@ -1,0 +1,42 @@
+//! Releases that were undone. Their services run, so nothing else shows the failure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skep_backend::state::ClusterState;
+use skep_proto::model::Meta;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::document::Kind;
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
+use skep_proto::model::stack::release::{Cause, Release, State};
+
+use crate::overview::Overview;
+
+const SHOWN_FOR: Duration = Duration::from_secs(3600);
+
+/// By stack.
+pub fn last(state: &dyn ClusterState) -> BTreeMap<String, (Meta, Release)> {
+    let all = state.documents(&Kind::Release.prefix());
+    let last = all.chunk_by(|a, b| a.namespace() == b.namespace()).filter_map(<[_]>::last);
+    last.filter_map(|one| Some((one.namespace().to_owned(), (one.meta, one.read().ok()?)))).collect()
+}
+
+pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
+    overview.releases.iter().filter_map(|(stack, (meta, release))| {
+        let State::Undone(failure) = &release.state else { return None };
+        // A service that has rolled itself back has a finding of its own.
+        let is_shown = failure.cause != Cause::RolledBack
+            && overview.now.since(meta.updated_at) < SHOWN_FOR
+            && overview.services.iter().any(|service| service.stack() == stack);
+        is_shown.then(|| Finding {
+            outcome: Outcome::Warning,
+            topic: format!("release-{stack}"),
+            problem: format!("Revision {} of the stack {stack} has failed, and was undone", release.revision),
+            cause: format!("The cause is {failure}."),
+            output: failure.undo.lines(),
+            advice: vec![Advice::command("Show how its tasks ended", format!("skep stack failures {stack}"))],
+            since: meta.updated_at,
+            ..Finding::new(Code::ReleaseUndone, Object::Stack(stack.clone()))
+        })
+    })
+}

@@ -1,0 +1,94 @@
+//! Sums up the tasks of a service for the verdict on a release.
+
+use std::collections::BTreeMap;
+
+use skep_backend::state::Rollout;
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp, release};
+
+use super::dependency::{self, FAILURES};
+use super::restart::Decision;
+use super::{MustMove, must_move, slot};
+use crate::store::{State, TaskRow};
+
+pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
+    let (mut rollout, mut slots) = (Rollout::default(), BTreeMap::<u32, Vec<_>>::new());
+    let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
+    for (handle, row) in rows.filter(|(_, row)| row.desired != TaskState::Remove) {
+        if restarts(state, handle) < FAILURES {
+            rollout.changed_at = rollout.changed_at.max(Timestamp(row.updated_ms));
+        }
+        if has_failed(row) {
+            rollout.last_failure = rollout.last_failure.max(Some((Timestamp(row.updated_ms), row.id)));
+        }
+        if !row.is_dead() && must_move(state, row) == Some(MustMove::Lost) {
+            continue;
+        }
+        let is_earlier = release::without_step(row.spec_version) != service.iteration();
+        if is_earlier && row.is_running() && (row.is_step() || dependency::is_migration(state, service)) {
+            rollout.earlier_migration = Some(row.id);
+        }
+        rollout.is_busy |= row.is_live() && is_busy(state, service, (handle, row));
+        if row.spec_version == service.iteration() {
+            slots.entry(row.slot_key()).or_default().push((handle, row));
+        }
+    }
+    slots.retain(|_, rows| rows.iter().any(|(_, row)| row.desired <= TaskState::Complete || row.has_completed()));
+    rollout.wanted = match service.spec.mode {
+        ServiceMode::Replicated { replicas } => replicas,
+        ServiceMode::ReplicatedJob { total_completions, .. } => total_completions,
+        ServiceMode::Global | ServiceMode::GlobalJob => slots.len().max(1) as u64,
+    };
+    slots.values().for_each(|rows| add_slot(&mut rollout, state, service, rows, now));
+    if service.release.is_some_and(|release| release.has_completed) {
+        rollout.ready = rollout.wanted;
+    }
+    rollout.is_busy |= rollout.earlier_migration.is_some() || service.canary.is_some();
+    rollout
+}
+
+fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u32, &TaskRow)], now: Timestamp) {
+    let policy = service.spec.task.restart.clone().unwrap_or_default();
+    let (all, is_job) = (|| rows.iter().map(|(_, row)| *row), service.spec.mode.is_job());
+    let is_complete = |row: &TaskRow| row.state == TaskState::Complete;
+    rollout.has_started |= all().any(|row| (TaskState::Starting..=TaskState::Complete).contains(&row.state));
+    rollout.restarts_after_success |= !is_job && policy.condition == RestartCondition::Any && all().any(is_complete);
+    let must_complete = is_job || dependency::is_migration(state, service);
+    let ready = all().filter(|row| is_complete(row) || (!must_complete && row.is_running()));
+    if let Some(since) = ready.map(|row| Timestamp(row.updated_ms)).min() {
+        rollout.ready += 1;
+        rollout.ready_at = rollout.ready_at.max(since);
+        return;
+    }
+    let Some((handle, newest)) = rows.iter().copied().max_by_key(|(_, row)| row.created_index) else { return };
+    let failed = all().filter(|row| has_failed(row)).max_by_key(|row| row.created_index);
+    rollout.failed = rollout.failed.or(failed.map(|row| row.id));
+    rollout.waiting = rollout.waiting.or(newest.is_live().then_some(newest.id));
+    rollout.has_given_up |= has_failed(newest) && slot::decide(state, handle, newest, now) == Decision::Leave;
+    // A policy with a limit has its own idea of too many attempts. An attempt that runs may still succeed.
+    let is_limited =
+        policy.max_attempts.is_some_and(|most| most > 0) && policy.window.is_none_or(|time| time.is_zero());
+    let failures = restarts(state, handle) + usize::from(has_failed(newest));
+    if !is_limited && failures >= FAILURES && (has_failed(newest) || newest.desired < TaskState::Running) {
+        let at = if has_failed(newest) { newest.updated_ms } else { newest.created_ms };
+        rollout.looping_at = rollout.looping_at.max(Some(Timestamp(at)));
+    }
+}
+
+fn is_busy(state: &State, service: &Service, (handle, row): (u32, &TaskRow)) -> bool {
+    match (state.reason(handle), row.state) {
+        (Some(reason), _) => reason.is_volume_in_transit(),
+        (None, TaskState::Running) => {
+            row.is_step() || service.spec.mode.is_job() || dependency::is_migration(state, service)
+        }
+        (None, state) => matches!(state, TaskState::Preparing | TaskState::Starting),
+    }
+}
+
+fn has_failed(row: &TaskRow) -> bool {
+    matches!(row.state, TaskState::Failed | TaskState::Rejected)
+}
+
+fn restarts(state: &State, handle: u32) -> usize {
+    state.extra(handle).map_or(0, |extra| extra.restarts.len())
+}

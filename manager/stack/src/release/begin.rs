@@ -1,0 +1,122 @@
+//! The release that an accepted apply begins. Pure.
+
+use std::collections::BTreeMap;
+
+use skep_backend::stacks::Draft;
+use skep_backend::state::ClusterState;
+use skep_plan::{Plan, Step};
+use skep_proto::model::Timestamp;
+use skep_proto::model::document::Stored;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::release::{Part, Release, State};
+use skep_proto::text::clip;
+
+use super::StoredRelease;
+use super::judge::Member;
+use super::undo::{Earlier, Replaced};
+use crate::record::Spec;
+use crate::{Accepted, Answer, Request, observe};
+
+/// Bytes of a plan, and warnings, that are stored.
+const MAX_PLAN: usize = 32 << 10;
+const MAX_WARNINGS: usize = 50;
+
+/// It gets its number when it is stored.
+pub struct NewRelease {
+    pub release: Release,
+    replaced: Vec<Replaced>,
+}
+
+/// The open release that already does what an apply without changes asks for.
+pub fn running(state: &dyn ClusterState, stack: &str, revision: u64) -> Option<u64> {
+    let last = StoredRelease::all(state, stack).pop()?.release;
+    (last.state == State::Running && last.revision == revision).then_some(last.number)
+}
+
+impl NewRelease {
+    pub fn of(request: &Request, plan: &Plan, accepted: &Accepted, state: &dyn ClusterState, now: Timestamp) -> Self {
+        let unwritten = |name: &str| match Member::of(state, name, now) {
+            Some(member) if member.is_rolled_back() => Part::RolledBackBefore,
+            Some(_) | None => Part::Awaited,
+        };
+        let mut release = Release {
+            revision: accepted.revision,
+            source: clip(&request.source).to_owned(),
+            services: accepted.awaited.iter().map(|name| (name.clone(), unwritten(name))).collect(),
+            // Swarm and Kubernetes undo nothing, and a rollback is never rolled back.
+            can_undo: request.wanted.checkout.is_some() && state.managers_support(Feature::Stacks),
+            ..Release::default()
+        };
+        let (mut replaced, mut removed) = (BTreeMap::new(), Vec::new());
+        for step in &plan.steps {
+            replaced.extend(earlier(step, state).map(|one| (one.key(), one)));
+            match step {
+                Step::MakeService { name, .. } => {
+                    release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Created)
+                }
+                Step::ChangeService { name, .. } => {
+                    release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Changed)
+                }
+                Step::RemoveService { name, .. } => removed.push(name),
+                _ => {}
+            }
+        }
+        // Files of one stack that share no service are released side by side.
+        let is_concerned = |name: &String| {
+            request.wanted.services.contains_key(name) || accepted.awaited.contains(name) || removed.contains(&name)
+        };
+        let open = StoredRelease::all(state, &plan.stack).into_iter().filter(|one| one.release.state.is_open());
+        for other in open.filter(|one| one.release.services.keys().any(is_concerned)) {
+            let is_serving = other.is_serving(state, now);
+            release.supersedes.insert(other.release.number, is_serving);
+            let remaining = other
+                .release
+                .services
+                .iter()
+                .filter(|(name, _)| !removed.contains(name) && state.service_named(name).is_some());
+            for (name, part) in remaining {
+                let own = release.services.entry(name.clone()).or_insert_with(|| unwritten(name));
+                if !is_serving
+                    && matches!((*own, *part), (Part::Awaited | Part::Changed, Part::Created | Part::Changed))
+                {
+                    *own = *part;
+                }
+            }
+            // What has never served is nothing to return to.
+            if !is_serving {
+                replaced.retain(|_, one| other.release.services.get(&one.name) != Some(&Part::Created));
+                replaced.extend(Replaced::all(state, &other).into_iter().map(|(_, one)| (one.key(), one)));
+            }
+        }
+        Self { replaced: if release.can_undo { replaced.into_values().collect() } else { Vec::new() }, release }
+    }
+
+    /// Adds what the client is shown.
+    pub fn describe(&mut self, answer: &Answer, author: Option<String>) {
+        answer.text[..answer.text.floor_char_boundary(MAX_PLAN)].clone_into(&mut self.release.plan);
+        self.release.warnings = answer.warnings.iter().take(MAX_WARNINGS).map(|text| clip(text).to_owned()).collect();
+        self.release.author = author;
+    }
+
+    pub fn drafts(self, stack: &str, number: u64) -> Vec<Draft> {
+        let own = Draft::new(None, Release::path(stack, number), Release { number, ..self.release }.content());
+        let replaced = self.replaced.iter().enumerate();
+        replaced
+            .map(|(position, one)| Draft::create(stack, &format!("{number}.{position}"), one))
+            .chain([own])
+            .collect()
+    }
+}
+
+fn earlier(step: &Step, state: &dyn ClusterState) -> Option<Replaced> {
+    let (name, earlier) = match step {
+        Step::ChangeService { name, .. } | Step::RemoveService { name, .. } => {
+            let service = state.service_named(name)?;
+            let spec = Box::new(Spec(observe::with_network_names(&service.spec, state)));
+            (name, Earlier::Service { spec, has_completed: crate::releases::has_completed(&service, state) })
+        }
+        Step::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
+        _ => return None,
+    };
+    Some(Replaced { name: name.clone(), earlier })
+}

@@ -1,0 +1,156 @@
+//! The verdict on a release whose specs are all in force. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_backend::state::{ClusterState, Rollout};
+use skep_proto::model::container::Mount;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::stack::release::{Cause, Failure, Part, Undo};
+use skep_proto::model::{Service, Timestamp, dependency};
+
+use super::StoredRelease;
+use super::status::{ServiceStatus, end_of};
+
+/// How long a service must stay ready, as with Docker's client.
+const STABLE: Duration = Duration::from_secs(5);
+/// Without a health check, a database is ready before it accepts connections, and its clients crash until it does.
+const WARM_UP: Duration = Duration::from_secs(60);
+/// Kubernetes' default progress deadline.
+const STALLED: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    Pending,
+    /// All new tasks are ready, and are still being watched.
+    Serving,
+    Succeeded,
+    Failed(Box<Failure>),
+}
+
+/// A service of a release, as it is now.
+pub struct Member {
+    pub service: Arc<Service>,
+    pub rollout: Rollout,
+}
+
+impl Member {
+    pub fn of(state: &dyn ClusterState, name: &str, now: Timestamp) -> Option<Self> {
+        let service = state.service_named(name).filter(|service| !service.pending_delete)?;
+        Some(Self { rollout: state.rollout(&service, now), service })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.service.spec.annotations.name
+    }
+
+    pub fn update(&self) -> Option<UpdateState> {
+        self.service.update_status.as_ref().map(|status| status.state)
+    }
+
+    /// A schedule decides when its job runs, so that is not waited for.
+    pub fn is_ready(&self) -> bool {
+        self.service.runs.is_some() || self.rollout.ready >= self.rollout.wanted
+    }
+
+    pub fn is_rolled_back(&self) -> bool {
+        use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
+        matches!(self.update(), Some(RollbackStarted | RollbackPaused | RollbackCompleted))
+    }
+
+    pub fn has_storage(&self) -> bool {
+        self.service.spec.mounts().any(Mount::is_writable_storage)
+    }
+
+    fn is_stable(&self, now: Timestamp) -> bool {
+        let is_watched = matches!(self.update(), Some(UpdateState::Updating | UpdateState::RollbackStarted));
+        !is_watched && (self.service.spec.mode.is_job() || now >= self.rollout.ready_at.after(STABLE))
+    }
+
+    fn dependencies(&self) -> Vec<String> {
+        let all = dependency::read(&self.service.spec.annotations.labels).unwrap_or_default();
+        all.into_iter().map(|found| found.service).collect()
+    }
+}
+
+/// `since` is when its specs came into force.
+pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, now: Timestamp) -> Verdict {
+    let (mut members, began) = (Vec::new(), one.document.meta.created_at);
+    for name in one.release.services.keys() {
+        let Some(member) = Member::of(state, name, now) else {
+            let (service, detail) = (name.clone(), String::new());
+            return Verdict::Failed(Box::new(Failure {
+                cause: Cause::Removed,
+                service,
+                task: None,
+                detail,
+                undo: Undo::default(),
+            }));
+        };
+        members.push(member);
+    }
+    for (member, part) in members.iter().zip(one.release.services.values()) {
+        if let Some(cause) = cause(member, *part, &members, (since, now)) {
+            return Verdict::Failed(Box::new(failure(state, member, cause, (began, now))));
+        }
+    }
+    let unready = members.iter().filter(|member| !member.is_ready()).min_by_key(|member| member.dependencies().len());
+    let Some(late) = unready.or_else(|| members.iter().find(|member| !member.is_stable(now))) else {
+        return Verdict::Succeeded;
+    };
+    if members.iter().all(|member| is_stalled(member, since, now)) {
+        return Verdict::Failed(Box::new(failure(state, late, Cause::Stalled, (began, now))));
+    }
+    // A task that has just crashed is ready for a moment at each attempt, and a canary has only some of the requests.
+    let is_doubtful = |member: &Member| {
+        member.service.canary.is_some()
+            || (member.rollout.last_failure.is_some_and(|(at, _)| at >= began) && !member.is_stable(now))
+    };
+    if unready.is_some() || members.iter().any(is_doubtful) { Verdict::Pending } else { Verdict::Serving }
+}
+
+fn cause(member: &Member, part: Part, all: &[Member], (since, now): (Timestamp, Timestamp)) -> Option<Cause> {
+    if member.is_rolled_back() && part != Part::RolledBackBefore {
+        Some(Cause::RolledBack)
+    } else if member.update() == Some(UpdateState::Paused) {
+        Some(Cause::Paused)
+    } else if member.is_ready() {
+        None
+    } else if member.rollout.has_given_up {
+        Some(Cause::GaveUp)
+    } else {
+        let at = member.rollout.looping_at.filter(|at| *at >= since)?;
+        (!may_await_others(member, all, at.min(now))).then_some(Cause::CrashLoop)
+    }
+}
+
+/// Whether a failure at that time may be due to a service of the same release that was still starting.
+fn may_await_others(member: &Member, all: &[Member], at: Timestamp) -> bool {
+    let dependencies = member.dependencies();
+    let may_be_needed = |other: &&Member| other.has_storage() || dependencies.iter().any(|name| name == other.name());
+    let mut others = all.iter().filter(|other| other.name() != member.name()).filter(may_be_needed);
+    others
+        .any(|other| if other.is_ready() { at < other.rollout.ready_at.after(WARM_UP) } else { other.rollout.is_busy })
+}
+
+pub fn is_stalled(member: &Member, since: Timestamp, now: Timestamp) -> bool {
+    let pauses = member.service.spec.update.as_ref().map_or(Duration::ZERO, |update| update.delay.max(update.monitor));
+    !member.rollout.is_busy && now >= since.max(member.rollout.changed_at).after(STALLED).after(pauses)
+}
+
+fn failure(state: &dyn ClusterState, member: &Member, cause: Cause, (began, now): (Timestamp, Timestamp)) -> Failure {
+    let recent = |of: &Member| {
+        of.rollout.failed.or(of.rollout.last_failure.filter(|(at, _)| *at >= began).map(|(_, task)| task))
+    };
+    let of_dependency = || member.dependencies().iter().find_map(|name| recent(&Member::of(state, name, now)?));
+    let task = recent(member).or_else(of_dependency).and_then(|id| state.task(id));
+    let message = || member.service.update_status.as_ref().map(|status| status.message.clone()).unwrap_or_default();
+    let detail = match (cause, &task) {
+        (Cause::RolledBack, Some(task)) if task.service == Some(member.service.id) => end_of(task),
+        (Cause::RolledBack, Some(task)) => format!("service {}: {}", task.service_name, end_of(task)),
+        (Cause::RolledBack | Cause::Paused, _) => message(),
+        _ => ServiceStatus::of(state, member).summary(),
+    };
+    let (service, task) = (member.name().to_owned(), task.map(|task| task.id.to_string()));
+    Failure { cause, service, task, detail: skep_proto::text::clip(&detail).to_owned(), undo: Undo::default() }
+}

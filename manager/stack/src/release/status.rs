@@ -1,0 +1,126 @@
+//! What a client that watches a release is shown. Pure.
+
+use serde::{Deserialize, Serialize};
+use skep_backend::state::ClusterState;
+use skep_docker_json::spec::service::update_word;
+use skep_proto::labels::DEPENDS_ON_LABEL;
+use skep_proto::model::release::AwaitedPorts;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::stack::release::State;
+use skep_proto::model::status::Reason;
+use skep_proto::model::{ContainerId, Task, TaskState, Timestamp};
+
+use super::StoredRelease;
+use super::judge::{Member, Verdict, judge};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReleaseStatus {
+    pub state: State,
+    /// It has no verdict yet, and all its tasks are ready.
+    pub is_serving: bool,
+    pub services: Vec<ServiceStatus>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceStatus {
+    pub name: String,
+    pub wanted: u64,
+    pub ready: u64,
+    pub is_job: bool,
+    pub is_scheduled: bool,
+    /// Docker's word for the state of its update.
+    pub update: String,
+    /// The error of a task, or what the service waits for.
+    pub trouble: String,
+    /// The id of the task that failed last, unless another one runs in its slot.
+    pub failed: Option<String>,
+    pub restarts_after_success: bool,
+}
+
+impl ReleaseStatus {
+    pub(crate) fn of(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Self {
+        let members = one.release.services.keys().filter_map(|name| Member::of(state, name, now));
+        Self {
+            state: one.release.state.clone(),
+            is_serving: one.is_serving(state, now),
+            services: members.map(|member| ServiceStatus::of(state, &member)).collect(),
+        }
+    }
+}
+
+impl StoredRelease {
+    pub(super) fn is_serving(&self, state: &dyn ClusterState, now: Timestamp) -> bool {
+        let (State::Running, Some(written)) = (&self.release.state, self.release.written) else { return false };
+        matches!(judge(state, self, written.at, now), Verdict::Serving | Verdict::Succeeded)
+    }
+}
+
+impl ServiceStatus {
+    pub(super) fn of(state: &dyn ClusterState, member: &Member) -> Self {
+        let Member { service, rollout } = member;
+        Self {
+            name: member.name().to_owned(),
+            wanted: rollout.wanted,
+            ready: rollout.ready,
+            is_job: service.spec.mode.is_job(),
+            is_scheduled: service.runs.is_some(),
+            update: member.update().map(update_word).unwrap_or_default().to_owned(),
+            trouble: if member.is_ready() { String::new() } else { trouble(state, member).unwrap_or_default() },
+            failed: rollout.failed.map(|task| task.to_string()),
+            restarts_after_success: rollout.restarts_after_success,
+        }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.is_scheduled || self.ready >= self.wanted
+    }
+
+    /// `0/1 tasks running, exited with 64`.
+    pub fn summary(&self) -> String {
+        if self.is_scheduled {
+            return "runs by its schedule".to_owned();
+        }
+        let what = if self.is_job { "completed" } else { "running" };
+        let trouble = if self.trouble.is_empty() { String::new() } else { format!(", {}", self.trouble) };
+        format!("{}/{} tasks {what}{trouble}", self.ready, self.wanted)
+    }
+}
+
+fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {
+    let Member { service, rollout } = member;
+    let is_updating = member.update() == Some(UpdateState::Updating);
+    if let Some(failed) = rollout.failed.and_then(|id| state.task(id)) {
+        return Some(end_of(&failed));
+    }
+    let Some(task) = rollout.waiting.and_then(|id| state.task(id)) else {
+        if let Some(task) = rollout.earlier_migration {
+            let container = ContainerId::of_task(task, 0).to_string();
+            return Some(format!(
+                "waits for the migration of an earlier release; `skep stop {container:.12}` ends that"
+            ));
+        }
+        // Before its first task, an update waits for dependencies or runs its pre-deploy steps.
+        let status = service.update_status.as_ref()?;
+        return (is_updating && rollout.ready == 0).then(|| status.message.clone());
+    };
+    if let Some(reason) = &task.status.reason {
+        Some(reason.to_string())
+    } else if task.desired == TaskState::Ready {
+        Some(format!("waits for {}", service.spec.annotations.labels.get(DEPENDS_ON_LABEL)?.replace(',', ", ")))
+    } else if task.status.state == TaskState::Starting {
+        let ports = Vec::from_iter(AwaitedPorts::of(&service.spec, is_updating)?.ports.iter().map(u16::to_string));
+        Some(format!("waits until it is healthy or listens on port {}", ports.join(", ")))
+    } else {
+        None
+    }
+}
+
+/// A short reason for the end of a failed task.
+pub fn end_of(task: &Task) -> String {
+    match (&task.status.reason, task.status.exit_code) {
+        (None | Some(Reason::Exited { .. }), Some(code)) if code != 0 => format!("exited with {code}"),
+        _ => task.status.error(),
+    }
+}

@@ -1,0 +1,167 @@
+use std::time::Duration;
+
+use skep_backend::state::Rollout;
+use skep_proto::model::stack::release::Cause;
+
+use super::*;
+use crate::fake::{Fake, STACK};
+
+/// The image `crashes` is in a loop from the next [`pass`] on, `waits` has no node, and `db:2` runs.
+fn cluster(first: &str) -> Fake {
+    let mut fake = Fake::default();
+    let unready = Rollout { wanted: 1, ..Rollout::default() };
+    let runs = Rollout { ready: 1, has_started: true, ..unready };
+    fake.rollouts = [("crashes", unready), ("waits", unready), ("db:1", runs), ("db:2", runs)].into();
+    apply(&mut fake, first);
+    pass(&mut fake, 100);
+    fake
+}
+
+/// `services` is like `web=x:1 db=db:1`. Those with an image `db` share a volume.
+fn apply(fake: &mut Fake, services: &str) -> crate::Answer {
+    let service = |text: &str| {
+        let (name, image) = text.split_once('=').unwrap();
+        format!("{name}: {{image: '{image}', volumes: [{}]}}", if image.starts_with("db") { "'data:/d'" } else { "" })
+    };
+    let answer = fake.apply(&format!(
+        "services: {{{}}}\nvolumes: {{data: }}",
+        Vec::from_iter(services.split(' ').map(service)).join(", ")
+    ));
+    assert_eq!((&answer.refusals[..], &answer.plan.drift[..]), (&[][..], &[][..]));
+    answer
+}
+
+fn pass(fake: &mut Fake, seconds: u64) {
+    fake.now = fake.now.after(Duration::from_secs(seconds));
+    fake.rollouts.get_mut("crashes").unwrap().looping_at = Some(fake.now);
+    fake.settle();
+    fake.now = fake.now.after(Duration::from_secs(1));
+}
+
+fn running(fake: &Fake) -> String {
+    let all = fake.services.iter().map(|(name, one)| format!("{}={}", &name[5..], one.spec.task.containers[0].image));
+    Vec::from_iter(all).join(" ")
+}
+
+fn states(fake: &Fake) -> Vec<&'static str> {
+    fake.history().revisions.iter().map(|revision| revision.state.as_ref().unwrap().word()).collect()
+}
+
+fn failure(fake: &Fake) -> Failure {
+    StoredRelease::all(fake, STACK).pop().unwrap().release.state.failure().unwrap().clone()
+}
+
+#[test]
+fn a_crash_loop_undoes_the_release_and_the_same_files_try_all_of_it_again() {
+    let mut fake = cluster("old=x:1 web=x:1");
+    for _ in 0..2 {
+        apply(&mut fake, "web=x:2 worker=crashes");
+        assert_eq!((&*running(&fake), states(&fake)), ("web=x:2 worker=crashes", vec!["applied", "in progress"]));
+        pass(&mut fake, 10);
+        assert_eq!((&*running(&fake), states(&fake)), ("old=x:1 web=x:1", vec!["applied", "failed, undone"]));
+    }
+    assert_eq!(
+        failure(&fake).undo.lines(),
+        ["back at the earlier version: demo_old, demo_web", "removed again: demo_worker"]
+    );
+    apply(&mut fake, "web=x:3");
+    fake.roll_back(None);
+    assert_eq!(running(&fake), "old=x:1 web=x:1", "a rollback skips the failed revision");
+    assert_eq!(fake.documents(&Kind::Undo.prefix()), []);
+}
+
+#[test]
+fn a_database_that_runs_is_not_downgraded() {
+    for (failing, expected, kept) in [
+        ("db=db:2 web=crashes", "db=db:2 web=x:1", "demo_db"),
+        ("pg=db:2 web=crashes", "pg=db:2 web=x:1", "demo_pg"),
+        ("pg=db:1 web=crashes", "db=db:1 web=x:1", ""),
+    ] {
+        let mut fake = cluster("db=db:1 web=x:1");
+        apply(&mut fake, failing);
+        pass(&mut fake, 10);
+        assert_eq!((&*running(&fake), &*String::from_iter(failure(&fake).undo.kept)), (expected, kept));
+    }
+}
+
+#[test]
+fn crashes_beside_a_database_that_has_just_started_are_no_verdict() {
+    let mut fake = cluster("web=x:1");
+    fake.rollouts.get_mut("db:1").unwrap().ready_at = fake.now;
+    apply(&mut fake, "app=crashes db=db:1 web=x:1");
+    pass(&mut fake, 40);
+    assert_eq!(states(&fake), ["applied", "in progress"]);
+    pass(&mut fake, 40);
+    assert_eq!((&*running(&fake), states(&fake)), ("app=crashes db=db:1 web=x:1", vec!["applied", "failed"]));
+}
+
+#[test]
+fn a_newer_release_takes_over_and_returns_to_what_last_served() {
+    let mut fake = cluster("api=x:1 web=x:1");
+    apply(&mut fake, "api=x:2 web=waits");
+    assert_eq!(apply(&mut fake, "api=x:2 web=waits").accepted.unwrap().release, Some(2), "the same files only watch");
+    apply(&mut fake, "api=x:2 web=crashes");
+    pass(&mut fake, 10);
+    assert_eq!((&*running(&fake), states(&fake)), ("api=x:1 web=x:1", vec!["applied", "superseded", "failed, undone"]));
+    assert!(fake.history().revisions[1].failed);
+}
+
+#[test]
+fn other_files_of_the_stack_are_released_beside_it() {
+    let mut fake = cluster("web=x:1");
+    apply(&mut fake, "web=waits");
+    fake.run(fake.request_of("other.yml", "services: {other: {image: 'x:1'}}"));
+    assert_eq!(states(&fake), ["applied", "in progress", "applied"]);
+    pass(&mut fake, 700);
+    assert_eq!(running(&fake), "other=x:1 web=x:1");
+    apply(&mut fake, "web=waits");
+    assert_eq!(running(&fake), "other=x:1 web=waits");
+}
+
+#[test]
+fn only_a_release_that_nothing_works_on_stalls() {
+    let mut fake = cluster("web=x:1");
+    fake.rollouts.get_mut("waits").unwrap().is_busy = true;
+    apply(&mut fake, "web=waits");
+    pass(&mut fake, 7000);
+    assert_eq!(states(&fake), ["applied", "in progress"]);
+    fake.rollouts.get_mut("waits").unwrap().is_busy = false;
+    pass(&mut fake, 1);
+    assert_eq!(failure(&fake).cause, Cause::Stalled);
+}
+
+#[test]
+fn nothing_returns_where_the_file_says_so_or_the_stack_is_being_removed() {
+    let mut fake = cluster("api=x:1 web=x:1");
+    fake.apply(
+        "services: {api: {image: 'x:2'}, web: {image: crashes, deploy: {update_config: {failure_action: pause}}}}",
+    );
+    pass(&mut fake, 10);
+    assert_eq!((&*running(&fake), states(&fake)), ("api=x:2 web=crashes", vec!["applied", "failed"]));
+    apply(&mut fake, "web=waits");
+    fake.services.clear();
+    pass(&mut fake, 1);
+    assert_eq!((&*running(&fake), failure(&fake).cause), ("", Cause::Removed));
+}
+
+#[test]
+fn failures_displace_neither_the_last_good_revision_nor_its_verdict() {
+    let mut fake = cluster("web=x:1");
+    for tag in 2..30 {
+        apply(&mut fake, &format!("web=x:{tag} worker=crashes"));
+        pass(&mut fake, 10);
+    }
+    pass(&mut fake, 4000);
+    assert_eq!((states(&fake)[0], states(&fake).len(), StoredRelease::all(&fake, STACK).len()), ("applied", 10, 10));
+}
+
+#[test]
+fn an_update_awaits_the_published_ports_that_accepted() {
+    let spec = |ports: &str| {
+        Fake::default().request(&format!("services: {{a: {{image: x, ports: [{ports}]}}}}")).wanted.services["demo_a"]
+            .clone()
+    };
+    let (old, new) = (spec("'80:80', '443:443', '53:53/udp', '9:9'"), spec("'80:8000', '443:443', '53:53/udp', '1:1'"));
+    assert_eq!(ports::awaited(&old, &new, Some(&[9, 53, 80].into())), [8000]);
+    assert_eq!(ports::awaited(&old, &new, None), [0; 0]);
+}

@@ -1,0 +1,217 @@
+//! Puts back what a failed release has changed. Pure.
+//!
+//! The writes are an apply of their own, with the next number. So they and a client's apply exclude each other, and no
+//! plan is made of a stack that is half undone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use skep_backend::stacks::{Action, Step};
+use skep_backend::state::ClusterState;
+use skep_plan::Fields;
+use skep_proto::model::document::{Kind, Stored};
+use skep_proto::model::service::{FailureAction, UpdateState};
+use skep_proto::model::stack::release::{Cause, Failure, Part, State, Undo};
+use skep_proto::model::{Document, NetworkSpec, Service, ServiceSpec, Timestamp};
+
+use super::StoredRelease;
+use super::judge::{Member, is_stalled};
+use super::status::ServiceStatus;
+use crate::record::{self, Apply, Record, Spec, Stage};
+use crate::{observe, planner};
+
+/// An object as it was before a release changed or removed it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Replaced {
+    pub name: String,
+    pub earlier: Earlier,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Earlier {
+    Network(#[serde(with = "skep_docker_json::as_json")] NetworkSpec),
+    Service { spec: Box<Spec>, has_completed: bool },
+}
+
+impl Stored for Replaced {
+    const KIND: Kind = Kind::Undo;
+}
+
+impl Replaced {
+    pub(super) fn all(state: &dyn ClusterState, of: &StoredRelease) -> Vec<(Arc<Document>, Self)> {
+        let documents = state.documents(&Kind::Undo.path(of.stack(), &format!("{}.", of.release.number)));
+        documents.into_iter().filter_map(|document| document.read().ok().map(|one| (document, one))).collect()
+    }
+
+    /// A network may have the name of a service.
+    pub(super) fn key(&self) -> (bool, String) {
+        (self.service().is_some(), self.name.clone())
+    }
+
+    fn service(&self) -> Option<&ServiceSpec> {
+        match &self.earlier {
+            Earlier::Service { spec, .. } => Some(&spec.0),
+            Earlier::Network(_) => None,
+        }
+    }
+}
+
+/// The state of a release that has just failed.
+pub(super) fn decide(state: &dyn ClusterState, one: &StoredRelease, mut failure: Failure, now: Timestamp) -> State {
+    let culprit = Member::of(state, &failure.service, now);
+    let is_own = matches!(one.release.services.get(&failure.service), Some(Part::Created | Part::Changed));
+    // A manual rollback keeps the spec that it leaves, and concerns only its service.
+    let wants_undo = |member: &Member| match &member.service.spec.update {
+        _ if member.is_rolled_back() => member.service.previous.is_none(),
+        Some(update) => update.failure_action == FailureAction::Rollback,
+        None => true,
+    };
+    if one.release.can_undo && is_own && culprit.as_ref().is_some_and(wants_undo) {
+        failure.undo = choose(state, one, &failure.service, now);
+    }
+    if failure.undo.is_empty() && failure.cause != Cause::RolledBack {
+        State::Failed(failure)
+    } else {
+        State::Undoing(failure)
+    }
+}
+
+fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &str, now: Timestamp) -> Undo {
+    let (replaced, mut undo) = (Replaced::all(state, one), Undo::default());
+    let earlier = BTreeMap::from_iter(replaced.iter().filter_map(|(_, one)| Some((&one.name, one.service()?))));
+    let mut gone = earlier.clone();
+    gone.retain(|name, _| !one.release.services.contains_key(*name) && state.service_named(name).is_none());
+    for (name, part) in &one.release.services {
+        let Some(member) = Member::of(state, name, now).filter(|member| is_untouched(one, &member.service)) else {
+            continue;
+        };
+        let spec = &member.service.spec;
+        let has_new_data =
+            name != culprit && member.has_storage() && member.rollout.has_started && member.rollout.failed.is_none();
+        let returns = match &spec.update {
+            Some(update) => update.failure_action == FailureAction::Rollback,
+            // A one-off. If it keeps failing, it would keep trying its migration under the earlier release.
+            None => member.rollout.failed.is_some() && !member.rollout.has_given_up,
+        };
+        if *part == Part::Created {
+            // Under its old name, the same image can read the data.
+            let is_renamed = gone
+                .values()
+                .any(|old| share_storage(old, spec) && old.task.images().next() == spec.task.images().next());
+            if has_new_data && !is_renamed {
+                gone.retain(|_, old| !share_storage(old, spec));
+                undo.kept.insert(name.clone());
+            } else if !(spec.update.is_none() && member.rollout.is_busy) {
+                // The exception is a one-off that runs, and may be a migration.
+                undo.removed.insert(name.clone());
+            }
+        } else if earlier.contains_key(name) && (returns || member.is_rolled_back()) {
+            let into = if has_new_data && !member.is_rolled_back() { &mut undo.kept } else { &mut undo.restored };
+            into.insert(name.clone());
+        }
+    }
+    undo.restored.extend(gone.into_keys().cloned());
+    // New services that have displaced nothing stay, so that the user can look at them.
+    if undo.restored.is_empty() {
+        undo.removed.clear();
+        undo.kept.retain(|name| earlier.contains_key(name));
+    }
+    undo
+}
+
+/// Whether nobody has given the service other tasks since the release.
+fn is_untouched(one: &StoredRelease, service: &Service) -> bool {
+    let is_automatic_rollback = service.previous.is_none() && service.update_status.is_some();
+    is_automatic_rollback || one.release.written.is_some_and(|written| service.spec_version <= written.index)
+}
+
+fn share_storage(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    let mut written = one.mounts().filter(|mount| mount.is_writable_storage() && !mount.source.is_empty());
+    written.any(|mount| other.mounts().any(|own| own.is_writable_storage() && own.source == mount.source))
+}
+
+/// The next step of a release that is being undone, while no apply is open.
+pub(super) fn advance(
+    state: &dyn ClusterState,
+    one: &StoredRelease,
+    failure: &Failure,
+    (applies, is_superseded): (&[Apply], bool),
+    now: Timestamp,
+) -> Option<Step> {
+    let (undo, number) = (&failure.undo, one.release.number);
+    let failed = |undo: Undo| Some(one.with_state(State::Failed(Failure { undo, ..failure.clone() })));
+    let apply = applies.iter().find(|apply| apply.record.undoes == Some(number));
+    if let Some(error) = apply.and_then(|apply| apply.record.failures.first()) {
+        return failed(Undo { error: Some(error.clone()), ..undo.clone() });
+    }
+    if undo.apply.is_none() && !undo.is_empty() {
+        if is_superseded || apply.is_some() {
+            return failed(Undo::default());
+        }
+        let record = Record { stage: Stage::Running, undoes: Some(number), ..Record::default() };
+        return Some(Step::Put(Apply::create(one.stack(), record::next_number(state, one.stack()), &record)));
+    }
+    let rolled_back = (failure.cause == Cause::RolledBack).then_some(&failure.service);
+    let mut members = undo.restored.iter().chain(rolled_back).filter_map(|name| Member::of(state, name, now));
+    let is_back = |member: &Member| member.is_ready() && member.update() != Some(UpdateState::RollbackStarted);
+    match members.find(|member| !is_superseded && !is_back(member)) {
+        None if undo.is_empty() => failed(undo.clone()),
+        None => Some(one.with_state(State::Undone(failure.clone()))),
+        Some(late) => {
+            let is_hopeless = matches!(late.update(), Some(UpdateState::Paused | UpdateState::RollbackPaused))
+                || late.rollout.has_given_up
+                || late.rollout.looping_at.is_some()
+                || is_stalled(&late, one.document.meta.updated_at, now);
+            let error = format!("service {}: {}", late.name(), ServiceStatus::of(state, &late).summary());
+            if is_hopeless { failed(Undo { error: Some(error), ..undo.clone() }) } else { None }
+        }
+    }
+}
+
+/// The next writes of an apply that undoes a release; none when it is done.
+pub fn steps(state: &dyn ClusterState, apply: &Apply) -> Vec<Action> {
+    let mut all = StoredRelease::all(state, apply.document.namespace()).into_iter();
+    let Some(one) = all.find(|one| Some(one.release.number) == apply.record.undoes) else { return Vec::new() };
+    let State::Undoing(mut failure) = one.release.state.clone() else { return Vec::new() };
+    if failure.undo.apply.replace(apply.number).is_none() {
+        return vec![one.with_state(State::Undoing(failure)).into()];
+    }
+    // First, since they may have the ports, routes and volumes of those that return.
+    let added = failure.undo.removed.iter().filter_map(|name| state.service_named(name));
+    let removals = Vec::from_iter(
+        added.filter(|service| !service.pending_delete).map(|service| Step::RemoveService(service.id).into()),
+    );
+    if !removals.is_empty() {
+        return removals;
+    }
+    let (files, networks) = (planner::file_ids(state), state.networks());
+    let action = |(document, Replaced { name, earlier }): (Arc<Document>, Replaced)| {
+        let step = match earlier {
+            Earlier::Network(_) if networks.iter().any(|network| network.spec.annotations.name == name) => None,
+            Earlier::Network(spec) => Some(Step::CreateNetwork(spec)),
+            Earlier::Service { .. } if !failure.undo.restored.contains(&name) => None,
+            Earlier::Service { spec, has_completed } => {
+                restore(state, &one, planner::with_ids(spec.0, &files), has_completed)
+            }
+        };
+        match step {
+            Some(step) => Action { step, concerns: vec![document.id], consumes: vec![document.id] },
+            None => Step::RemoveDocument(document.id, document.meta.version).into(),
+        }
+    };
+    Replaced::all(state, &one).into_iter().map(action).collect()
+}
+
+/// `None` if the service has returned by itself, or if a user has changed or removed it.
+fn restore(state: &dyn ClusterState, one: &StoredRelease, mut spec: ServiceSpec, has_completed: bool) -> Option<Step> {
+    let Some(present) = state.service_named(&spec.annotations.name) else {
+        let was_removed = !one.release.services.contains_key(&spec.annotations.name);
+        return was_removed.then_some(Step::RestoreService { present: None, spec, has_completed });
+    };
+    spec.keep_storage_in_rollback(&present.spec);
+    let differs = Fields::of(&spec) != Fields::of(&observe::with_network_names(&present.spec, state));
+    let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
+    (differs && is_untouched(one, &present)).then_some(step)
+}

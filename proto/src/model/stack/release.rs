@@ -1,0 +1,189 @@
+//! A release: one attempt to make a stack run a revision. Only the leader changes its state.
+//!
+//! | from | to | when |
+//! |---|---|---|
+//! | running | succeeded | all its services have stayed ready |
+//! | running | superseded | a newer release has taken over one of them |
+//! | running | undoing | one has failed, and services return to their earlier specs |
+//! | running | failed | one has failed, and nothing returns |
+//! | undoing | undone | the earlier specs serve again |
+//! | undoing | failed | they do not |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::Timestamp;
+use crate::model::document::{Kind, Stored};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Release {
+    /// That of its apply.
+    pub number: u64,
+    /// The revision with its specs. The same files share one when they are applied again after a failure.
+    pub revision: u64,
+    pub author: Option<String>,
+    pub source: String,
+    /// As the user saw it; the beginning of a very long one.
+    pub plan: String,
+    pub warnings: Vec<String>,
+    /// The services that decide its verdict.
+    pub services: BTreeMap<String, Part>,
+    /// The open releases that it takes over, each with whether it served then.
+    pub supersedes: BTreeMap<u64, bool>,
+    /// The earlier specs are stored with it, and return if it fails.
+    pub can_undo: bool,
+    pub written: Option<Written>,
+    pub state: State,
+}
+
+/// What a release has done to a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Part {
+    Created,
+    Changed,
+    /// Nothing: it had not converged before.
+    Awaited,
+    /// Nothing, and the rollback that its status shows is an earlier one.
+    RolledBackBefore,
+}
+
+/// When all specs of a release were in force.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Written {
+    pub at: Timestamp,
+    /// Of Raft. A later spec version is somebody else's.
+    pub index: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    #[default]
+    Running,
+    Succeeded,
+    Superseded {
+        by_revision: u64,
+        was_serving: bool,
+    },
+    Undoing(Failure),
+    Undone(Failure),
+    Failed(Failure),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    pub cause: Cause,
+    /// Empty for [`Cause::Incomplete`].
+    pub service: String,
+    /// The id of the task whose end shows the cause. It may be one of a dependency.
+    pub task: Option<String>,
+    /// For display.
+    pub detail: String,
+    pub undo: Undo,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// Not all of its specs were written.
+    Incomplete,
+    Removed,
+    RolledBack,
+    Paused,
+    /// The restart policy allows no further attempt.
+    GaveUp,
+    CrashLoop,
+    Stalled,
+}
+
+/// What becomes of the services of a failed release.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Undo {
+    pub restored: BTreeSet<String>,
+    pub removed: BTreeSet<String>,
+    /// They run on their own storage, which the earlier version may no longer read.
+    pub kept: BTreeSet<String>,
+    /// The apply that writes it, once that has begun.
+    pub apply: Option<u64>,
+    /// Why the earlier specs do not serve. For display.
+    pub error: Option<String>,
+}
+
+impl Stored for Release {
+    const KIND: Kind = Kind::Release;
+}
+
+impl Release {
+    pub fn path(stack: &str, number: u64) -> String {
+        Kind::Release.path(stack, &format!("{number:012}"))
+    }
+}
+
+impl State {
+    /// Whether it has no verdict yet.
+    pub fn is_open(&self) -> bool {
+        matches!(self, Self::Running | Self::Undoing(_))
+    }
+
+    pub fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Undoing(failure) | Self::Undone(failure) | Self::Failed(failure) => Some(failure),
+            Self::Running | Self::Succeeded | Self::Superseded { .. } => None,
+        }
+    }
+
+    /// Whether a rollback skips its revision.
+    pub fn is_bad(&self) -> bool {
+        self.failure().is_some() || matches!(self, Self::Superseded { was_serving: false, .. })
+    }
+
+    /// The word of `skep stack history` and the dashboard.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Running => "in progress",
+            Self::Succeeded => "applied",
+            Self::Superseded { .. } => "superseded",
+            Self::Undoing(_) => "failed, being undone",
+            Self::Undone(_) => "failed, undone",
+            Self::Failed(_) => "failed",
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { service, detail, .. } = self;
+        match self.cause {
+            Cause::Incomplete => f.write_str(detail),
+            Cause::Removed => write!(f, "the service {service} was removed while waiting for it"),
+            Cause::RolledBack => write!(f, "service {service}: the update failed and was rolled back ({detail})"),
+            Cause::Paused => write!(f, "service {service}: the update is paused: {detail}"),
+            Cause::GaveUp => write!(f, "service {service}: {detail}; its restart policy allows no further attempt"),
+            Cause::CrashLoop => write!(f, "service {service}: {detail}; it keeps failing"),
+            Cause::Stalled => write!(f, "service {service}: {detail}; it has made no progress for ten minutes"),
+        }
+    }
+}
+
+impl Undo {
+    pub fn is_empty(&self) -> bool {
+        self.restored.is_empty() && self.removed.is_empty()
+    }
+
+    /// For people.
+    pub fn lines(&self) -> Vec<String> {
+        let parts = [
+            ("back at the earlier version", &self.restored),
+            ("removed again", &self.removed),
+            ("left at the new version, which may have changed its data", &self.kept),
+        ];
+        let line = |(what, names): (&str, &BTreeSet<String>)| {
+            format!("{what}: {}", Vec::from_iter(names.iter().map(String::as_str)).join(", "))
+        };
+        let error = self.error.iter().map(|error| format!("the earlier version does not run either: {error}"));
+        parts.into_iter().filter(|(_, names)| !names.is_empty()).map(line).chain(error).collect()
+    }
+}
