@@ -1,5 +1,6 @@
 //! The control plane of skep: store, Raft, orchestration, scheduling, dispatch, certificates.
 
+mod admission;
 pub mod allocator;
 pub mod autoscale;
 pub mod ca;

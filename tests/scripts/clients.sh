@@ -137,7 +137,8 @@ find_node_clients() {
 
 find_kubectl() {
   conda_variable KUBECTL kubernetes-client=1.34.3 bin/kubectl ||
-    left_out kubectl "$by_conda" '^(kubectl|kube_clients|kube_tasks|claims|chaos|hidden|streams)::|^manual::kubernetes'
+    left_out kubectl "$by_conda" \
+      '^(kubectl|kube_clients|kube_tasks|claims|chaos|hidden|streams)::|^manual::kubernetes|^volume_moves::volumes_follow'
 }
 
 # The folder of kube-apiserver and kube-controller-manager as KUBE_SERVERS, and etcd as ETCD.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use skep_proto::model::NodeId;
+pub use skep_proto::model::node::{ENCRYPTED_PORT, PEERS_PORT};
 
 use crate::error::NetworkError;
 use crate::spec::{Addressing, BridgeOptions, BridgeSpec6};
@@ -116,11 +117,6 @@ pub const IPV6_MIN_MTU: u32 = 1280;
 pub const IPV6_HEADER_MORE: u32 = 20;
 /// Overhead of VXLAN over IPv4 in bytes: IP 20, UDP 8, VXLAN 8, inner Ethernet 14 (RFC 7348 section 5).
 pub const VXLAN_OVERHEAD: u32 = 50;
-/// UDP port of VXLAN over WireGuard. It differs from the registered port (4789) because a VXLAN socket accepts
-/// everything that reaches its port: encrypted and unencrypted VXLAN must not share one.
-pub const ENCRYPTED_PORT: u16 = 4790;
-/// TCP port on the WireGuard address where a node sends images and volumes to other nodes.
-pub const PEERS_PORT: u16 = 2378;
 /// Default UDP port of WireGuard.
 pub const WIREGUARD_PORT: u16 = 51820;
 /// Overhead of WireGuard over IPv4 in bytes: IP 20, UDP 8, header 16, tag 16 (WireGuard paper, section 5.4.6).

@@ -366,6 +366,15 @@ pub struct ServiceUpdate {
     pub rollback: bool,
     /// Keep the registry credential of the previous spec instead of that of the current one.
     pub auth_from_previous: bool,
+    /// The client knows `privileged` and `devices`, so a spec without them removes them.
+    pub knows_privileges: bool,
+}
+
+impl ServiceUpdate {
+    /// For a caller that has the spec as the model.
+    pub fn new(at: Version, spec: ServiceSpec) -> Self {
+        Self { at, spec, rollback: false, auth_from_previous: false, knows_privileges: true }
+    }
 }
 
 /// A task with what its node reported outside the store.

@@ -14,6 +14,9 @@ pub trait Routes: Send + Sync {
     /// By host and path. Their traffic is empty while the leader does not answer.
     async fn routes(&self) -> Result<Vec<RouteStatus>, ControlError>;
 
+    /// Opens a path that the guarded route of a removed service keeps closed. `address` is as in [`RouteStatus::route`].
+    async fn remove_route(&self, address: &str) -> Result<(), ControlError>;
+
     /// Ends the pause after a failed order of the host's certificate.
     async fn retry_certificate(&self, host: &str) -> Result<(), ControlError>;
 

@@ -3,6 +3,7 @@
 //! [`control`] is the cluster, [`state`] a version of all of it, [`engine`] this node's containers, [`build`] its image
 //! builds, [`events`] what happens to them.
 
+pub mod admission;
 pub mod attachments;
 pub mod authority;
 pub mod build;

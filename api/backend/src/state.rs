@@ -8,12 +8,15 @@ use std::sync::Arc;
 use futures_util::stream::BoxStream;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::route::ServiceRoutes;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::status::Rejections;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
     Service, ServiceId, ServiceSpec, Task, TaskId, Timestamp, Version,
 };
+
+use crate::admission::{Review, Trial};
 
 /// One version of the state: immutable, cheap to keep for a while, read without locks. Objects that are being removed
 /// are left out, and so is the content of secrets.
@@ -39,6 +42,18 @@ pub trait ClusterState: Send + Sync + 'static {
     /// A node for each group, as the scheduler sees it; fewer answers if that is not known.
     fn fit(&self, _: &[ServiceGroup]) -> Vec<GroupFit> {
         Vec::new()
+    }
+    /// A copy on which steps can be tried; `None` for a state that is no manager's.
+    fn trial(&self) -> Option<Box<dyn Trial>> {
+        None
+    }
+    /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.
+    fn review(&self, _before: Option<&ServiceSpec>, _after: Option<&ServiceSpec>) -> Review {
+        Review::default()
+    }
+    /// The routes of one of its services.
+    fn routes_of(&self, service: &Service) -> Arc<ServiceRoutes> {
+        Arc::new(ServiceRoutes::of(&service.spec.annotations.labels))
     }
     /// Running and desired tasks of a service.
     fn task_counts(&self, service: ServiceId) -> TaskCounts;

@@ -127,7 +127,7 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
     faults.extend(spec.task.placement.preferences.iter().filter_map(|text| check_preference(text).err()));
     faults.extend(skep_proto::model::protection::check::faults(spec));
     faults.extend(skep_proto::model::route::check(spec).err());
-    faults.extend(spec.check_single_host().err());
+    faults.extend(spec.check_task_network().err());
     let mut networks = BTreeSet::new();
     for attachment in &spec.task.networks {
         if !networks.insert(&attachment.target) {

@@ -44,7 +44,7 @@ impl Backend {
             Action::Rollback { service } => {
                 let found = control.service(service).await?.service;
                 let (at, spec) = (found.meta.version, found.spec.clone());
-                let update = ServiceUpdate { at, spec, rollback: true, auth_from_previous: true };
+                let update = ServiceUpdate { rollback: true, auth_from_previous: true, ..ServiceUpdate::new(at, spec) };
                 control.update_service(&found.id.to_string(), update).await
             }
             Action::Remove { service } => control.remove_service(service).await,
@@ -68,7 +68,7 @@ impl Backend {
         change(&mut spec)?;
         // Where an image cannot be found, the tasks say so.
         self.pin_images(&mut spec, Some(&id), Resolve::Changed).await;
-        let update = ServiceUpdate { at: found.meta.version, spec, rollback: false, auth_from_previous: false };
+        let update = ServiceUpdate::new(found.meta.version, spec);
         control.update_service(&id, update).await
     }
 }

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use skep_docker::Listener;
-use skep_proto::model::single_host::DOCKER_SOCKETS;
+use skep_proto::model::allowances::DOCKER_SOCKETS;
 
 use super::ApiAddress;
 use crate::config::Config;

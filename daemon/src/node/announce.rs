@@ -17,8 +17,10 @@ use tokio_util::sync::CancellationToken;
 use super::flushes::Flushes;
 use crate::node::NodeServices;
 
-/// Between two checks of the node's disk, memory and certificate.
+/// Between two checks of the node's disk, memory, certificate and listeners.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+/// Between two checks of its listeners while a service waits for a port.
+const CONTESTED_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two checks of the node's volumes.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two checks of the node's addresses, when its links do not change.
@@ -66,6 +68,22 @@ pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDe
             (*volumes, *local_volumes, *empty_volumes, *known_plugins) = (pinned, local, empty, plugins);
             differs || has_other_labels
         });
+    }
+}
+
+/// Reports the ports of the node's own programs, and keeps the routing mesh away from them.
+pub async fn listeners(services: Arc<NodeServices>, describe: watch::Sender<NodeDescription>, stop: CancellationToken) {
+    let network = services.network.layer();
+    loop {
+        match network.check_listeners().await {
+            Ok(found) if found == describe.borrow().listeners => {}
+            Ok(found) => describe.send_modify(|description| description.listeners = found),
+            Err(error) => tracing::warn!(error = skep_proto::chain(&error), "cannot check the node's listeners"),
+        }
+        let pause = if network.has_contested_ports() { CONTESTED_INTERVAL } else { HEALTH_INTERVAL };
+        if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
+            return;
+        }
     }
 }
 

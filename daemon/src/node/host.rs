@@ -100,6 +100,7 @@ impl Host for NodeServices {
         parts.spawn(erase(peers::serve(Arc::clone(&self), live.clone(), inlet, stop.clone())));
         parts.spawn(erase(announce::health(self.config.root.clone(), live, describe.clone(), stop.clone())));
         parts.spawn(erase(announce::volumes(Arc::clone(&self), describe.clone(), stop.clone())));
+        parts.spawn(erase(announce::listeners(Arc::clone(&self), describe.clone(), stop.clone())));
         parts.spawn(erase(announce::addresses(self, data_path, describe, stop)));
     }
 }

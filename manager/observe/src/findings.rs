@@ -11,6 +11,7 @@ mod health;
 mod nodes;
 mod outage;
 mod placement;
+mod ports;
 mod protection;
 #[cfg(test)]
 mod reference;
@@ -50,6 +51,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
     found.extend(routes::find(overview, &found));
     found.extend(gateway::find(overview));
+    found.extend(ports::find(overview));
     found.extend(documents::find(overview));
     found.extend(deletions::find(overview));
     found.extend(releases::find(overview));

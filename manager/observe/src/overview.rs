@@ -130,6 +130,7 @@ pub struct NodeOverview {
 #[derive(Debug, Clone)]
 pub struct ServiceOverview {
     pub service: Arc<Service>,
+    pub routes: Arc<skep_proto::model::route::ServiceRoutes>,
     pub counts: TaskCounts,
     pub tasks: Arc<Tasks>,
     pub slots: Arc<[Slot]>,
@@ -351,7 +352,8 @@ fn read_services(
             Some(known) => known.slots.clone(),
             None => slots::of_service(&tasks, positions, counts.desired > 0, state.now()).into(),
         };
-        ServiceOverview { counts, tasks, condition: condition(&service, counts, &slots), slots, service }
+        let routes = state.routes_of(&service);
+        ServiceOverview { routes, counts, tasks, condition: condition(&service, counts, &slots), slots, service }
     };
     state.services().into_iter().map(read).collect()
 }

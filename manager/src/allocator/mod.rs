@@ -5,6 +5,7 @@
 //! where it is applied. A task leaves the state new only when it has every address that its spec requires.
 
 mod backlog;
+pub(crate) mod owners;
 mod pool;
 mod ports;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{Cluster, Network, NetworkId, Service};
 
 use self::backlog::Backlog;
+pub(crate) use self::ports::DYNAMIC as DYNAMIC_PORTS;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::claims::Claims;
 use crate::store::{Change, Group, Kind, Matching, NetworkRef, Reference, State, TaskRow, Touched};
@@ -115,14 +117,18 @@ fn tasks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
 fn networks(state: &State, waiting: &Matching<Network>, allocations: &mut Allocations, plan: &mut Plan) {
     let mut taken = state.claims().clone();
     for network in waiting.values() {
-        let asked = network.spec.asked_vni().filter(|vni| taken.next_vni(*vni) == Some(*vni));
-        let Some(vni) = asked.or_else(|| taken.next_vni(FIRST_VNI).filter(|vni| *vni <= LAST_VNI)) else { return };
-        let Some(subnets) = subnets_for(state, network, &taken) else { continue };
-        let changed = Network { vni: Some(vni), subnets, ..(**network).clone() };
+        let Some(changed) = with_subnets(state, network, &taken) else { continue };
         taken.add(&changed);
         allocations.networks.insert(network.id);
         plan.groups.push(Group::of(Change::update(&changed)));
     }
+}
+
+/// The network with its VXLAN identifier and its subnets; `None` if one of them is not available.
+pub(crate) fn with_subnets(state: &State, network: &Network, taken: &Claims) -> Option<Network> {
+    let asked = network.spec.asked_vni().filter(|vni| taken.next_vni(*vni) == Some(*vni));
+    let vni = asked.or_else(|| taken.next_vni(FIRST_VNI).filter(|vni| *vni <= LAST_VNI))?;
+    Some(Network { vni: Some(vni), subnets: subnets_for(state, network, taken)?, ..network.clone() })
 }
 
 /// The network's subnets, IPv4 first; `None` if one of them is not available.

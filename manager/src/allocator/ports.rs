@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use skep_proto::model::Service;
 use skep_proto::model::service::{EndpointSpec, PortConfig, Protocol, PublishMode};
 
+use super::owners::owners;
 use crate::store::State;
 
 /// Range of automatically chosen ports (swarmkit's).
-const DYNAMIC: std::ops::RangeInclusive<u16> = 30000..=32767;
+pub const DYNAMIC: std::ops::RangeInclusive<u16> = 30000..=32767;
 
 /// The error text for [`Ports::resolve`].
 pub(super) fn none_free() -> String {
@@ -19,16 +20,6 @@ pub(super) struct Ports<'a> {
     state: &'a State,
     /// Read when the first number is chosen.
     taken: Option<BTreeSet<(Protocol, u16)>>,
-}
-
-/// The ports that services have, or that Services of Kubernetes reserve.
-fn taken(state: &State) -> BTreeSet<(Protocol, u16)> {
-    let services = state.services().values().filter(|s| !s.pending_delete);
-    let held = services.flat_map(|s| {
-        let asked = s.spec.endpoint.iter().flat_map(|e| &e.ports);
-        s.endpoint.ports.iter().chain(asked).filter_map(|p| Some((p.protocol, p.published?)))
-    });
-    held.chain(crate::pods::namespaces(state).flat_map(|namespace| namespace.node_ports)).collect()
 }
 
 impl<'a> Ports<'a> {
@@ -61,7 +52,7 @@ impl<'a> Ports<'a> {
         if let Some(number) = before.filter_map(|p| p.published).find(|n| DYNAMIC.contains(n) && is_new(n)) {
             return Some(number);
         }
-        let taken = self.taken.get_or_insert_with(|| taken(self.state));
+        let taken = self.taken.get_or_insert_with(|| owners(self.state).map(|(number, _)| number).collect());
         let number = DYNAMIC.clone().find(|number| !taken.contains(&(port.protocol, *number)))?;
         taken.insert((port.protocol, number));
         Some(number)

@@ -1,7 +1,7 @@
 //! The control plane as the API uses it: [`ControlPlane`] on the replicated store.
 //!
 //! Every read begins with a barrier, so that it includes every write acknowledged before it, on any manager. A change
-//! is one group of the log. It is validated here, and checked against the state where it is applied. Only a refused
+//! is one group of the log. It passes admission, and the store checks it where it is applied. Only a refused
 //! change needs the barrier.
 
 mod attachment_service;
@@ -12,29 +12,22 @@ mod cluster;
 mod containers;
 mod documents;
 mod events;
-mod files;
 mod images;
 mod ingress;
 mod latest;
-mod lookup;
-mod names;
 mod networks;
 mod nodes;
-mod pods;
 mod protection;
 mod reachability;
 mod readings;
-mod refusal;
 mod routes;
 mod secrets;
-mod sent_files;
-mod service_checks;
 mod services;
-mod single_host;
 mod state;
 mod state_backups;
 mod steps;
 mod tasks;
+mod trial;
 mod usage;
 mod volumes;
 mod workloads;
@@ -71,6 +64,7 @@ use skep_proto::model::{
 use skep_wire::convert::encode;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::{lookup, refusal};
 use crate::membership::Membership;
 use crate::raft::{Raft, RaftError};
 use crate::store::{Change, Group, Outcome, Propose, Refusal, State, Store};
@@ -81,8 +75,6 @@ pub use attachments::{AttachError, AttachRequest, Attachment};
 pub use cluster::{check_settings, new_unlock_key};
 pub use images::ImageService;
 pub use refusal::from_proposal;
-#[cfg(test)]
-pub(crate) use services::changed_for;
 pub use state::View;
 pub use volumes::VolumeService;
 

@@ -19,10 +19,14 @@ impl Routes for Control {
     async fn routes(&self) -> Result<Vec<RouteStatus>, ControlError> {
         let state = self.parts.store.view();
         if !state.needs_gateway() {
-            return Ok(Vec::new());
+            return Ok(gateway::status::routes(&state, Default::default()));
         }
         let traffic = tokio::time::timeout(TRAFFIC_TIMEOUT, self.parts.vitals.traffic()).await.unwrap_or_default();
         Ok(gateway::status::routes(&state, traffic))
+    }
+
+    async fn remove_route(&self, address: &str) -> Result<(), ControlError> {
+        self.change_latest(|state| crate::admission::routes::open(address, state).map(Some)).await
     }
 
     async fn retry_certificate(&self, host: &str) -> Result<(), ControlError> {

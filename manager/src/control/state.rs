@@ -4,16 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use skep_backend::admission::{Review, Trial};
 use skep_backend::state::{
     Changed, ClusterState, DocumentChange, Followed, GroupFit, ObjectId, ServiceGroup, StateChange, TaskCounts,
     TasksRevision,
 };
+use skep_proto::model::route::ServiceRoutes;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
-    Service, ServiceId, Task, TaskId, Timestamp,
+    Service, ServiceId, ServiceSpec, Task, TaskId, Timestamp,
 };
 
 use super::secrets::without_data;
+use super::trial::StateCopy;
+use crate::admission::review::review;
 use crate::placement::filter::{suits, takes_tasks};
 use crate::store::{Changes, Kind, Reference, State, Store, Touched};
 
@@ -64,6 +68,18 @@ impl ClusterState for View {
 
     fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit> {
         crate::placement::groups::fit(&self.0, groups)
+    }
+
+    fn trial(&self) -> Option<Box<dyn Trial>> {
+        Some(Box::new(StateCopy(Arc::clone(&self.0))))
+    }
+
+    fn review(&self, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>) -> Review {
+        review(before, after, &self.0)
+    }
+
+    fn routes_of(&self, service: &Service) -> Arc<ServiceRoutes> {
+        self.0.service_routes(service.id)
     }
 
     fn task_counts(&self, service: ServiceId) -> TaskCounts {

@@ -23,14 +23,14 @@ impl Control {
             Step::CreateConfig(spec) => control.create_config(spec).await.map(drop),
             Step::CreateService(spec) => control.create_service(spec).await.map(drop),
             Step::UpdateService(id, at, spec) => {
-                let update = ServiceUpdate { at, spec, rollback: false, auth_from_previous: false };
+                let update = ServiceUpdate::new(at, spec);
                 control.update_service_for(Some(Cause::Change), &id.to_string(), update).await
             }
             Step::RestoreService { present: None, spec, has_completed } => {
                 control.create_service_for(Cause::Rollback { has_completed }, spec).await.map(drop)
             }
             Step::RestoreService { present: Some((id, at)), spec, has_completed } => {
-                let update = ServiceUpdate { at, spec, rollback: false, auth_from_previous: false };
+                let update = ServiceUpdate::new(at, spec);
                 control.update_service_for(Some(Cause::Rollback { has_completed }), &id.to_string(), update).await
             }
             Step::RemoveService(id) => control.remove_service_alone(id).await,

@@ -105,9 +105,18 @@ impl ClusterView for State {
         crate::gateway::orders::service(self, service)
     }
 
+    fn service_routes(&self, service: &Service) -> Arc<route::ServiceRoutes> {
+        Self::service_routes(self, service.id)
+    }
+
     fn gateway_documents(&self) -> Vec<DocumentId> {
         let prefix = DocumentKind::Certificate.prefix();
-        self.documents().named_with_prefix(&prefix).chain(self.ingress_routes()).map(|document| document.id).collect()
+        self.documents()
+            .named_with_prefix(&prefix)
+            .chain(self.ingress_routes())
+            .chain(self.closed_routes())
+            .map(|document| document.id)
+            .collect()
     }
 
     fn document(&self, id: DocumentId) -> Option<Arc<Document>> {
@@ -249,6 +258,9 @@ impl ClusterStore for StoreAdapter {
             if !state.supports(Feature::Gateway) {
                 changed.description.gateway_error.clear();
             }
+            if !state.supports(Feature::Stacks) {
+                changed.description.listeners.clear();
+            }
             if !state.supports(Feature::Lineages) {
                 changed.description.volume_labels.clear();
             }
@@ -341,7 +353,9 @@ fn by_id(state: &State, touched: &[Arc<store::Touched>]) -> Touched {
         gateway_documents: Vec::from_iter(ids(Kind::Document).map(DocumentId).filter(|id| {
             let kind = state.documents().get(*id).map(|found| DocumentKind::of(found));
             // The last routes of an Ingress may just have been removed.
-            kind.is_none_or(|kind| matches!(kind, Some(DocumentKind::Certificate | DocumentKind::Routes)))
+            kind.is_none_or(|kind| {
+                matches!(kind, Some(DocumentKind::Certificate | DocumentKind::Routes | DocumentKind::ClosedRoute))
+            })
         })),
     };
     for task in touched.iter().flat_map(|touched| &touched.tasks) {

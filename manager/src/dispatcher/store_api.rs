@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
+use skep_proto::model::route::ServiceRoutes;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::NetworkAttachment;
@@ -81,7 +82,10 @@ pub trait ClusterView: Send + Sync {
     fn routed(&self, _service: &Service) -> Option<RoutedService> {
         None
     }
-    /// The records of all certificates, and the routes of all Ingresses.
+    fn service_routes(&self, service: &Service) -> Arc<ServiceRoutes> {
+        Arc::new(ServiceRoutes::of(&service.spec.annotations.labels))
+    }
+    /// The records of all certificates, the closed paths, and the routes of all Ingresses.
     fn gateway_documents(&self) -> Vec<DocumentId> {
         Vec::new()
     }
@@ -133,7 +137,7 @@ pub struct Touched {
     pub volumes: bool,
     /// A document that nodes may be sent for their pods.
     pub pod_documents: bool,
-    /// Records of certificates, routes of Ingresses, and documents that were removed.
+    /// Records of certificates, routes of Ingresses, closed paths, and documents that were removed.
     pub gateway_documents: Vec<DocumentId>,
 }
 

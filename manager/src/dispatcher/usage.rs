@@ -45,7 +45,7 @@ impl Serving {
             tokio::time::sleep(PRUNING).await;
             let view = self.store.view();
             self.reports.measurements().prune(self.wall_clock(), |id| {
-                Some(route::of(&view.service(id)?.spec.annotations.labels).iter().map(route::Route::address).collect())
+                Some(view.service_routes(&*view.service(id)?).served.iter().map(route::Route::address).collect())
             });
         }
     }

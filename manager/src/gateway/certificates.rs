@@ -12,7 +12,7 @@ use skep_proto::model::certificate::{AcmeAccount, CertificateRecord, PendingOrde
 use skep_proto::model::document::Stored;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::repository::Confidential;
-use skep_proto::model::{Clock, Document, DocumentId, Meta, Timestamp, route};
+use skep_proto::model::{Clock, Document, DocumentId, Meta, Timestamp};
 use tokio::sync::Mutex;
 
 use super::renewal::{self, LOOKUP, Step};
@@ -63,7 +63,7 @@ impl Reconciler for Certificates {
             hosts.extend(record.filter(|found| is_retried(found)).map(|found| found.name().to_owned()));
             let service = state.services().at(object.handle).filter(|_| object.kind == Kind::Service);
             hosts.extend(
-                service.into_iter().flat_map(|s| route::of(&s.spec.annotations.labels)).map(|route| route.host),
+                service.into_iter().flat_map(|s| state.service_routes(s.id).served.clone()).map(|route| route.host),
             );
         }
         hosts

@@ -94,8 +94,8 @@ pub fn source(state: &State, host: &str) -> Tls {
 /// route is refused while that would end one.
 fn check_filters_version(spec: &ServiceSpec, routes: &[Route], state: &State) -> Result<(), String> {
     let Some(route) = routes.iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
-    let stored = state.services().named(&spec.annotations.name).map(|own| route::of(&own.spec.annotations.labels));
-    if stored.is_some_and(|stored| stored == routes) {
+    let stored = state.services().named(&spec.annotations.name).map(|own| state.service_routes(own.id));
+    if stored.is_some_and(|stored| stored.served == routes) {
         return Ok(());
     }
     let is_earlier = |node: &&Arc<Node>| !node.supports(Feature::RouteFilters);

@@ -6,10 +6,11 @@ use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::certificate::CertificateRecord;
 use skep_proto::model::constraint;
-use skep_proto::model::document::Unreadable;
+use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
 use skep_proto::model::repository::Confidential;
+use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::route::ingress::IngressRoutes;
 use skep_proto::model::service::{UpdateState, UpdateStatus};
 use skep_proto::model::{Availability, Document, Node, Service, ServiceId, ServiceSpec, canary, route};
@@ -61,13 +62,17 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
         canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
         earlier_ports: earlier_ports(service),
-        reserved: Vec::new(),
+        reserved: state.service_routes(service.id).closed.clone(),
     })
 }
 
-pub fn ingress(document: &Document) -> Result<RoutedService, Unreadable> {
-    let IngressRoutes { rules, .. } = document.read()?;
-    let reserved = rules.into_iter().map(|rule| rule.address).collect();
+/// For the routes of an Ingress, or a closed path.
+pub fn reserved(document: &Document) -> Result<RoutedService, Unreadable> {
+    let reserved = if Kind::of(document) == Some(Kind::ClosedRoute) {
+        vec![document.read::<ClosedRoute>()?.address]
+    } else {
+        document.read::<IngressRoutes>()?.rules.into_iter().map(|rule| rule.address).collect()
+    };
     Ok(RoutedService { reserved, ..RoutedService::new(ServiceId(document.id.0), String::new()) })
 }
 

@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::command_line::quote;
 use skep_proto::model::ServiceId;
 use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
+use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::route::filters::forward_auth::Server;
 use skep_proto::model::route::ingress::{IngressRoutes, IngressRule};
-use skep_proto::model::route::{self, Route, Tls};
+use skep_proto::model::route::{Route, Tls};
 use skep_proto::model::traffic::RouteTraffic;
 
 use super::secrets::{self, Secrets};
 use super::{pem, renewal, source};
 use crate::store::State;
 
-/// The routes of services, and the rules of Ingresses that lack something; by host and path.
+/// The routes of services, closed paths, and the rules of Ingresses that lack something; by host and path.
 pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTraffic>) -> Vec<RouteStatus> {
     let (mut certificates, mut secrets, mut all) = (BTreeMap::new(), Secrets::new(state), Vec::new());
     for (route, service) in state.routes().filter(|_| state.has_routes()) {
@@ -23,6 +25,8 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
             route: route.address(),
             service: service.spec.annotations.name.clone(),
             ingress: String::new(),
+            removed_service: String::new(),
+            guards: route.guards().map(str::to_owned).collect(),
             port: route.port,
             tasks: running.into(),
             certificate: certificates.entry(&route.host).or_insert_with(status).clone(),
@@ -40,17 +44,27 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
             }
         }
     }
+    for ClosedRoute { address, service, .. } in state.closed_routes().filter_map(|document| document.read().ok()) {
+        let route = address.to_string();
+        if !served.contains(&route) {
+            let problem = format!(
+                "it was a guarded route of {service}; `skep route rm {}` leaves it to wider routes",
+                quote(&route)
+            );
+            all.push(RouteStatus { route, removed_service: service, problem, ..RouteStatus::default() });
+        }
+    }
     all.sort_by(|a, b| (&a.route, &a.service).cmp(&(&b.route, &b.service)));
     all
 }
 
 /// Why the route is closed, if no route leads to its authentication service.
-fn lacks_authenticator(state: &State, guarded: &Route) -> Option<String> {
+pub(crate) fn lacks_authenticator(state: &State, guarded: &Route) -> Option<String> {
     let auth = guarded.forward_auth()?;
     let serves = |route: &Route| auth.is_served_by(route, guarded);
     let is_served = match &auth.server {
         Server::Service(name, _) => {
-            state.services().named(name).is_some_and(|own| route::of(&own.spec.annotations.labels).iter().any(serves))
+            state.services().named(name).is_some_and(|own| state.service_routes(own.id).served.iter().any(serves))
         }
         Server::Host(_) | Server::SameHost => state.routes_of(auth.host(guarded)?).iter().any(|(own, _)| serves(own)),
     };

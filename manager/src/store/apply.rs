@@ -68,6 +68,19 @@ impl State {
         entry.groups.iter().map(|group| self.group(&mut context, group)).collect()
     }
 
+    /// The version that would follow if the group were the next entry.
+    ///
+    /// # Errors
+    /// The refusal that the group would get.
+    pub fn after(&self, group: Group) -> Result<Self, Refusal> {
+        let mut next = Self { index: self.index + 1, ..self.clone() };
+        let mut context = Context { index: next.index, at: self.now, touched: &mut Touched::default() };
+        match next.group(&mut context, &group) {
+            Outcome::Applied { .. } => Ok(next),
+            Outcome::Refused(refusal) => Err(refusal),
+        }
+    }
+
     fn group(&mut self, context: &mut Context<'_>, group: &Group) -> Outcome {
         if let Some(known) = group.request.and_then(|id| self.requests.get(&id)) {
             return known.outcome.clone();

@@ -44,6 +44,7 @@ pub use entry::{
 pub use propose::{Codec, Proposals, Propose, ProposeError};
 pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};
 pub use replica::Replica;
+pub use routes::gateway_conflict;
 pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow, usual_message};
 pub use spec::{SharedSpec, host_ports, same_tasks};
 pub use state::State;

@@ -245,7 +245,7 @@ impl State {
             self.derived.ingress_ports.insert(port, reference.handle());
         }
         let object = self.services.lookup(reference).expect("just put").clone();
-        self.derived.routes.extend(super::routes::entries(&object, reference.handle()));
+        self.derived.add_routes(&object, reference.handle());
         self.specs.entry((reference.handle(), version)).or_insert_with(|| SharedSpec::of(&object));
         for (step, position) in object.spec.task.pre_deploy.iter().take(release::MAX_STEPS).zip(0..) {
             let spec_version = release::step_version(version, position);
@@ -331,10 +331,8 @@ impl State {
 
     /// Removes a service's ports and addresses from the indexes.
     fn release_service(&mut self, old: &Service) {
-        for (key, _) in
-            self.services.reference(old.id).into_iter().flat_map(|at| super::routes::entries(old, at.handle()))
-        {
-            self.derived.routes.remove(&key);
+        if let Some(at) = self.services.reference(old.id) {
+            self.derived.remove_routes(at.handle());
         }
         for port in mesh_ports(old) {
             self.derived.ingress_ports.remove(&port);

@@ -7,20 +7,38 @@ use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
-use skep_proto::model::route::{self, Route};
+use skep_proto::model::route::{self, Route, ServiceRoutes};
 use skep_proto::model::service::Protocol;
-use skep_proto::model::{Document, Service};
+use skep_proto::model::{Document, Service, ServiceId};
 
+use super::derived::Derived;
 use super::put::mesh_ports;
-use super::{Refusal, State, host_ports};
+use super::{Reference, Refusal, State, host_ports};
 
 /// Host and address of a route, and the handle of its service.
 pub(super) type RouteKey = (String, String, u32);
 
-/// The only place where managers parse the routes of a stored service for its hosts.
-pub(super) fn entries(service: &Service, handle: u32) -> Vec<(RouteKey, Arc<Route>)> {
-    let routes = if service.pending_delete { Vec::new() } else { route::of(&service.spec.annotations.labels) };
-    routes.into_iter().map(|route| ((route.host.clone(), route.address(), handle), Arc::new(route))).collect()
+impl Derived {
+    /// The only place where managers read the routes of a stored service from its labels.
+    pub(super) fn add_routes(&mut self, service: &Service, handle: u32) {
+        let labels = &service.spec.annotations.labels;
+        if service.pending_delete || !route::has_any(labels) {
+            return;
+        }
+        let routes = ServiceRoutes::of(labels);
+        self.routes.extend(routes.served.iter().map(|route| (key(route, handle), Arc::new(route.clone()))));
+        self.service_routes.insert(handle, Arc::new(routes));
+    }
+
+    pub(super) fn remove_routes(&mut self, handle: u32) {
+        for route in self.service_routes.remove(&handle).iter().flat_map(|routes| &routes.served) {
+            self.routes.remove(&key(route, handle));
+        }
+    }
+}
+
+fn key(route: &Route, handle: u32) -> RouteKey {
+    (route.host.clone(), route.address(), handle)
 }
 
 impl State {
@@ -40,6 +58,26 @@ impl State {
     /// The documents with the routes of Ingresses.
     pub fn ingress_routes(&self) -> impl Iterator<Item = &Arc<Document>> {
         self.documents().named_with_prefix(Kind::Routes.resource())
+    }
+
+    /// They start no gateway: without one, nothing is open.
+    pub fn closed_routes(&self) -> impl Iterator<Item = &Arc<Document>> {
+        self.documents().named_with_prefix(Kind::ClosedRoute.resource())
+    }
+
+    /// None for a service that is being removed.
+    pub fn service_routes(&self, id: ServiceId) -> Arc<ServiceRoutes> {
+        self.services
+            .reference(id)
+            .and_then(|at| self.derived.service_routes.get(&at.handle()).cloned())
+            .unwrap_or_default()
+    }
+
+    /// The services that have the route's host and path, and do not share it in its group.
+    pub fn route_owners(&self, route: &Route) -> Vec<&Service> {
+        let all = self.derived.routes.range(key(route, 0)..=key(route, u32::MAX));
+        let rivals = all.filter(|(_, theirs)| route.group.is_empty() || theirs.group != route.group);
+        rivals.filter_map(|((.., handle), _)| Some(&**self.services.at(*handle)?)).collect()
     }
 
     /// Once for each route.
@@ -93,12 +131,10 @@ impl State {
     }
 
     fn check_owner(&self, route: &Route, service: &Service) -> Result<(), Refusal> {
+        let Some(owner) = self.route_owners(route).into_iter().find(|other| other.id != service.id) else {
+            return Ok(());
+        };
         let address = route.address();
-        let key = |handle| (route.host.clone(), address.clone(), handle);
-        let all = self.derived.routes.range(key(0)..=key(u32::MAX));
-        let rivals = all.filter(|(_, theirs)| route.group.is_empty() || theirs.group != route.group);
-        let mut owners = rivals.filter_map(|((.., handle), _)| self.services.at(*handle));
-        let Some(owner) = owners.find(|other| other.id != service.id) else { return Ok(()) };
         let name = &owner.spec.annotations.name;
         Err(Refusal::Invalid {
             reason: format!("the route {address} belongs to service {name}: remove it there first"),
@@ -116,13 +152,15 @@ fn check_ports<'a>(settings: &GatewaySettings, services: impl Iterator<Item = &'
         if let Some((_, port)) =
             mesh_ports(service).map(|(protocol, port, _)| (protocol, port)).chain(on_host).find(is_taken)
         {
-            let name = &service.spec.annotations.name;
-            let reason = format!(
-                "the gateway for routes and service {name} cannot both have port {port}: give the service a route or \
-                 another port, or move the gateway (skep gateway update --http-port … --https-port …)"
-            );
-            return Err(Refusal::Invalid { reason });
+            return Err(Refusal::Invalid { reason: gateway_conflict(&service.spec.annotations.name, port) });
         }
     }
     Ok(())
+}
+
+pub fn gateway_conflict(service: &str, port: u16) -> String {
+    format!(
+        "the gateway for routes and service {service} cannot both have port {port}: give the service a route or \
+         another port, or move the gateway (skep gateway update --http-port … --https-port …)"
+    )
 }

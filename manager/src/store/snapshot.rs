@@ -397,7 +397,7 @@ impl State {
                     self.derived.addresses.insert(network, vip.address.addr());
                 }
             }
-            self.derived.routes.extend(super::routes::entries(service, reference.handle()));
+            self.derived.add_routes(service, reference.handle());
             for port in mesh_ports(service) {
                 self.derived.ingress_ports.insert(port, reference.handle());
             }

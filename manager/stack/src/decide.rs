@@ -23,7 +23,7 @@ use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
 use crate::record::{Object, Spec, Target, digest};
 use crate::release::begin::{self, NewRelease};
 use crate::revisions::{self, History, Revision};
-use crate::{conflicts, observe, releases};
+use crate::{observe, releases};
 
 /// Services in one apply: their names must fit into its record.
 const MAX_SERVICES: usize = 10_000;
@@ -85,11 +85,11 @@ pub fn decide(
     plan.refusals.extend(remarks.refusals);
     plan.losses.extend(remarks.losses);
     releases::complete(&mut plan, wanted, &observed, state);
-    crate::single_host::check(&mut plan, wanted, state);
+    let warnings = crate::admission::check(&mut plan, request, state);
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
-    answer.refusals = [observe::missing(state, wanted), plan.refusals.clone(), conflicts::find(state, &plan)].concat();
-    answer.warnings = crate::pods::hidden_services(state, wanted);
+    answer.refusals = [observe::missing(state, wanted), plan.refusals.clone()].concat();
+    answer.warnings = [warnings, crate::pods::hidden_services(state, wanted)].concat();
     let mut changes = Vec::new();
     for step in &plan.steps {
         match target(step, request, state) {
@@ -172,7 +172,7 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn Cl
 }
 
 /// The name of a step's object, and how it is to be.
-fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&'a String, Result<Object, String>) {
+pub fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&'a String, Result<Object, String>) {
     match step {
         Step::MakeNetwork { name, spec } => {
             let checked = NetworkSpec::from_json(spec.to_json()).map_err(|why| format!("the network {name}: {why}"));
@@ -184,6 +184,7 @@ fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&
             let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
             let successors = present.map(|present| crate::record::successors(&present)).unwrap_or_default();
             let spec = service(spec, request).map_err(|why| format!("the service {name}: {why}"));
+            let spec = spec.map(|spec| crate::admission::for_any_leader(spec, state));
             (name, spec.map(|spec| Object::Service { spec: Box::new(Spec(spec)), replaces, successors }))
         }
         Step::SetNamespace { name, pods, .. } => {
@@ -225,14 +226,14 @@ fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, String>
 }
 
 #[derive(Default)]
-struct Targets {
-    all: Vec<Target>,
+pub struct Targets {
+    pub all: Vec<Target>,
     phase: usize,
 }
 
 impl Targets {
     /// Each kind of change begins a phase.
-    fn push(&mut self, name: &str, wanted: Object) {
+    pub fn push(&mut self, name: &str, wanted: Object) {
         if self.all.last().is_some_and(|last| discriminant(&last.wanted) != discriminant(&wanted)) {
             self.phase += 1;
         }

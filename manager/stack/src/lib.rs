@@ -5,7 +5,7 @@
 //!                                                    planner.rs: documents -> services; the leader runs it
 //! ```
 
-mod conflicts;
+mod admission;
 mod consent;
 mod decide;
 #[cfg(test)]
@@ -26,7 +26,6 @@ pub mod release;
 mod releases;
 mod revisions;
 pub mod sealed;
-mod single_host;
 mod stacks;
 mod storage;
 #[cfg(test)]
@@ -36,6 +35,7 @@ use skep_backend::ControlError;
 
 pub use limit::StackLimit;
 pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
+pub use orphaned_backups::empty_starts;
 pub use planner::Applies;
 pub use revisions::Revision;
 pub use skep_manifest::export::Exported;

@@ -20,6 +20,7 @@ use skep_proto::reference::full_image;
 use skep_proto::reference::{Parts, without_digest};
 use skep_proto::settings::{self, Setting, mistakes};
 
+use crate::admission::hosts::Hosts;
 use crate::record::{Object, Target};
 use crate::{Request, StackError, observe, revisions};
 
@@ -123,8 +124,7 @@ struct Scope<'a> {
     longer: BTreeSet<String>,
     foreign_files: BTreeSet<(FileKind, String)>,
     foreign_networks: BTreeSet<String>,
-    /// Of the routes of all other services, and those that they ask for authentication.
-    foreign_hosts: BTreeSet<String>,
+    hosts: Hosts,
 }
 
 impl<'a> Scope<'a> {
@@ -133,20 +133,15 @@ impl<'a> Scope<'a> {
         let other = |of: &Annotations| of.labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
         let of_services = services.iter().map(|service| &service.spec.annotations);
         let of_networks = networks.iter().map(|network| &network.spec.annotations);
-        let all = of_services.clone().chain(of_networks.clone()).chain(files.iter().map(|file| &file.annotations));
+        let all = of_services.chain(of_networks.clone()).chain(files.iter().map(|file| &file.annotations));
         let foreign_files = files.iter().filter(|file| other(&file.annotations).is_some());
-        let routes = of_services.filter(|of| !observe::is_of(of, stack)).flat_map(|of| route::of(&of.labels));
-        // Whoever answers for the host that a route asks decides who may enter.
-        let hosts = |route: route::Route| {
-            [route.forward_auth().and_then(|auth| auth.host(&route)).map(str::to_owned), Some(route.host)]
-        };
         Self {
             stack,
             state,
             longer: all.filter_map(other).filter(|other| other.starts_with(stack)).collect(),
             foreign_files: foreign_files.map(|file| (file.kind, file.annotations.name.clone())).collect(),
             foreign_networks: of_networks.filter(|of| other(of).is_some()).map(|of| of.name.clone()).collect(),
-            foreign_hosts: routes.flat_map(hosts).flatten().collect(),
+            hosts: Hosts::of(stack, state),
         }
     }
 
@@ -237,10 +232,7 @@ impl<'a> Scope<'a> {
 
     /// A longer path, or a name below a wildcard, would take requests from another route.
     fn host(&self, host: &str) -> Verdict {
-        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-        let is_taken =
-            self.foreign_hosts.contains(host) || (host.contains('.') && self.foreign_hosts.contains(&wildcard));
-        unless(!is_taken, || format!("the host {host}, which has a route of another stack"))?;
+        unless(!self.hosts.is_taken(host), || format!("the host {host}, which has a route of another stack"))?;
         // The cluster would sign a certificate for it, which the dashboard's visitors trust.
         let is_named = |node: &Node| {
             let addresses = node.address.into_iter().chain(node.manager.map(|manager| manager.address.ip()));

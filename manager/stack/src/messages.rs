@@ -99,7 +99,7 @@ fn needs_version_11(stack: &Stack) -> bool {
     let has_new_mounts = |checkout: &Checkout| {
         !checkout.imports.is_empty() || checkout.services.values().any(|mounts| !mounts.volumes_from.is_empty())
     };
-    stack.parts.services.iter().any(|service| service.spec.single_host_feature().is_some())
+    stack.parts.services.iter().any(|service| service.spec.compose_feature().is_some())
         || stack.parts.directives.pulls.values().any(|pull| *pull == Pull::Now)
         || stack.checkout.as_ref().is_some_and(has_new_mounts)
 }

@@ -6,13 +6,14 @@ use skep_backend::state::ClusterState;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::export::ExportedFile;
 use skep_manifest::stack::{Content, STACK_LABEL};
-use skep_plan::{FileSeen, NetworkSeen, Observed, PortSeen, Refusal, ServiceSeen, VolumeSeen, Wanted, version_of};
+use skep_plan::{FileSeen, NetworkSeen, Observed, Refusal, ServiceSeen, VolumeSeen, Wanted, version_of};
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::container::{Driver, Mount};
 use skep_proto::model::network::IpamConfig;
-use skep_proto::model::service::{PublishMode, UpdateState};
+use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;
-use skep_proto::model::{Annotations, FileKind, SecretId, Service, ServiceSpec};
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{Annotations, FileKind, SecretId, Service, ServiceMode, ServiceSpec, TaskState};
 
 use crate::messages::FileContent;
 use crate::revisions::History;
@@ -45,13 +46,6 @@ pub fn observe(
     }
     for found in state.services() {
         let Annotations { name, labels } = &found.spec.annotations;
-        for port in &found.endpoint.ports {
-            let seen =
-                PortSeen { service: name.clone(), is_mesh: port.mode == PublishMode::Ingress, address: port.address };
-            if let Some(number) = port.published.filter(|number| *number > 0) {
-                observed.ports.entry((number, port.protocol)).or_default().push(seen);
-            }
-        }
         if is_of(&found.spec.annotations, stack) {
             add_service(&mut observed, state, &found, wanted, history);
         } else if wanted.services.contains_key(name) {
@@ -95,7 +89,7 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
         observed.rolled_back.insert(name.clone(), specs.cloned().collect());
     }
     let spec = with_network_names(&found.spec, state);
-    observed.stopped.extend(crate::single_host::has_stopped(state, found).then(|| name.clone()));
+    observed.stopped.extend(has_stopped(state, found).then(|| name.clone()));
     let lacks_folder =
         |task: &skep_proto::model::Task| matches!(task.status.reason, Some(Reason::BindSourceMissing { .. }));
     if wanted.services.get(name).is_some_and(|new| creates_another_folder(&spec, new))
@@ -106,6 +100,17 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
     observed
         .services
         .insert(name.clone(), ServiceSeen { id: found.id.to_string(), version: found.meta.version.0, spec });
+}
+
+/// Whether the service has no task left, and gets none because its policy restarts nothing.
+fn has_stopped(state: &dyn ClusterState, service: &Service) -> bool {
+    let never = service.spec.task.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::None);
+    if !never || !matches!(service.spec.mode, ServiceMode::Replicated { replicas: 1.. }) {
+        return false;
+    }
+    let tasks = state.tasks_of(service.id);
+    let mut current = tasks.iter().filter(|task| task.spec_version == service.spec_version).peekable();
+    current.peek().is_some() && current.all(|task| task.status.state > TaskState::Complete)
 }
 
 /// Whether a bind mount creates its source directory in `new`, and not in `old`.

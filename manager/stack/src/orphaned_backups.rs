@@ -9,6 +9,7 @@ use skep_backend::state::ClusterState;
 use skep_plan::Wanted;
 use skep_proto::command_line::quote;
 use skep_proto::labels::RESTORE_FROM_LABEL;
+use skep_proto::model::ServiceSpec;
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::repository::check_latest;
@@ -61,4 +62,14 @@ pub async fn warnings(volumes: BTreeSet<String>, control: &dyn ControlPlane) -> 
     let mut found = Vec::from_iter(answers.collect::<Vec<_>>().await.into_iter().flatten());
     found.sort();
     found
+}
+
+/// The warnings for the volumes that a client adds to one service.
+pub async fn empty_starts(spec: &ServiceSpec, before: Option<&ServiceSpec>, control: &dyn ControlPlane) -> Vec<String> {
+    let new_in = |spec: &ServiceSpec| {
+        let services = [(spec.annotations.name.clone(), spec.clone())].into();
+        new_volumes(&Wanted { services, ..Wanted::default() }, &*control.state())
+    };
+    let added = &new_in(spec) - &before.map(new_in).unwrap_or_default();
+    warnings(added, control).await
 }

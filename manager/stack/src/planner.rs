@@ -23,7 +23,7 @@ use crate::releases::{self, Restore};
 use crate::{kept_images, observe, release};
 
 /// Targets in one plan.
-const BATCH: usize = 64;
+pub const BATCH: usize = 64;
 /// After this time, the manager that was storing an apply is taken for lost.
 const STORING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long after the start of an apply a refused removal is repeated: containers may still be leaving a network.
@@ -153,7 +153,7 @@ fn advance(state: &dyn ClusterState, apply: Apply, now: Timestamp) -> Vec<Action
     actions
 }
 
-fn restoring(step: Step, restore: Option<Restore>) -> Step {
+pub fn restoring(step: Step, restore: Option<Restore>) -> Step {
     let Some(Restore { has_completed }) = restore else { return step };
     match step {
         Step::CreateService(spec) => Step::RestoreService { present: None, spec, has_completed },
@@ -170,7 +170,7 @@ pub fn file_ids(state: &dyn ClusterState) -> Files {
 }
 
 /// The step that reaches a target; `None` if it is reached.
-fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Option<Step>, String> {
+pub fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Option<Step>, String> {
     let name = &target.name;
     Ok(match target.wanted.clone() {
         Object::Stack(change) => {

@@ -4,13 +4,13 @@ use std::time::Duration;
 use serde_json::json;
 use skep_backend::stacks::Step;
 use skep_backend::state::ClusterState;
+use skep_proto::model::ServiceMode;
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::{Annotations, ConfigSpec, ServiceMode};
 
+use crate::StackError;
 use crate::decide::{check, decide};
 use crate::fake::{Fake, STACK};
 use crate::record::{Stage, all_targets};
-use crate::{Request, StackError};
 
 /// Services with one image, a config and a secret.
 fn file(names: &[&str], image: &str, config: &str) -> String {
@@ -308,31 +308,6 @@ fn a_name_that_a_revision_refers_to_gets_no_other_content() {
     fake.execute(Step::RemoveConfig(second.id).into()).unwrap();
     assert!(fake.apply(&file(&["a"], "x:1", "three")).text.starts_with("+ create config demo_conf-3\n"));
     assert!(fake.roll_back(Some(2)).refusals[0].message.starts_with("the config demo_conf-2 must exist"));
-}
-
-#[test]
-fn the_plan_refuses_names_and_subnets_that_are_taken() {
-    let mut fake = Fake::default();
-    let annotations = Annotations { name: "taken".into(), ..Annotations::default() };
-    fake.execute(Step::CreateConfig(ConfigSpec { annotations, data: "x".into(), templating: None }).into()).unwrap();
-    let network = skep_docker_json::requests::read_network("taken", json!({"Name": "taken", "Driver": "overlay"}));
-    fake.execute(Step::CreateNetwork(network.unwrap()).into()).unwrap();
-    let subnet = |subnet: &str| format!("{{ipam: {{config: [{{subnet: {subnet}}}]}}}}");
-    let overlapping = format!("networks: {{m: {}, n: {}}}", subnet("10.9.0.0/16"), subnet("10.9.1.0/24"));
-    for (uses, declared, expected) in [
-        ("configs: [c]", "configs: {c: {name: taken, content: hi}}", "the config taken exists and does not belong"),
-        (
-            "configs: [c]",
-            "configs: {c: {name: demo.revision.1.1, content: hi}}",
-            "the name demo.revision.1.1 is reserved",
-        ),
-        ("networks: [n]", "networks: {n: {name: taken}}", "the network taken exists and does not belong"),
-        ("networks: [m, n]", &overlapping, "the subnet 10.9.1.0/24 of the network demo_n overlaps 10.9.0.0/16"),
-    ] {
-        let request = fake.request(&format!("services: {{a: {{image: x, {uses}}}}}\n{declared}"));
-        let refusals = fake.run(Request { dry_run: true, ..request }).refusals;
-        assert!(refusals.len() == 1 && refusals[0].message.starts_with(expected), "{refusals:?}");
-    }
 }
 
 #[test]

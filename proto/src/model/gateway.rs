@@ -158,11 +158,17 @@ pub struct GatewayReport {
 pub struct RouteStatus {
     /// Host and path.
     pub route: String,
-    /// Empty for a rule of an Ingress that no service serves.
+    /// Empty for a closed path, and for a rule of an Ingress that no service serves.
     pub service: String,
     /// `NAMESPACE/NAME`, for such a rule.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ingress: String,
+    /// The removed service whose guarded route this was.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub removed_service: String,
+    /// The options that keep clients out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub guards: Vec<String>,
     /// Why it answers 503.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,

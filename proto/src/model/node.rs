@@ -15,6 +15,11 @@ use crate::labels::{ALLOW_LABEL, DOCKER_SOCKET_LABEL};
 
 /// Port of the protocol between nodes, as in Docker.
 pub const CLUSTER_PORT: u16 = 2377;
+/// UDP port of VXLAN over WireGuard. It differs from the registered port (4789) because a VXLAN socket accepts
+/// everything that reaches its port: encrypted and unencrypted VXLAN must not share one.
+pub const ENCRYPTED_PORT: u16 = 4790;
+/// TCP port on the WireGuard address where a node sends images and volumes to other nodes.
+pub const PEERS_PORT: u16 = 2378;
 
 /// A privilege that a node must allow before its tasks can have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,6 +157,8 @@ pub struct NodeDescription {
     pub volume_labels: Vec<super::volume::VolumeLabels>,
     /// Why its gateway does not run. Stored since cluster version 8.
     pub gateway_error: String,
+    /// Stored since cluster version 16.
+    pub listeners: Vec<super::listener::Listener>,
 }
 
 /// What a node's regular checks of itself have found.

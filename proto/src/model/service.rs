@@ -62,6 +62,17 @@ impl ServiceSpec {
     pub fn ports(&self) -> impl Iterator<Item = &PortConfig> {
         self.endpoint.iter().flat_map(|endpoint| &endpoint.ports)
     }
+
+    /// What it has that a node below cluster version 11 would misread, in words for the user.
+    pub fn compose_feature(&self) -> Option<&'static str> {
+        let features = [
+            (self.ports().any(|port| port.address.is_some()), "a port on one address"),
+            (self.task.shared_network().is_some(), "the network of another service"),
+            (self.task.has_fixed_address(), "a fixed address"),
+            (self.task.containers.iter().any(|one| one.host_options.is_some()), "settings of a plain container"),
+        ];
+        features.into_iter().find_map(|(is_used, words)| is_used.then_some(words))
+    }
 }
 
 /// The number of a service's tasks, and whether they run to completion.
@@ -204,6 +215,16 @@ pub enum Protocol {
     Tcp,
     Udp,
     Sctp,
+}
+
+impl Protocol {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+            Self::Sctp => "sctp",
+        }
+    }
 }
 
 /// Where a port is published.

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 
 use crate::model::Labels;
+use crate::model::route::Route;
 
 /// Parts of the domains of ingress controllers' annotations.
 const CONTROLLERS: [&str; 11] =
@@ -44,7 +45,7 @@ pub(super) fn labels(all: &Labels) -> impl Iterator<Item = &str> {
         let name = reference.trim().split('@').next().unwrap_or_default();
         let prefix = format!("traefik.http.middlewares.{name}.");
         let is_defined = all.range(prefix.clone()..).next().is_some_and(|(key, _)| key.starts_with(&prefix));
-        !is_defined && !name.is_empty() && (has_any(name, &GUARDS) || !has_any(name, &HARMLESS))
+        !is_defined && !name.is_empty() && may_be_guard(name)
     };
     // As on Authelia itself, whose labels define the middleware for other services.
     let has_router = all.keys().any(|key| key.starts_with("traefik.http.routers."));
@@ -68,6 +69,29 @@ pub(super) fn labels(all: &Labels) -> impl Iterator<Item = &str> {
     };
     let of_proxies = all.iter().filter(|(key, _)| ["traefik.", "caddy", "nginx."].iter().any(|p| key.starts_with(p)));
     of_proxies.filter(move |(key, value)| is_guard(key, value)).map(|(key, _)| key.as_str())
+}
+
+/// For a middleware of which only the name is known.
+pub fn may_be_guard(name: &str) -> bool {
+    names_guard(name) || !has_any(name, &HARMLESS)
+}
+
+/// For an option of a middleware.
+pub fn names_guard(text: &str) -> bool {
+    has_any(text, &GUARDS)
+}
+
+/// Whether the route has a guard of the kind that the key names: a list of addresses, or a login.
+pub(super) fn is_matched_by(key: &str, route: &Route) -> bool {
+    // Users choose the name in `traefik.http.KIND.NAME.OPTION`.
+    let option = key.strip_prefix("traefik.http.").and_then(|rest| rest.splitn(3, '.').nth(2)).unwrap_or(key);
+    if has_any(option, &["list", "sourcerange", "remoteip", "clientip"]) {
+        !route.allow.is_empty()
+    } else if has_any(option, &["auth", "jwt", "oidc"]) {
+        !route.basic_auth.is_empty() || route.forward_auth().is_some()
+    } else {
+        route.has_guard()
+    }
 }
 
 fn has_any(name: &str, words: &[&str]) -> bool {

@@ -46,7 +46,7 @@ pub enum Kind {
     NotAnOption,
     /// A route whose value is a flag, a number, or the path of another route.
     NotAHost,
-    /// Another proxy's guard, beside a route that has none.
+    /// Another proxy's guard, beside a route that has none of its kind.
     ForeignGuard,
 }
 
@@ -100,11 +100,14 @@ pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Mistake<'_>> {
     let lacking = Vec::from_iter(guards.filter(|guard| !has(guard)));
     let is_open = lacking.len() == similar::GUARDS.len();
     let all_labels = spec.task.containers.iter().map(|container| &container.labels).chain([labels]);
-    let foreign = all_labels
-        .filter(move |_| is_open)
-        .flat_map(foreign_guards::labels)
-        .take(1)
-        .map(|key| Mistake { is_unsafe: true, ..Mistake::new(key, &[Object::Service], Kind::ForeignGuard, None) });
+    let is_unmatched = |key: &&str| {
+        let lacks_it =
+            |route: &route::Route| route.redirect_to.is_empty() && !foreign_guards::is_matched_by(key, route);
+        is_open || route::of(labels).iter().any(lacks_it)
+    };
+    let foreign = all_labels.flat_map(foreign_guards::labels).take(MAX_REPORTED).find(is_unmatched);
+    let foreign = foreign
+        .map(|key| Mistake { is_unsafe: is_open, ..Mistake::new(key, &[Object::Service], Kind::ForeignGuard, None) });
     let mut seen = BTreeSet::new();
     let others = own.chain(of_containers).chain(of_volumes).map(move |mistake| Mistake {
         is_unsafe: mistake.meant.is_some_and(|meant| lacking.contains(&meant.key)),
@@ -221,7 +224,8 @@ impl fmt::Display for Mistake<'_> {
             Kind::Internal => "has no effect: skep takes this from the spec of a StatefulSet, DaemonSet or Job",
             Kind::NotAnOption => "is no option, so it adds a route",
             Kind::NotAHost => "adds a route, but names no host: remove it, or write skep.route=HOST/PATH",
-            Kind::ForeignGuard => "is for another proxy",
+            Kind::ForeignGuard if self.is_unsafe => "is for another proxy",
+            Kind::ForeignGuard => "is for another proxy, and a route of the service has no such guard",
         })?;
         if self.is_unsafe && self.is_about_guard() {
             f.write_str(", and leaves the service open to anybody")?;

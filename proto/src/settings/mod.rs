@@ -81,6 +81,12 @@ pub enum Writer {
     EarlierRelease,
 }
 
+/// Whether a label's value may have a password, so that only admins see it.
+pub fn is_confidential(key: &str) -> bool {
+    crate::model::protection::COMMAND_LABELS.contains(&key)
+        || find(key).is_some_and(|setting| setting.key == crate::labels::ROUTE_REQUEST_HEADERS_LABEL)
+}
+
 /// The row of a key. An option of a named route has the row of that option.
 pub fn find(key: &str) -> Option<&'static Setting> {
     let exact = |key: &str| TABLE.iter().find(|setting| setting.key == key);

@@ -184,6 +184,18 @@ fn a_misspelt_or_misplaced_guard_is_refused() {
 }
 
 #[test]
+fn a_guard_of_another_proxy_is_named_until_each_route_has_one_of_its_kind() {
+    for (routes, count) in [
+        ("skep.route.allow=::1", 1),
+        ("skep.route.basic-auth=users|skep.route.api=b.test", 1),
+        ("skep.route.basic-auth=users", 0),
+    ] {
+        let spec = service(&format!("skep.route=a.test|{routes}"), "traefik.http.middlewares.list.basicauth.users=x");
+        assert_eq!((messages(&spec).len(), mistakes::check_service(&spec, None)), (count, Ok(())), "{routes}");
+    }
+}
+
+#[test]
 fn an_option_does_not_become_a_second_route() {
     for (label, right) in [
         ("path=/api", "skep.route=HOST/PATH"),

@@ -1,6 +1,7 @@
 //! What a user does, on a lab each. One program, so that it is linked once and tests that wait do so beside each other.
 //!
 mod administration;
+mod admission;
 mod alone;
 mod apply;
 mod apply_cluster;
@@ -19,6 +20,7 @@ mod clients;
 mod cloned_node;
 mod compose;
 mod connect;
+mod container_keys;
 mod container_settings;
 mod counter;
 mod credentials;
@@ -84,7 +86,6 @@ mod sent_files;
 mod services;
 mod sharing;
 mod sidecars;
-mod single_host;
 mod storage;
 mod stored_clusters;
 mod streams;

@@ -18,6 +18,15 @@ fn volumes_follow_a_command_a_drain_and_a_constraint() {
     lab.docker("m1", "node update --availability pause m1").unwrap();
     lab.skep("m1", "node drain w2 --wait").unwrap();
     counter.counts_on("w1");
+    lab.skep("m1", "node activate w2").unwrap();
+    crate::kubectl::Kubectl::new(lab, "m1", "admin").run("drain w1 --force").unwrap();
+    let volumes = lab.skep("m1", "volume ls --cluster").unwrap();
+    assert_eq!(
+        volumes.lines().filter(|line| line.split_whitespace().skip(1).take(2).eq(["w2", "current"])).count(),
+        2,
+        "{volumes}"
+    );
+    lab.skep("m1", "node activate w1").unwrap();
     lab.skep("m1", "node activate m1").unwrap();
     lab.docker("m1", "service update --constraint-add node.role==manager count").unwrap();
     counter.counts_on("m1");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use rustls::sign::CertifiedKey;
 use skep_proto::model::gateway::{GatewayChange, GatewayRequest, HostCertificate, RoutedService};
-use skep_proto::model::route::{self, Route, Tls};
+use skep_proto::model::route::{Route, ServiceRoutes, Tls};
 use skep_proto::model::traffic::RouteUsage;
 use skep_proto::model::view::EndpointView;
 use skep_proto::model::{ServiceId, TaskId};
@@ -152,13 +152,18 @@ impl Builder {
         }
         let secret =
             |name: &str| orders.as_ref().and_then(|orders| orders.secrets.get(name)).map_or("", |text| &text.0);
-        let routes = orders.as_ref().map(|orders| route::read(&orders.labels)).transpose();
-        let routes = routes.inspect_err(|error| tracing::warn!(error, "a service has no routes"));
-        let routes = routes.ok().flatten().unwrap_or_default();
+        let ServiceRoutes { served: routes, fault, closed } =
+            orders.as_ref().map(|orders| ServiceRoutes::of(&orders.labels)).unwrap_or_default();
+        if let Some(error) = fault {
+            tracing::warn!(error, "the routes of a service cannot be read, and answer 503");
+        }
         let identity = forward_auth::identity_headers(&routes);
         let routes = routes.into_iter().map(|route| (route, false));
-        let reserved =
-            orders.iter().flat_map(|orders| &orders.reserved).map(|address| (Route::new(address.clone()), true));
+        let reserved = orders
+            .iter()
+            .flat_map(|orders| &orders.reserved)
+            .chain(&closed)
+            .map(|address| (Route::new(address.clone()), true));
         // A thousand routes may use one secret.
         let (mut passwords, mut certificates) = (BTreeMap::new(), BTreeMap::new());
         for (route, is_reserved) in routes.chain(reserved) {

@@ -61,7 +61,7 @@ pub struct Target {
     pub passwords: Option<Arc<Passwords>>,
     /// The headers that only an authentication service may set.
     pub identity: Arc<[String]>,
-    /// It only keeps the requests of an Ingress's rule from broader rules, and has no tasks.
+    /// It only keeps the requests of a closed path or an Ingress's rule from broader rules, and has no tasks.
     pub is_reserved: bool,
     /// From a secret.
     certificate: Option<Arc<CertifiedKey>>,

@@ -16,4 +16,4 @@ pub use echo::{Echo, EchoRequests};
 pub use families::{Families, judge as judge_families};
 pub use features::{Features, judge as judge_features};
 pub use pairs::{Ipv6Path, Link, PeerProbe, judge as judge_pair};
-pub use ports::{RequiredPort, Socket, judge as judge_port, owners, sockets};
+pub use ports::{RequiredPort, Socket, judge as judge_port, owners, programs, socket, sockets};

@@ -1,6 +1,7 @@
 //! Checks whether the ports that skep needs are available, from the tables in `/proc/net` (proc_pid_net(5)).
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use skep_proto::model::doctor::Check;
 
@@ -19,6 +20,7 @@ pub struct RequiredPort {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Socket {
     pub protocol: &'static str,
+    pub address: IpAddr,
     pub port: u16,
     /// Inode of the socket; 0 for a socket of the kernel.
     pub inode: u64,
@@ -26,16 +28,27 @@ pub struct Socket {
 
 /// The sockets in one table: listening ones for TCP, all unconnected ones for UDP. Malformed lines are skipped.
 pub fn sockets(protocol: &'static str, table: &str) -> Vec<Socket> {
-    let line = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let port = u16::from_str_radix(fields.nth(1)?.rsplit_once(':')?.1, 16).ok()?;
-        // `TCP_LISTEN`; a UDP socket that is not connected has the state `TCP_CLOSE`.
-        let state = fields.nth(1)?;
-        let listens = if protocol == "tcp" { state == "0A" } else { state == "07" };
-        let inode = fields.nth(5)?.parse().ok()?;
-        listens.then_some(Socket { protocol, port, inode })
-    };
-    table.lines().skip(1).filter_map(line).collect()
+    table.lines().skip(1).filter_map(|line| socket(protocol, line)).collect()
+}
+
+/// The same for one line.
+pub fn socket(protocol: &'static str, line: &str) -> Option<Socket> {
+    let mut fields = line.split_whitespace();
+    let (address, port) = fields.nth(1)?.rsplit_once(':')?;
+    let (address, port) = (read_address(address)?, u16::from_str_radix(port, 16).ok()?);
+    // `TCP_LISTEN`; a UDP socket that is not connected has the state `TCP_CLOSE`.
+    let state = fields.nth(1)?;
+    let listens = if protocol == "tcp" { state == "0A" } else { state == "07" };
+    let inode = fields.nth(5)?.parse().ok()?;
+    listens.then_some(Socket { protocol, address, port, inode })
+}
+
+/// The kernel prints each four bytes as a number in the host's byte order.
+fn read_address(text: &str) -> Option<IpAddr> {
+    let word = |at: usize| Some(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    let octets = (0..text.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+    let v4 = <[u8; 4]>::try_from(&octets[..]).map(IpAddr::from);
+    Some(v4.or_else(|_| <[u8; 16]>::try_from(&octets[..]).map(IpAddr::from)).ok()?.to_canonical())
 }
 
 /// Judges one port. `owners` contains names of programs by inode; other sockets belong to the kernel.
@@ -66,6 +79,11 @@ fn is_ours(owner: &str) -> bool {
 
 /// Names and process ids of the programs that have these sockets open.
 pub fn owners(sockets: &[Socket]) -> BTreeMap<u64, String> {
+    programs(sockets).into_iter().map(|(inode, (name, pid))| (inode, format!("{name} (process {pid})"))).collect()
+}
+
+/// Reads the descriptors of all processes.
+pub fn programs(sockets: &[Socket]) -> BTreeMap<u64, (String, u32)> {
     let mut found = BTreeMap::new();
     let wanted = |inode: &u64| *inode != 0 && sockets.iter().any(|socket| socket.inode == *inode);
     for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -78,7 +96,7 @@ pub fn owners(sockets: &[Socket]) -> BTreeMap<u64, String> {
                 let command = command.and_then(|exe| Some(exe.file_name()?.to_str()?.to_owned())).unwrap_or_default();
                 // After an upgrade the running file is no longer the one at its path.
                 let command = command.trim_end_matches(" (deleted)");
-                found.insert(inode, format!("{command} (process {pid})"));
+                found.insert(inode, (command.to_owned(), pid));
             }
         }
     }
@@ -101,7 +119,14 @@ mod tests {
 
     #[test]
     fn sockets_that_receive_packets_are_parsed() {
-        assert_eq!(sockets("udp", UDP), [Socket { protocol: "udp", port: 51820, inode: 4711 }]);
+        assert_eq!(sockets("udp", UDP), [Socket { protocol: "udp", address: [0; 4].into(), port: 51820, inode: 4711 }]);
+        for (text, address) in [
+            ("3500007F", "127.0.0.53"),
+            ("00000000000000000000000001000000", "::1"),
+            ("0000000000000000FFFF00000100007F", "127.0.0.1"),
+        ] {
+            assert_eq!(read_address(text), address.parse().ok());
+        }
         let listening = UDP.replace(" 07 ", " 0A ");
         assert_eq!(sockets("tcp", &listening).len(), 1);
     }

@@ -36,6 +36,11 @@ type LockedSandbox = OwnedMutexGuard<Option<LiveSandbox>>;
 impl Inner {
     pub(super) async fn apply(self: Arc<Self>, view: Arc<NetworkView>) -> Result<(), NetworkError> {
         let _one = self.applying.lock().await;
+        self.apply_view(view).await
+    }
+
+    /// The caller holds `applying`.
+    pub(super) async fn apply_view(self: &Arc<Self>, view: Arc<NetworkView>) -> Result<(), NetworkError> {
         if self.use_infra(view.infra)? && self.state().last_known.index.is_some() {
             // Existing links and routes have addresses from another range.
             self.apply_full(LastKnownCluster::default(), Arc::default()).await?;
@@ -48,11 +53,13 @@ impl Inner {
         };
         let Some(own) = identity.node.and_then(|node| view.peers.get(&node)) else { return Ok(()) };
         let change = Change::with_paths(&before, &view);
+        let meets_listener = self.meets_listener([&before, &view], &change).await?;
         // The same view again repairs what other programs changed, and a view after a failure completes what was left
         // undone. Both are applied in full.
         let is_incremental = !change.has_other_networks
             && change.peers.iter().all(|(old, new)| old.iter().chain(new).all(|peer| is_ordinary(peer, &identity)))
             && !change.is_empty()
+            && !meets_listener
             && !self.needs_full_apply.load(Ordering::Relaxed)
             && known == (Some(own.index), identity.underlay());
         let result = if is_incremental {
@@ -65,7 +72,7 @@ impl Inner {
                 underlay: identity.underlay(),
                 peers: plan::peers::underlays(&view, identity.node),
                 mesh: plan::encryption::MeshTransport::of(&view, self.config.vxlan_port),
-                ingress: plan::ingress::ingress(&view, &Backends::of(&view), &ingress),
+                ingress: self.spare_listeners(plan::ingress::ingress(&view, &Backends::of(&view), &ingress), &view),
                 ipv4_only: plan::peers::ipv4_only(&view),
             };
             self.apply_full(last_known, view).await

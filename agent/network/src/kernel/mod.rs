@@ -8,6 +8,7 @@ mod apply;
 mod cells;
 mod clear;
 mod conntrack;
+mod listeners;
 mod membership;
 mod node;
 mod persisted;
@@ -102,6 +103,7 @@ struct Inner {
     cleanup: Cleanup,
     /// The rules that this node added to the host's firewalls.
     firewalls: Mutex<Firewalls>,
+    sockets: Mutex<listeners::HostSockets>,
 }
 
 /// Marks a sandbox as being created, changed or removed while this value exists.
@@ -207,6 +209,7 @@ impl NodeNetwork {
         let inner = self.inner.clone();
         // Fails only if the daemon stops.
         _ = skep_io::task::spawn_blocking(move || {
+            lock(&inner.sockets).gateway_ports.clone_from(&ports);
             lock(&inner.firewalls).ports = ports;
             inner.open_firewalls();
         })

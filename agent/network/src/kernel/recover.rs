@@ -79,6 +79,7 @@ pub fn recover(
         keys: Mutex::new(None),
         local_networks: Mutex::default(),
         applying: AsyncMutex::new(()),
+        sockets: Mutex::default(),
         needs_full_apply: AtomicBool::new(false),
         stale_sandboxes_removed: AtomicBool::new(false),
         zones: AsyncMutex::default(),

@@ -23,7 +23,8 @@ use crate::nft::table::{Chain, Field, Ip, MapTo, Set, Table, Value, address_and_
 pub struct Published {
     /// Port on which the tasks listen.
     pub target: u16,
-    /// Addresses on the task links, in the order of their numbers; never empty.
+    /// Addresses on the task links, in the order of their numbers. Empty for an address that is left to one of
+    /// the node's [own programs](super::listeners).
     pub tasks: Vec<Ipv4Addr>,
     /// Those of `tasks` that have IPv6, in the order of their numbers in the IPv6 table.
     pub twins: Vec<Ipv4Addr>,
@@ -51,7 +52,7 @@ pub fn ingress(view: &NetworkView, backends: &Backends, before: &Ingress) -> Ing
 }
 
 /// The ports that a service publishes, with or without tasks.
-fn ports(view: &NetworkView, service: ServiceId) -> impl Iterator<Item = (Port, u16)> {
+pub fn ports(view: &NetworkView, service: ServiceId) -> impl Iterator<Item = (Port, u16)> {
     let ports = view.services.get(&service).into_iter().flat_map(|service| &service.ports);
     let ports = ports.filter(|port| port.mode == PublishMode::Ingress);
     ports.filter_map(|port| Some(((port.protocol, port.published?, port.address), port.target)))
@@ -131,6 +132,9 @@ pub fn add_to(table: &mut Table, ip: Ip, ingress: &Ingress) {
         let mut ports = Set::map(service.clone(), MapTo::Verdict);
         let mut tasks = Set::map([service, vec![Field::Index]].concat(), MapTo::Fields(vec![ip.field(), Field::Port]));
         for (port, published) in ingress.iter().filter(|(port, _)| port.2.is_some() == is_bound && is_of(ip, **port)) {
+            if published.tasks.is_empty() {
+                ports.put(key(*port), Value::Verdict(Verdict::Accept));
+            }
             let Some((name, rules)) = chain(ip, is_bound, published) else { continue };
             ports.put(key(*port), Value::Verdict(Verdict::Goto(name.clone())));
             table.chain(name, rules);

@@ -8,6 +8,7 @@ pub mod balance;
 pub mod change;
 pub mod encryption;
 pub mod ingress;
+pub mod listeners;
 pub mod names;
 pub mod node;
 pub mod overlay;

@@ -2,10 +2,12 @@
 //!
 //! What is made is named after the task, so that each operation finds what an earlier one, or an earlier process, left.
 
+mod docker_socket;
 mod errors;
 mod files;
 mod history;
 mod images;
+mod interruption;
 mod lifecycle;
 mod listening;
 mod plan;
@@ -15,7 +17,7 @@ mod resources;
 mod restart;
 mod scratch;
 mod sent_files;
-mod single_host;
+mod task_network;
 mod termination;
 
 use std::collections::{BTreeMap, BTreeSet};

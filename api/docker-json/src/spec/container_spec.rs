@@ -234,8 +234,8 @@ fn read_privileges(privileges: json::Privileges) -> Result<Privileges, RequestEr
         no_new_privileges,
         seccomp_unconfined,
         apparmor_unconfined: app_armor.mode == "disabled",
-        privileged,
-        devices: devices.iter().map(isolation::read_device).collect::<Result<_, _>>()?,
+        privileged: privileged.unwrap_or_default(),
+        devices: devices.iter().flatten().map(isolation::read_device).collect::<Result<_, _>>()?,
         selinux: selinux_context.map(read_selinux).unwrap_or_default(),
     })
 }
@@ -246,8 +246,8 @@ fn show_privileges(privileges: &Privileges) -> json::Privileges {
         seccomp: privileges.seccomp_unconfined.then(|| mode("unconfined")),
         app_armor: privileges.apparmor_unconfined.then(|| mode("disabled")),
         no_new_privileges: privileges.no_new_privileges,
-        privileged: privileges.privileged,
-        devices: isolation::show_devices(&privileges.devices),
+        privileged: privileges.privileged.then_some(true),
+        devices: (!privileges.devices.is_empty()).then(|| isolation::show_devices(&privileges.devices)),
         selinux_context: show_selinux(&privileges.selinux),
     }
 }

@@ -66,7 +66,7 @@ fn read_container(mut value: Value) -> Result<ContainerSpec, RequestError> {
 
 fn take_ids<T: FromStr>(value: &mut Value, part: &str) -> Result<Vec<T>, String> {
     let mut ids = Vec::new();
-    for reference in value[part].as_array_mut().into_iter().flatten() {
+    for reference in value.get_mut(part).and_then(Value::as_array_mut).into_iter().flatten() {
         let Some(id) = reference.get_mut("id") else { return Err(format!("a reference in {part} has no id")) };
         let text = id.as_str().unwrap_or_default().to_owned();
         ids.push(text.parse().map_err(|_| format!("{text:?} in {part} is not an id"))?);
@@ -101,6 +101,7 @@ mod tests {
         assert_eq!(containers, task.containers);
         let broken = text.replace(&SecretId(u128::MAX).to_string(), "nobody");
         assert!(read(serde_json::from_str(&broken).unwrap(), &mut containers).is_err());
+        assert!(read_container(json!({"image": "x"})).is_ok() && read_container(json!(1)).is_err());
         let plain = TaskSpec { containers: vec![ContainerSpec::default()], ..TaskSpec::default() };
         assert_eq!(show(&plain), None);
     }

@@ -247,12 +247,12 @@ pub struct Privileges {
     #[serde(rename = "AppArmor", skip_serializing_if = "Option::is_none")]
     pub app_armor: Option<ProfileMode>,
     pub no_new_privileges: bool,
-    /// skep's extension: Docker has no privileged services.
-    #[serde(skip_serializing_if = "is_default")]
-    pub privileged: bool,
+    /// skep's extension: Docker has no privileged services. An update without it and without `Devices` keeps both.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub privileged: Option<bool>,
     /// skep's extension.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub devices: Vec<DeviceRequest>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub devices: Option<Vec<DeviceRequest>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

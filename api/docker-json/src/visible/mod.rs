@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `Name` | texts, numbers and booleans, but no objects |
 //! | `Name:TYPE`, `Name:%TYPE` | the fields of that type; a mapping of such objects |
-//! | `Name:@labels` | a mapping of texts, without those that repeat a manifest, and without commands |
+//! | `Name:@labels` | a mapping of texts, without those that repeat a manifest, and without commands and request headers |
 //! | `Name:@keys` | a mapping without its values |
 //! | `Name:@names` | `NAME=VALUE` without the value |
 //! | `Name:@program` | the first word of a command |
@@ -22,7 +22,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 pub use skep_proto::labels::REVISION_LABEL;
-use skep_proto::model::protection::COMMAND_LABELS;
+use skep_proto::settings::is_confidential;
 
 /// In place of a value.
 pub const HIDDEN: &str = "(hidden)";
@@ -83,7 +83,7 @@ fn object(rule: &str, members: Map<String, Value>) -> Option<Map<String, Value>>
     let each = |rule: &str, (key, value): (String, Value)| Some((key, apply(rule, value)?));
     Some(match (rule, rule.strip_prefix('%')) {
         ("@labels", _) => {
-            let rule_of = |key: &str| if COMMAND_LABELS.contains(&key) { "@hidden" } else { "" };
+            let rule_of = |key: &str| if is_confidential(key) { "@hidden" } else { "" };
             members.filter(|(key, _)| key != LAST_APPLIED).filter_map(|label| each(rule_of(&label.0), label)).collect()
         }
         ("@keys", _) => members.filter_map(|member| each("@hidden", member)).collect(),
@@ -125,6 +125,13 @@ mod tests {
     fn the_hooks_of_backups_are_hidden() {
         let labels = |dump| json!({"Labels": {"skep.backup.dump": dump, "skep.backup.timeout": "1m"}});
         assert_eq!(show("ServiceSpec", labels("mysqldump -px")), labels(HIDDEN));
+    }
+
+    #[test]
+    fn the_request_headers_of_routes_are_hidden() {
+        let labels =
+            |text| json!({"Labels": {"skep.route.request-headers": text, "skep.route.api.request-headers": text}});
+        assert_eq!(show("ServiceSpec", labels("Authorization: x")), labels(HIDDEN));
     }
 
     #[test]

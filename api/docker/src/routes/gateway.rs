@@ -4,16 +4,17 @@ use axum::Router;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
+use serde::Deserialize;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 
 use crate::error::ApiError;
-use crate::extract::Json;
+use crate::extract::{Json, Query};
 use crate::state::App;
 
 pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/gateway", get(settings).post(set))
-        .route("/skep/routes", get(list))
+        .route("/skep/routes", get(list).delete(remove))
         .route("/skep/routes/{host}/retry", post(retry))
         .route("/skep/services/{id}/promote", post(promote))
 }
@@ -32,6 +33,17 @@ async fn set(app: App, Json(settings): Json<GatewaySettings>) -> Result<StatusCo
 /// `GET /skep/routes`: all routes, with their certificates and requests (`skep route ls`).
 async fn list(app: App) -> Result<axum::Json<Vec<RouteStatus>>, ApiError> {
     Ok(axum::Json(app.control()?.gateway()?.routes().await?))
+}
+
+#[derive(Deserialize)]
+struct RemoveQuery {
+    route: String,
+}
+
+/// `DELETE /skep/routes`: opens a path that the guarded route of a removed service keeps closed (`skep route rm`).
+async fn remove(app: App, Query(query): Query<RemoveQuery>) -> Result<StatusCode, ApiError> {
+    app.control()?.gateway()?.remove_route(&query.route).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// `POST /skep/routes/{host}/retry`: orders a host's certificate now, after an order has failed (`skep route retry`).

@@ -108,7 +108,9 @@ async fn create(
     let mut warnings = pin_images(&app, &mut spec, None, resolve, &headers).await;
     warnings.extend(skep_backend::gateway::terms(&spec, &*control));
     warnings.extend(about_settings(&spec));
-    let id = control.create_service(spec).await?.to_string();
+    warnings.extend(skep_stack::empty_starts(&spec, None, &*control).await);
+    let id = control.create_service(spec.clone()).await?.to_string();
+    warnings.extend(review(&*control, None, &spec));
     Ok((StatusCode::CREATED, axum::Json(json::ServiceCreated { id, warnings })))
 }
 
@@ -145,6 +147,9 @@ async fn update(
         _ => return Err(ApiError::bad_request("unsupported registryAuthFrom value")),
     };
     let resolve = if rollback { Resolve::Never } else { resolution(&query.resolve_image, &headers)? };
+    let privileges = body.task_template.container_spec.as_ref().and_then(|container| container.privileges.as_ref());
+    let knows_privileges =
+        is_own_client(&headers) || privileges.is_some_and(|own| own.privileged.is_some() || own.devices.is_some());
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, Some(&id), resolve, &headers).await;
     warnings.extend(skep_backend::gateway::terms(&spec, &*control));
@@ -157,7 +162,17 @@ async fn update(
                 .into()
         }));
     }
-    control.update_service(&id, ServiceUpdate { at, spec, rollback, auth_from_previous }).await?;
+    let before = control.state().service_named(&spec.annotations.name);
+    if let Some(before) = &before {
+        warnings.extend(skep_stack::empty_starts(&spec, Some(&before.spec), &*control).await);
+    }
+    control.update_service(&id, ServiceUpdate { at, spec, rollback, auth_from_previous, knows_privileges }).await?;
+    // The stored spec also has what the client does not know.
+    if let Some(before) = before
+        && let Some(after) = control.state().service(before.id)
+    {
+        warnings.extend(review(&*control, Some(&before.spec), &after.spec));
+    }
     Ok(axum::Json(json::ServiceUpdated { warnings: (!warnings.is_empty()).then_some(warnings) }))
 }
 
@@ -171,6 +186,16 @@ async fn remove(app: App, Path(id): Path<String>) -> Result<(), ApiError> {
 async fn rebalance(app: App, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     app.control()?.rebalance_service(&id).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// A fault is only a warning here: `docker stack deploy` creates services in any order.
+fn review(control: &dyn ControlPlane, before: Option<&ServiceSpec>, after: &ServiceSpec) -> Vec<String> {
+    let review = control.state().review(before, Some(after));
+    [review.faults, review.warnings].concat()
+}
+
+fn is_own_client(headers: &HeaderMap) -> bool {
+    headers.get(http::header::HOST).is_some_and(|host| host == OWN_CLIENT)
 }
 
 fn about_settings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
@@ -188,7 +213,7 @@ async fn pin_images(
 ) -> Vec<String> {
     let sent = spec.task.placement.platforms.clone();
     let warnings = app.backend.pin_images(spec, service, resolve).await;
-    if headers.get(http::header::HOST).is_none_or(|host| host != OWN_CLIENT) {
+    if !is_own_client(headers) {
         spec.task.placement.platforms = sent;
     }
     warnings

@@ -9,7 +9,7 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 
-use skep_proto::model::{Annotations, Document, Service, route};
+use skep_proto::model::{Document, Service, route};
 
 use super::manifest::Manifest;
 use super::{Applied, Inputs};
@@ -67,10 +67,10 @@ impl Inputs<'_> {
 }
 
 /// The address of each route, and its service.
-fn routes(world: &World) -> Vec<(String, String)> {
+fn routes(world: &World) -> Vec<(route::RouteAddress, String)> {
     let of = |service: &Service| {
-        let Annotations { name, labels } = &service.spec.annotations;
-        Vec::from_iter(route::of(labels).iter().map(|route| (route.address(), name.clone())))
+        let name = &service.spec.annotations.name;
+        Vec::from_iter(world.0.routes_of(service).served.iter().map(|route| (route.clone().into(), name.clone())))
     };
     world.0.services().iter().flat_map(|service| of(service)).collect()
 }
@@ -95,7 +95,7 @@ pub fn lacks_filters(world: &World) -> bool {
     let nodes = world.0.nodes();
     let mut earlier = nodes.iter().filter(|node| !node.supports(Feature::RouteFilters));
     let has_some =
-        |service: &Service| route::of(&service.spec.annotations.labels).iter().any(route::Route::needs_filters_version);
+        |service: &Service| world.0.routes_of(service).served.iter().any(route::Route::needs_filters_version);
     earlier.clone().any(|node| node.manager.is_some())
         || (earlier.next().is_some() && !world.0.services().iter().any(|service| has_some(service)))
 }

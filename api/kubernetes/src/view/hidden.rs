@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 use skep_docker_json::visible::HIDDEN;
-use skep_proto::model::protection::COMMAND_LABELS;
+use skep_proto::settings::is_confidential;
 
 use super::revision;
 use crate::kinds::Kind;
@@ -67,8 +67,8 @@ fn reduce(name: &str, object: &mut Value) -> bool {
     }
     // Labels of a service that kubectl has not created appear as either.
     for (_, texts) in map.iter_mut().filter(|(key, _)| ["annotations", "labels"].contains(&key.as_str())) {
-        for key in COMMAND_LABELS {
-            hides |= texts.get_mut(key).map(|command| *command = json!(HIDDEN)).is_some();
+        for (_, text) in texts.as_object_mut().into_iter().flatten().filter(|(key, _)| is_confidential(key)) {
+            (*text, hides) = (json!(HIDDEN), true);
         }
     }
     map.retain(|key, value| match message.names.get(key.as_str()) {

@@ -7,6 +7,7 @@ mod claim;
 
 mod delete;
 mod docker;
+mod eviction;
 mod guest;
 mod immutable;
 mod node;
@@ -63,7 +64,7 @@ async fn remove(cluster: &(impl Source + Sink), call: &mut Call, target: &Target
     let (options, dry_run) = DeleteOptions::read(&mut call.query, body, call.user.role)?;
     let store = Store::new(cluster, dry_run);
     match (is_eviction, &target.name) {
-        (true, _) => store.settle(target, move |world, target| delete::evict(world, target, &options)).await,
+        (true, _) => eviction::evict(cluster, &store, target, options).await,
         (false, Some(_)) => store.settle(target, move |world, target| delete::decide(world, target, &options)).await,
         (false, None) => delete::all(&store, target, &call.query.selector(Some(&target.kind))?, &options).await,
     }

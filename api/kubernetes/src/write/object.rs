@@ -66,6 +66,9 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     {
         match docker::decide(world, target, &service, (live, &object), options.role)? {
             docker::Outcome::Update(write) => {
+                if matches!(&write, Some(Write::UpdateService(_, _, spec)) if spec.task != service.spec.task) {
+                    warnings.extend(pod_security::admit(world, kind, namespace, None, &object)?);
+                }
                 return Ok(Decision::new(write, shown(kind, object, Some(live)), warnings).rereading(&name));
             }
             docker::Outcome::TakeOver(dropped) => warnings.extend(dropped),

@@ -156,7 +156,7 @@ impl Sink for Managers {
             Write::UpdateService(id, at, mut spec) => {
                 let id = id.to_string();
                 self.backend.pin_images(&mut spec, Some(&id), Resolve::Changed).await;
-                let update = ServiceUpdate { at, spec: *spec, rollback: false, auth_from_previous: false };
+                let update = ServiceUpdate::new(at, *spec);
                 control.update_service(&id, update).await
             }
             Write::RemoveService(id) => control.remove_service(&id.to_string()).await,

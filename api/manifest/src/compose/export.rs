@@ -3,7 +3,7 @@
 //! Each field of a spec is removed as it is written. Remaining fields have no equivalent in Compose and are reported,
 //! so nothing is lost silently. The content of secrets cannot be read, so secrets and configs are written as external.
 
-mod single_host;
+mod container_keys;
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use skep_docker_json::fields::canonical;
 use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::dependency::{self, Condition};
 use skep_proto::model::service_storage::ServiceStorage;
-use skep_proto::model::single_host::SHARED_NETWORK;
+use skep_proto::model::task_network::SHARED_NETWORK;
 use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
 
@@ -68,7 +68,7 @@ fn network(from: &Export<'_>, key: &str, name: &str) -> Value {
             out.insert(word.into(), json!(true));
         }
     }
-    out.extend(single_host::ipam(from, name, shown).map(|ipam| ("ipam".to_owned(), ipam)));
+    out.extend(container_keys::ipam(from, name, shown).map(|ipam| ("ipam".to_owned(), ipam)));
     // The cluster adds the VNI that it allocated.
     let options: Map<String, Value> = members(&shown["Options"]).filter(|(k, _)| k.as_str() != VNI_OPTION).collect();
     if !options.is_empty() {
@@ -150,11 +150,11 @@ impl Writer<'_> {
         let mut spec = canonical(&without_storage(spec));
         let mut out = json!({});
         drop(take(&mut spec, "Name"));
-        single_host::write_container(&mut spec, &mut out);
+        container_keys::write_container(&mut spec, &mut out);
         self.labels(&mut spec, &mut out);
         self.container(&mut spec, &mut out);
         self.networks(name, &mut spec, &mut out);
-        single_host::write(&mut spec, &mut out);
+        container_keys::write(&mut spec, &mut out);
         deploy(&mut spec, &mut out);
         ports(&mut spec, &mut out);
         pre_start(&mut spec, &mut out);
@@ -412,7 +412,7 @@ impl Writer<'_> {
                 }
             }
             if let Some(options) = take(&mut attachment, "DriverOpts") {
-                single_host::write_options(options, &mut out["networks"][&key]);
+                container_keys::write_options(options, &mut out["networks"][&key]);
             }
         }
     }

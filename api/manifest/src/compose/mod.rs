@@ -126,6 +126,8 @@ impl<'a> TopLevel<'a> {
 }
 
 #[cfg(test)]
+mod container_keys_tests;
+#[cfg(test)]
 mod load_tests;
 #[cfg(test)]
 mod protection_tests;
@@ -133,7 +135,5 @@ mod protection_tests;
 pub mod recorded;
 #[cfg(test)]
 mod release_tests;
-#[cfg(test)]
-mod single_host_tests;
 #[cfg(test)]
 mod tests;

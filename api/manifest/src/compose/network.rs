@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use skep_proto::model::container::{Driver, VolumeOptions};
 use skep_proto::model::network::IpamConfig;
 use skep_proto::model::protection::{check, is_reserved};
-use skep_proto::model::single_host::{IPV4_OPTION, IPV6_OPTION};
+use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION};
 use skep_proto::model::{Annotations, NetworkSpec, addressing};
 use skep_proto::settings::Object;
 

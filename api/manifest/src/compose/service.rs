@@ -180,12 +180,12 @@ impl<'a> Reader<'a> {
             // Profiles were applied while loading. Containers are reachable on all ports in their networks.
             "profiles" | "expose" => {}
             key if key.starts_with("x-") => settings::extension(field, Object::ComposeService, problems),
-            _ => self.single_host_field(field, problems),
+            _ => self.plain_container_field(field, problems),
         }
     }
 
     /// Keys for a single host, and keys for privileges.
-    fn single_host_field(&mut self, field: &Entry, problems: &mut Problems) {
+    fn plain_container_field(&mut self, field: &Entry, problems: &mut Problems) {
         let (value, container, older) = (&field.value, &mut self.container, &mut self.older);
         let is_swarm = self.names.scope.options.is_swarm;
         match field.key.as_str() {

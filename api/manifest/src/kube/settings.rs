@@ -5,6 +5,7 @@ use skep_proto::settings::Object::{
     Workload,
 };
 use skep_proto::settings::mistakes;
+use skep_proto::text::{clip, printable};
 
 use super::workload::Kind;
 use crate::problem::Problems;
@@ -47,6 +48,11 @@ fn metadata(object: &Node, places: [&[Object]; 2], leads_to_pods: bool, problems
                     problems.refuse_if_new(entry.location, mistake.to_string());
                 }
                 Some(mistake) => problems.warn(entry.location, mistake.to_string()),
+                None if entry.key.starts_with("nginx.ingress.kubernetes.io/") && !here.contains(&Ingress) => {
+                    let key = printable(clip(&entry.key));
+                    problems
+                        .warn(entry.location, format!("{key} has no effect there: it is an annotation of an Ingress"));
+                }
                 None => {}
             }
         }

@@ -10,7 +10,6 @@ use skep_backend::state::testing::World;
 use skep_docker_json::as_json::AsJson;
 use skep_plan::*;
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL};
-use skep_proto::model::service::Protocol;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{FileKind, Node, NodeRole, ServiceMode};
 
@@ -217,19 +216,6 @@ fn a_new_service_is_described() {
     );
 }
 
-#[test]
-fn a_port_of_another_service_is_refused_unless_that_service_is_removed() {
-    let (_, mut observed) = applied("services: {old: {image: x, ports: ['80:80']}}\n");
-    let port = vec![PortSeen { service: "demo_old".into(), is_mesh: true, address: None }];
-    observed.ports.insert((80, Protocol::Tcp), port);
-    let new = wanted("services: {new: {image: x, ports: ['80:80']}}\n");
-    let renamed = plan(&new, &observed, PRUNE);
-    assert!(renamed.refusals.is_empty() && matches!(renamed.steps[0], Step::RemoveService { .. }), "{renamed:?}");
-    let kept = plan(&new, &observed, How::default());
-    assert!(kept.refusals[0].message.contains("published by the service demo_old"), "{:?}", kept.refusals);
-    assert_eq!(kept.refusals[0].about, "demo_new");
-}
-
 /// skep adds fields to files for a single host that `docker stack deploy` does not add. They alone must not replace
 /// tasks.
 #[test]
@@ -296,7 +282,7 @@ fn a_pull_policy_of_never_is_set_exported_and_removed() {
     assert!(crate::compose::export::export(&from).unwrap().contains("pull_policy: never"));
     let plain = wanted("services: {web: {image: x}}\n");
     let after = carried_out(&plan(&plain, &observed, PRUNE), &plain, observed);
-    assert_eq!(after.services["demo_web"].spec.task.containers[0].pod, Some(Default::default()));
+    assert_eq!(after.services["demo_web"].spec.task.containers[0].pod, None);
     assert_eq!(plan(&plain, &after, PRUNE).to_string(), "stack demo: no changes\n");
 }
 
@@ -310,28 +296,6 @@ fn links_order_the_start_unless_they_form_a_cycle() {
     assert_eq!(order("", ""), "demo_db:service_started");
     assert_eq!(order("", "depends_on: {db: {condition: service_healthy}}"), "demo_db:service_healthy");
     assert_eq!(order("links: [web]", ""), Value::Null);
-}
-
-#[test]
-fn ports_may_move_along_a_chain_but_not_in_a_cycle() {
-    let text = |[a, b, c]: [u64; 3]| {
-        format!(
-            "services: {{a: {{image: x, ports: ['{a}:80']}}, b: {{image: x, ports: ['{b}:80']}}, c: {{image: x, ports: ['{c}:80']}}}}"
-        )
-    };
-    let (_, mut observed) = applied(&text([1, 2, 3]));
-    for (number, name) in [(1, "demo_a"), (2, "demo_b"), (3, "demo_c"), (9, "demo_c")] {
-        observed
-            .ports
-            .insert((number, Protocol::Tcp), vec![PortSeen { service: name.into(), is_mesh: true, address: None }]);
-    }
-    let refusals = |ports| plan(&wanted(&text(ports)), &observed, PRUNE).refusals;
-    let refused = |ports| refusals(ports).into_iter().map(|refusal| refusal.about).collect::<Vec<_>>();
-    assert_eq!(refusals([2, 3, 4]), []);
-    assert_eq!(refused([2, 1, 3]), ["demo_a", "demo_b"]);
-    assert_eq!(refused([2, 3, 1]), ["demo_a", "demo_b", "demo_c"]);
-    assert!(refusals([2, 1, 3])[0].message.contains("needs the port 2 of demo_b, and services cannot exchange ports"));
-    assert_eq!(refused([9, 2, 3]), ["demo_a"], "demo_c keeps the port that it got by hand");
 }
 
 #[test]

@@ -4,12 +4,13 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use http::Method;
 use skep_proto::model::gateway::{DnsSettings, GatewaySettings, RouteStatus};
 use skep_proto::model::route::parse_network;
 use skep_proto::text::printable;
 use skep_proto::units::parse_typed_duration;
 
-use crate::client::Client;
+use crate::client::{Client, encode};
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -22,12 +23,19 @@ pub struct RouteCommand {
 
 #[derive(Debug, Subcommand)]
 enum RouteAction {
-    /// List routes, with their requests of the last minute and their certificates
+    /// List routes, with their guards, their requests of the last minute and their certificates
     #[command(alias = "list")]
     Ls {
         /// json, or a text with fields such as {{.Route}}
         #[arg(long)]
         format: Option<String>,
+    },
+    /// Remove the guarded route of a removed service, so that a wider route gets its requests
+    #[command(alias = "remove")]
+    Rm {
+        /// As `skep route ls` shows it, like shop.example.com/admin
+        #[arg(required = true)]
+        routes: Vec<String>,
     },
     /// Order a host's certificate now, after an order has failed
     Retry {
@@ -109,6 +117,13 @@ struct DnsFlags {
 pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
         RouteAction::Ls { format } => list(format, client).await,
+        RouteAction::Rm { routes } => {
+            for route in routes {
+                client.call(Method::DELETE, &format!("/skep/routes?route={}", encode(&route)), None).await?;
+                println!("{route}");
+            }
+            Ok(())
+        }
         RouteAction::Retry { host } => {
             let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.*".contains(c));
             anyhow::ensure!(is_host, "give a host without a path, like shop.example.com, not {host:?}");
@@ -120,20 +135,35 @@ pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result
 }
 
 async fn list(format: Option<String>, client: &Client) -> anyhow::Result<()> {
-    let mut table = Table::new(&["ROUTE", "SERVICE", "PORT", "TASKS", "REQUESTS", "FAILED", "LATENCY", "CERTIFICATE"]);
+    let mut table =
+        Table::new(&["ROUTE", "SERVICE", "PORT", "TASKS", "REQUESTS", "FAILED", "LATENCY", "CERTIFICATE", "GUARDS"]);
     let all: Vec<RouteStatus> = client.get("/skep/routes").await?;
     let problems = Vec::from_iter(all.iter().filter_map(|status| Some((status.route.clone(), status.why_closed()?))));
-    for RouteStatus { route, service, port, tasks, certificate, traffic, .. } in all {
+    for RouteStatus { route, service, port, tasks, certificate, traffic, guards, removed_service, .. } in all {
+        let guards = match &guards[..] {
+            [] if removed_service.is_empty() => "-".into(),
+            [] => "closed".into(),
+            all => all.join(","),
+        };
         let (service, port) = if service.is_empty() { ("-".into(), "-".into()) } else { (service, port.to_string()) };
         let [rate, failed, latency] = traffic.describe();
         let certificate = certificate.map_or("-".into(), |status| status.describe(SystemTime::now().into()));
-        table.row([route, service, port, tasks.to_string(), format!("{rate}/s"), failed, latency, certificate]);
+        table.row([route, service, port, tasks.to_string(), format!("{rate}/s"), failed, latency, certificate, guards]);
     }
     table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
     for (route, why) in problems {
         eprintln!("warning: {} answers 503: {}", printable(&route), printable(&why));
     }
     Ok(())
+}
+
+/// Names the paths that stay closed after these services were removed.
+pub async fn print_closed(services: &[&str], client: &Client) {
+    // The removal has succeeded, and a limited token cannot list routes.
+    let all: Vec<RouteStatus> = client.get("/skep/routes").await.unwrap_or_default();
+    for status in all.iter().filter(|status| services.contains(&status.removed_service.as_str())) {
+        eprintln!("note: {} stays closed: {}", printable(&status.route), printable(&status.problem));
+    }
 }
 
 pub async fn run(command: GatewayCommand, client: &Client) -> anyhow::Result<()> {

@@ -338,6 +338,9 @@ async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
         remove_when_unused(client, "service", name, &format!("/services/{}", service.id)).await
     });
     gone.buffer_unordered(MAX_PARALLEL).try_collect::<()>().await?;
+    if services.iter().any(|service| skep_proto::model::route::has_any(&service.spec.labels)) {
+        super::gateway::print_closed(&Vec::from_iter(services.iter().map(|one| one.spec.name.as_str())), client).await;
+    }
     // Objects that stopping tasks use are removed once the tasks have ended.
     for (word, path, file) in files {
         let name = file.spec.name;

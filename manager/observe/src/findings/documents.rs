@@ -65,6 +65,7 @@ fn consequences(document: &Document) -> (&'static str, &'static str) {
              have, or deny all connections of its pods. No drain evicts them, and no change reaches the workloads.",
             "; skep then makes it again from the namespace's objects",
         ),
+        Some(Kind::ClosedRoute) => ("The guarded path of a removed service may fall to a wider route.", ""),
         Some(Kind::Routes) => {
             ("Rules of its Ingress that lack something may not answer 503.", "; skep then writes it again")
         }

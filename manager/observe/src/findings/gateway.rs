@@ -8,11 +8,11 @@ use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object, Subject};
 use skep_proto::model::gateway::CertificateStatus;
+use skep_proto::model::route::Tls;
 use skep_proto::model::route::ingress::IngressRoutes;
-use skep_proto::model::route::{self, Tls};
 
-use super::about_node;
 use super::outage::GRACE;
+use super::{about_node, about_service};
 use crate::overview::Overview;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
@@ -30,13 +30,14 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         ..about_node(Code::GatewayDown, node)
     });
     let of_routes = own_certificates(overview).chain(closed_routes(overview)).chain(ignored_guards(overview));
-    of_nodes.chain(certificates(overview)).chain(of_routes).collect()
+    of_nodes.chain(certificates(overview)).chain(of_routes).chain(unreadable_routes(overview)).collect()
 }
 
 /// One for each service or Ingress, since a thousand routes may lack the same Secret.
 fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
     let (mut seen, documents) = (BTreeSet::new(), &overview.ingress_routes);
-    overview.routes.iter().filter_map(move |status| {
+    // The path of a removed service is closed on purpose.
+    overview.routes.iter().filter(|status| status.removed_service.is_empty()).filter_map(move |status| {
         let why = status.why_closed().filter(|_| seen.insert((&status.service, &status.ingress)))?;
         let path = format!("{}{}", Kind::Routes.prefix(), status.ingress);
         let since = documents.iter().find(|document| document.path == path).map(|document| document.meta.updated_at);
@@ -59,6 +60,20 @@ fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
             advice: vec![advice],
             since: since.unwrap_or_default(),
             ..Finding::new(Code::RouteClosed, Object::Route(status.route.clone()))
+        })
+    })
+}
+
+fn unreadable_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
+    overview.services.iter().filter_map(|service| {
+        let fault = service.routes.fault.as_ref()?;
+        Some(Finding {
+            outcome: Outcome::Failed,
+            topic: "routes-unreadable".into(),
+            problem: format!("The routes of {} are not served: {fault}", service.name()),
+            advice: vec![Advice::text("Correct or remove the label")],
+            since: service.service.meta.updated_at,
+            ..about_service(Code::RoutesUnreadable, service)
         })
     })
 }
@@ -112,9 +127,7 @@ fn own_certificates(overview: &Overview) -> impl Iterator<Item = Finding> {
 fn certificates(overview: &Overview) -> Vec<Finding> {
     let (mut failing, mut found) = (overview.failing_certificates.clone(), Vec::new());
     for service in overview.services.iter().take_while(|_| !overview.failing_certificates.is_empty()) {
-        for route in
-            route::of(&service.service.spec.annotations.labels).into_iter().filter(|route| route.tls == Tls::Acme)
-        {
+        for route in service.routes.served.iter().filter(|route| route.tls == Tls::Acme) {
             let Some((expires, failure)) = failing.remove(&route.host) else { continue };
             let (host, hours) = (&route.host, expires.since(overview.now).as_secs() / 3600);
             let (outcome, problem) = match hours {

@@ -24,8 +24,8 @@ pub struct SentGateway {
     services: BTreeMap<ServiceId, u64>,
     /// The host and the version of each record.
     certificates: BTreeMap<DocumentId, (String, u64)>,
-    /// The version of each document with the routes of an Ingress.
-    ingresses: BTreeMap<DocumentId, u64>,
+    /// The version of each document with the routes of an Ingress, or with a closed path.
+    reservations: BTreeMap<DocumentId, u64>,
     measured: BTreeSet<ServiceId>,
 }
 
@@ -50,16 +50,19 @@ impl SentGateway {
         let (mut services, mut documents) = (dirty.services.clone(), dirty.gateway_documents.clone());
         if is_whole {
             services.extend(directory.common.iter().chain(self.services.keys()).chain(&self.measured));
-            documents
-                .extend(view.gateway_documents().iter().chain(self.certificates.keys()).chain(self.ingresses.keys()));
+            documents.extend(
+                view.gateway_documents().iter().chain(self.certificates.keys()).chain(self.reservations.keys()),
+            );
         }
         for id in services {
             self.diff_service(view, id, &mut out);
         }
         if self.settings.is_some() {
-            documents.retain(|id| !self.diff_ingress(view, *id, &mut out));
+            documents.retain(|id| !self.diff_reservation(view, *id, &mut out));
             self.diff_certificates(view, documents, &mut out);
         }
+        // The changes may be split over several messages, and a guarded path must have a rule after each.
+        out.sort_by_key(|change| matches!(change, GatewayChange::RemoveService(_)));
         out
     }
 
@@ -83,15 +86,17 @@ impl SentGateway {
         }
     }
 
-    /// Returns whether the document has the routes of an Ingress.
-    fn diff_ingress(&mut self, view: &dyn ClusterView, id: DocumentId, out: &mut Vec<GatewayChange>) -> bool {
-        let Some(document) = view.document(id).filter(|found| Kind::of(found) == Some(Kind::Routes)) else {
-            out.extend(self.ingresses.remove(&id).map(|_| GatewayChange::RemoveService(ServiceId(id.0))));
+    /// Returns whether the document has the routes of an Ingress, or a closed path.
+    fn diff_reservation(&mut self, view: &dyn ClusterView, id: DocumentId, out: &mut Vec<GatewayChange>) -> bool {
+        let Some(document) =
+            view.document(id).filter(|found| matches!(Kind::of(found), Some(Kind::Routes | Kind::ClosedRoute)))
+        else {
+            out.extend(self.reservations.remove(&id).map(|_| GatewayChange::RemoveService(ServiceId(id.0))));
             return false;
         };
         let version = document.meta.version.0;
-        if self.ingresses.insert(id, version) != Some(version) {
-            out.extend(orders::ingress(&document).map(|routes| GatewayChange::PutService(Arc::new(routes))));
+        if self.reservations.insert(id, version) != Some(version) {
+            out.extend(orders::reserved(&document).map(|routes| GatewayChange::PutService(Arc::new(routes))));
         }
         true
     }

@@ -5,7 +5,7 @@ use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{ServiceId, Task};
 
 use super::*;
-use crate::control::changed_for;
+use crate::admission::services::changed_for;
 use crate::volumes::moves::tests::world;
 use crate::world::World;
 
@@ -38,7 +38,7 @@ fn write(world: &mut World, id: ServiceId, cause: Cause, change: impl FnOnce(&mu
     let old = world.service(id).unwrap();
     let mut spec = old.spec.clone();
     change(&mut spec);
-    let update = ServiceUpdate { at: old.meta.version, spec, rollback: false, auth_from_previous: false };
+    let update = ServiceUpdate::new(old.meta.version, spec);
     world.apply(Change::update(&changed_for(Some(cause), &old, update, &world.view()).unwrap()));
     world.settle();
 }

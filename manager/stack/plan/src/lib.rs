@@ -18,7 +18,6 @@ mod namespaces;
 pub mod object;
 mod observed;
 mod owner;
-mod ports;
 mod text;
 mod volumes;
 mod wanted;
@@ -29,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 pub use describe::listed;
 pub use memory::{attempted, remembered};
-pub use observed::{FileSeen, NetworkSeen, Observed, PortSeen, ServiceSeen, VolumeSeen};
+pub use observed::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};
 pub use owner::{covers, origin_key};
 pub use skep_docker_json::fields::{Field, Fields};
 pub use text::{Change, Report};
@@ -193,7 +192,6 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     plan.start_stopped(wanted, observed);
     plan.removals(wanted, observed, how.prune);
     plan.unused_namespaces(wanted, observed);
-    plan.ports(observed);
     let specs = plan.steps.iter().filter_map(|step| match step {
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => Some((name, spec)),
         _ => None,

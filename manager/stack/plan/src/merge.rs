@@ -7,7 +7,7 @@ use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::{ServiceSpec, route};
 
 use super::directives::with_default_restart;
-use super::{Drift, Field, Fields, How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_kubectl, ports};
+use super::{Drift, Field, Fields, How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_kubectl};
 
 /// The fields in which a service differs from its files.
 #[derive(Default)]
@@ -114,7 +114,6 @@ impl Differences {
             kept.extend(minor);
         }
         let mut spec = if kept.is_empty() { wanted.clone() } else { Fields::of(wanted).without(&kept).spec()? };
-        ports::mark_removals(&mut spec, seen);
         order_networks(&mut spec, wanted);
         // Without these, tasks would be replaced for no reason.
         spec.task.force_update = seen.task.force_update;

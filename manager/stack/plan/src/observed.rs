@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::model::kube::applied::AppliedPods;
-use skep_proto::model::service::Protocol;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{FileKind, NetworkSpec, Node, NodeId, ServiceSpec};
 
@@ -24,8 +23,6 @@ pub struct Observed {
     pub foreign: BTreeMap<String, String>,
     /// The stack at the last apply, complete or not; `None` without one.
     pub last: Option<Wanted>,
-    /// Published ports of services, by number and protocol.
-    pub ports: BTreeMap<(u16, Protocol), Vec<PortSeen>>,
     /// Names of services whose tasks have all failed, and whose restart policy is `none`.
     pub stopped: BTreeSet<String>,
     /// Names of services whose tasks fail because a directory is missing on their node.
@@ -54,14 +51,6 @@ pub struct ServiceSeen {
     /// The version for an update request.
     pub version: u64,
     pub spec: ServiceSpec,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PortSeen {
-    pub service: String,
-    /// Published by the routing mesh on all nodes; otherwise only on the nodes of the service's tasks.
-    pub is_mesh: bool,
-    pub address: Option<std::net::IpAddr>,
 }
 
 #[derive(Debug, Clone)]

@@ -15,6 +15,7 @@ use crate::model::kube::data;
 use crate::model::kube::namespace::Namespace;
 use crate::model::kube::record::PodRecord;
 use crate::model::registry_auth::Logins;
+use crate::model::route::closed::ClosedRoute;
 use crate::model::route::ingress::IngressRoutes;
 use crate::model::stack::Stack;
 use crate::model::stack::release::Release;
@@ -26,6 +27,7 @@ pub enum Kind {
     Apply,
     Certificate,
     Claim,
+    ClosedRoute,
     Follow,
     SessionKey,
     Logins,
@@ -67,12 +69,13 @@ impl Stored for UndoOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::AcmeAccount,
         Self::Applied,
         Self::Apply,
         Self::Certificate,
         Self::Claim,
+        Self::ClosedRoute,
         Self::Follow,
         Self::SessionKey,
         Self::Logins,
@@ -103,6 +106,7 @@ impl Kind {
             Self::Apply => "applies.skep",
             Self::Certificate => "certificates.skep",
             Self::Claim => "claims.skep",
+            Self::ClosedRoute => "closed-routes.skep",
             Self::Follow => "follows.skep",
             Self::SessionKey => "keys.skep",
             Self::Logins => "logins.skep",
@@ -149,6 +153,7 @@ impl Document {
             Some(Kind::Apply) => self.read::<ApplyRecord>().map(drop),
             Some(Kind::Certificate) => self.read::<CertificateRecord>().map(drop),
             Some(Kind::Claim) => self.read::<ClaimRecord>().map(drop),
+            Some(Kind::ClosedRoute) => self.read::<ClosedRoute>().map(drop),
             Some(Kind::Follow) => self.read::<Follow>().map(drop),
             Some(Kind::Logins) => self.read::<Logins>().map(drop),
             Some(Kind::SealingKey) => self.read::<SealingKey>().map(drop),

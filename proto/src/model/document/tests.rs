@@ -46,6 +46,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Apply => again::<ApplyRecord>(&sample),
                 Kind::Certificate => again::<CertificateRecord>(&sample),
                 Kind::Claim => again::<ClaimRecord>(&sample),
+                Kind::ClosedRoute => again::<crate::model::route::closed::ClosedRoute>(&sample),
                 Kind::SessionKey => again::<SessionKey>(&sample),
                 Kind::Namespace => again::<Namespace>(&sample),
                 Kind::Pod => again::<crate::model::kube::record::PodRecord>(&sample),

@@ -123,6 +123,10 @@ codes! {
     "Routes and certificates" {
         /// A node's gateway does not run, for example because another program has its port.
         GatewayDown(Node): "failed",
+        /// A program of a node listens on a port that a service publishes. The program keeps its clients.
+        PortTaken(Service): "failed; warning if the program listens only on loopback",
+        /// The stored labels of a service's routes cannot be read. The paths that they name answer 503.
+        RoutesUnreadable(Service): "failed",
         /// At least 5 requests, and 20 %, got 5xx in about the last minute.
         RouteFailing(Route): "failed; warning if the service is scaled to 0",
         /// A route answers 503 because it lacks something, such as a secret. Only the first route of a service or

@@ -10,6 +10,7 @@ pub mod guest;
 pub mod namespace;
 pub mod order;
 pub mod placement;
+pub mod pod_security;
 pub mod record;
 pub mod selector;
 pub mod token;

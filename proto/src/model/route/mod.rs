@@ -5,6 +5,7 @@
 //! | `skep.route`, `skep.route.NAME` | `[http://]HOST[/PATH] [-> PORT]`; several with commas between them |
 //! | `skep.route.OPTION`, `skep.route.NAME.OPTION` | a row of [`crate::settings`], for the routes of that label |
 
+pub mod closed;
 pub mod filters;
 pub mod ingress;
 pub mod path;
@@ -22,7 +23,7 @@ use self::filters::Filters;
 use self::filters::forward_auth::ForwardAuth;
 use super::{Labels, ServiceSpec};
 use crate::labels::{ROUTE_LABEL, family};
-pub use read::{parse_network, read};
+pub use read::{parse_network, read, read_named};
 
 /// Routes of one service at most.
 pub const MAX_ROUTES: usize = 1000;
@@ -63,6 +64,16 @@ pub struct Route {
     pub filters: Option<Arc<Filters>>,
 }
 
+/// The routes of a service. Managers read its labels when it is written, and keep this beside it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceRoutes {
+    pub served: Vec<Route>,
+    /// Why the labels cannot be read. Only another release stores such labels.
+    pub fault: Option<String>,
+    /// The hosts and paths that unreadable labels name. They may have guards, so they answer 503.
+    pub closed: Vec<RouteAddress>,
+}
+
 /// The requests that a route is for. The fields are as in [`Route`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RouteAddress {
@@ -92,6 +103,15 @@ pub enum Tls {
         chain: String,
         key: String,
     },
+}
+
+impl ServiceRoutes {
+    pub fn of(labels: &Labels) -> Self {
+        match read(labels) {
+            Ok(served) => Self { served, ..Self::default() },
+            Err(fault) => Self { served: Vec::new(), fault: Some(fault), closed: read::addresses(labels) },
+        }
+    }
 }
 
 impl Route {
@@ -127,7 +147,17 @@ impl Route {
 
     /// Whether it refuses some clients.
     pub fn has_guard(&self) -> bool {
-        !(self.allow.is_empty() && self.basic_auth.is_empty()) || self.forward_auth().is_some()
+        self.guards().next().is_some()
+    }
+
+    /// The options by which it does.
+    pub fn guards(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let all = [
+            ("allow", !self.allow.is_empty()),
+            ("basic-auth", !self.basic_auth.is_empty()),
+            ("forward-auth", self.forward_auth().is_some()),
+        ];
+        all.into_iter().filter_map(|(option, is_set)| is_set.then_some(option))
     }
 
     pub fn forward_auth(&self) -> Option<&ForwardAuth> {
@@ -165,7 +195,7 @@ pub fn has_any(labels: &Labels) -> bool {
     family(labels, ROUTE_LABEL).next().is_some()
 }
 
-/// For labels that were checked. A service whose labels an earlier release has stored unchecked may have no route.
+/// For a spec on its way to admission, which refuses unreadable labels. A stored service has [`ServiceRoutes`].
 pub fn of(labels: &Labels) -> Vec<Route> {
     read(labels).unwrap_or_default()
 }

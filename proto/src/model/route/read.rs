@@ -20,6 +20,14 @@ const MAX_PATH: usize = 1024;
 /// # Errors
 /// The invalid label, and what it may be.
 pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
+    Ok(read_named(labels)?.into_iter().map(|(_, route)| route).collect())
+}
+
+/// The same with the name of each route's label, which is empty for `skep.route`.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, String> {
     let mut named: BTreeMap<&str, (Option<&str>, Vec<_>)> = BTreeMap::new();
     for (rest, value) in family(labels, ROUTE_LABEL) {
         match rest.split_once('.').or_else(|| is_option(rest, value).then_some(("", rest))) {
@@ -44,10 +52,18 @@ pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
             if addresses.len() > MAX_ROUTES {
                 return Err(format!("a service has at most {MAX_ROUTES} routes"));
             }
-            routes.push(route);
+            routes.push((name, route));
         }
     }
     Ok(routes)
+}
+
+/// The hosts and paths in labels, whatever their ports and options are.
+pub(super) fn addresses(labels: &Labels) -> Vec<RouteAddress> {
+    let named = family(labels, ROUTE_LABEL).filter(|(rest, value)| !rest.contains('.') && !is_option(rest, value));
+    let urls = named.flat_map(|(_, texts)| texts.split(',')).filter_map(|text| text.split("->").next());
+    let all = urls.filter_map(|url| read_one(url.trim(), &[]).ok()).take(MAX_ROUTES);
+    BTreeSet::from_iter(all.map(RouteAddress::from)).into_iter().collect()
 }
 
 /// An address with or without the length of a prefix.

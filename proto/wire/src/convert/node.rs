@@ -4,6 +4,7 @@ use super::DecodeError;
 use super::error::At;
 use super::field::{Field, choice, record};
 use crate::objects as wire;
+use skep_proto::model::listener::Listener;
 use skep_proto::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
 use skep_proto::model::{Availability, Node, NodeDescription, NodeRole, NodeSpec, NodeState};
 
@@ -35,7 +36,9 @@ record!(NodeDescription {
     volume_epochs,
     volume_labels,
     gateway_error,
+    listeners,
 });
+record!(Listener { protocol, port, address, program });
 record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers });
 record!(NodeProblem { check, failed, seen, advice });
 record!(WireGuard { port, key, next });

@@ -22,6 +22,7 @@ use skep_proto::model::kube::details::{
 use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::kube::placement::{PodTerm, Toleration};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
+use skep_proto::model::listener::Listener;
 use skep_proto::model::network::{IpamConfig, Subnet};
 use skep_proto::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
 use skep_proto::model::pod::*;
@@ -286,8 +287,9 @@ structs! {
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
-        transfers, volume_epochs, volume_labels, gateway_error
+        transfers, volume_epochs, volume_labels, gateway_error, listeners
     }
+    Listener { protocol, port, address, program }
     VolumeLabels { name, labels }
     TransferReport { name, epoch, stage, error, copy, backup }
     MoveFailure { reason, at, to, attempts, requested }

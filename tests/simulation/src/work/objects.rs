@@ -169,5 +169,5 @@ impl Client {
 }
 
 fn update_of(service: &Service) -> ServiceUpdate {
-    ServiceUpdate { at: service.meta.version, spec: service.spec.clone(), rollback: false, auth_from_previous: false }
+    ServiceUpdate::new(service.meta.version, service.spec.clone())
 }

@@ -132,4 +132,11 @@ fn a_guarded_path_of_another_class_does_not_fall_to_an_open_rule() {
     assert_eq!(stored(&fake, "admin").unwrap().rules[0].problem, "its class ngnix is not skep, nginx or traefik");
     objects.remove(1);
     assert!(stored(&with(&objects), "admin").is_none(), "the host is left to its own controller");
+    let mut fake = with(&objects);
+    let mut other = fake.service("shop_web").unwrap().spec.clone();
+    (other.annotations.name, other.annotations.labels) =
+        ("other".into(), [("skep.route".into(), "a.test".into())].into());
+    fake.apply(skep_backend::stacks::Step::CreateService(other));
+    fake.settle();
+    assert!(stored(&fake, "admin").is_some(), "the open route is outside of the namespace");
 }

@@ -67,3 +67,29 @@ async fn a_long_name_is_cut_for_the_host_name() {
     let service = fake.world().service_of(&fake.world().document(known("Pod"), "shop", &name).unwrap()).unwrap();
     assert_eq!(service.spec.task.containers[0].hostname, name[..63]);
 }
+
+#[tokio::test]
+async fn a_new_level_names_what_violates_it_and_refuses_its_restart() {
+    let (mut fake, all) = (shop().await, collection(known("Deployment")));
+    accepted(&mut fake, "POST", &all, example(known("Deployment"), "plain")).await;
+    let labelled =
+        |mode: &str, level| json!({"metadata": {"labels": {format!("pod-security.kubernetes.io/{mode}"): level}}});
+    let namespace = "/api/v1/namespaces/shop";
+    assert_eq!(refused(&fake, MERGE, namespace, labelled("enforce", "strict")).await.0, 422);
+    for (mode, part) in [("enforce", "the existing Deployment \"plain\" violates"), ("audit", "has no effect")] {
+        let warnings = store(&mut fake, Role::Admin, MERGE, namespace, &labelled(mode, "restricted")).await.warnings;
+        assert!(warnings.iter().any(|text| text.contains(part)), "{warnings:?}");
+    }
+    let restart =
+        json!({"spec": {"template": {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "1"}}}}});
+    assert_eq!(refused(&fake, MERGE, &format!("{all}/plain"), restart).await.0, 403);
+    accepted(&mut fake, MERGE, &format!("{all}/plain"), json!({"spec": {"replicas": 0}})).await;
+}
+
+#[tokio::test]
+async fn an_annotation_of_an_ingress_on_another_object_is_a_warning() {
+    let (mut fake, mut object) = (shop().await, example(known("Deployment"), "plain"));
+    object["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
+    let warnings = store(&mut fake, Role::Admin, "POST", &collection(known("Deployment")), &object).await.warnings;
+    assert!(warnings.iter().any(|text| text.contains("it is an annotation of an Ingress")), "{warnings:?}");
+}

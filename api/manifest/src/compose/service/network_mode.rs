@@ -1,7 +1,7 @@
 //! `network_mode: service:NAME` and `container:NAME`: the task runs in the network namespace of another service's.
 
-use skep_proto::model::single_host::SHARED_NETWORK;
 use skep_proto::model::task::NetworkAttachmentSpec;
+use skep_proto::model::task_network::SHARED_NETWORK;
 
 use crate::Problems;
 use crate::stack::{Condition, Dependency, StackService};

@@ -1,6 +1,7 @@
 //! Traefik's middlewares as options of a route.
 
 use serde_json::{Value, json};
+use skep_proto::settings::foreign_guards;
 use skep_proto::units::parse_duration;
 
 use super::rule::Rule;
@@ -54,11 +55,12 @@ pub fn add<'a>(entry: &mut Entry, rule: &Rule<'_>, names: &'a str, all: &Section
     let (mut waiting, mut read) = (Vec::from_iter(list(names).take(MAX_MIDDLEWARES + 1)), 0);
     while let Some(reference) = waiting.get(read).copied() {
         if read == MAX_MIDDLEWARES {
-            return entry.lack("further middlewares".into());
+            return entry.lack_guard("further middlewares".into());
         }
         read += 1;
         let name = ["@docker", "@swarm"].iter().find_map(|own| reference.strip_suffix(own)).unwrap_or(reference);
         let Some(middleware) = all.get(&name.to_ascii_lowercase()) else {
+            entry.lacks_guard |= foreign_guards::may_be_guard(name);
             entry.lack(format!("the middleware {reference}"));
             continue;
         };
@@ -66,6 +68,7 @@ pub fn add<'a>(entry: &mut Entry, rule: &Rule<'_>, names: &'a str, all: &Section
             if option == "chain.middlewares" {
                 waiting.extend(list(value).take(MAX_MIDDLEWARES + 1));
             } else if translate(entry, rule, middleware, (option, value)).is_none() {
+                entry.lacks_guard |= foreign_guards::names_guard(option);
                 entry.lack(format!("{option} of the middleware {name}"));
             }
         }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use skep_proto::model::{Labels, route};
+use skep_proto::settings::foreign_guards;
 use skep_proto::text::printable;
 
 use crate::problem::Problems;
@@ -17,6 +18,8 @@ use crate::stack::StackService;
 
 /// Routers of one service that are translated.
 const MAX_ROUTERS: usize = 20;
+/// In place of a guard that cannot be translated. It is no address, so the route is refused until the user has decided.
+const UNDECIDED: &str = "WHO-MAY-ENTER";
 /// In seconds.
 const YEAR: u64 = 365 * 24 * 3600;
 
@@ -34,6 +37,8 @@ struct Entry {
     lacks: BTreeSet<String>,
     /// It only sends plain requests to HTTPS, which any route does.
     is_upgrade: bool,
+    /// One of `lacks` may keep clients out.
+    lacks_guard: bool,
 }
 
 /// Warns about each service that has routers and no route. A router may use the middlewares of any service.
@@ -45,17 +50,31 @@ pub fn suggest_routes(services: &[StackService], problems: &mut Problems) {
         }
         let (routers, backends) = (sections(labels(service), "routers"), sections(labels(service), "services"));
         let (mut entries, mut lacks) = (Vec::new(), BTreeSet::new());
+        // The requests of a router that is left out may fall to any entry.
+        let mut loses_guarded_router = routers.len() > MAX_ROUTERS;
         for (at, (name, router)) in routers.iter().take(MAX_ROUTERS + 1).enumerate() {
             match Entry::of(router, &backends, &middlewares).filter(|_| at < MAX_ROUTERS) {
                 Some(entry) if entry.is_upgrade => {}
-                Some(entry) => {
-                    entries.push(entry.to_string());
-                    lacks.extend(entry.lacks);
+                Some(mut entry) => {
+                    lacks.append(&mut entry.lacks);
+                    entries.push(entry);
                 }
-                None if at < MAX_ROUTERS => drop(lacks.insert(format!("the router {name}"))),
+                None if at < MAX_ROUTERS => {
+                    let mut used = router.get("middlewares").into_iter().flat_map(|names| list(names));
+                    loses_guarded_router |= used.any(foreign_guards::may_be_guard);
+                    lacks.insert(format!("the router {name}"));
+                }
                 None => drop(lacks.insert("further routers".into())),
             }
         }
+        for entry in entries.iter_mut().filter(|entry| entry.lacks_guard || loses_guarded_router) {
+            match entry.options.iter_mut().find(|(option, _)| *option == "allow") {
+                Some((_, known)) => *known = json!([known.take(), UNDECIDED]),
+                None => entry.set("allow", UNDECIDED),
+            }
+            lacks.insert(format!("what may be a guard (replace or remove {UNDECIDED})"));
+        }
+        let entries = Vec::from_iter(entries.iter().map(Entry::to_string));
         let routes = match &entries[..] {
             [] => continue,
             [only] => only.clone(),
@@ -133,10 +152,10 @@ impl Entry {
         }
         let points = Vec::from_iter(router.get("entrypoints").into_iter().flat_map(|names| list(names)));
         for point in points.iter().filter(|point| !["web", "http", "websecure", "https"].contains(point)) {
-            entry.lack(format!("the entry point {point} (routes are on the public ports)"));
+            entry.lack_guard(format!("the entry point {point} (routes are on the public ports)"));
         }
         if let Some(options) = router.get("tls.options") {
-            entry.lack(format!("the TLS options {options}"));
+            entry.lack_guard(format!("the TLS options {options}"));
         }
         let has_tls = router.iter().any(|(key, value)| key.starts_with("tls.") || (key == "tls" && is_true(value)));
         if !has_tls && !points.is_empty() && points.iter().all(|point| ["web", "http"].contains(point)) {
@@ -169,9 +188,17 @@ impl Entry {
         match (self.options.iter_mut().find(|(known, _)| *known == option), value.into()) {
             (Some((_, Value::Object(known))), Value::Object(more)) => known.extend(more),
             (Some((_, known)), value) if *known == value => {}
+            (Some(_), _) if ["allow", "forward-auth"].contains(&option) => {
+                self.lack_guard(format!("a second {option}"))
+            }
             (Some(_), _) => self.lack(format!("a second {option}")),
             (None, value) => self.options.push((option, value)),
         }
+    }
+
+    fn lack_guard(&mut self, what: String) {
+        self.lacks_guard = true;
+        self.lack(what);
     }
 
     fn lack(&mut self, what: String) {

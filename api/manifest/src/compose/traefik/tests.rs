@@ -91,3 +91,19 @@ fn flags_of_hsts_that_browsers_ignore_are_left_out() {
         written("hsts: 1y, hsts-subdomains: true, hsts-preload: true")
     );
 }
+
+#[test]
+fn a_hint_that_lacks_a_guard_cannot_be_pasted_unchanged() {
+    for (labels, is_accepted) in [
+        ("routers.a.middlewares=gzip@file", true),
+        ("routers.a.middlewares=secured@file", false),
+        ("routers.a.entrypoints=vpn", false),
+        ("routers.a.middlewares=m\nmiddlewares.m.digestauth.users=x", false),
+        ("routers.b.rule=Host(`a.test`) && PathRegexp(`^/admin`)\nrouters.b.middlewares=authelia", false),
+    ] {
+        let hint = hint(&format!("routers.a.rule=Host(`a.test`)\n{labels}"));
+        let text = format!("services: {{web: {{image: x, {}}}}}", &hint[hint.find("x-route: ").unwrap()..]);
+        let read = fake::read(&[("f.yml", &text)], &fake::options(), &FakeDisk::default());
+        assert_eq!(read.is_ok(), is_accepted, "{hint}");
+    }
+}

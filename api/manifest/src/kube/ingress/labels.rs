@@ -44,7 +44,7 @@ struct Resolver<'a> {
     /// The Ingress that is no canary, for each host and path.
     mains: BTreeMap<&'a RouteAddress, &'a Ingress>,
     /// Routes and ports of the gateway that a service of other objects has, with its name.
-    taken: BTreeMap<&'a str, &'a str>,
+    taken: BTreeMap<&'a RouteAddress, &'a str>,
     taken_port: Option<(u16, &'a str)>,
     files: BTreeMap<String, DeclaredFile>,
 }
@@ -58,8 +58,10 @@ impl<'a> Routes<'a> {
     pub fn resolve(objects: &'a Objects, stack: &'a str, problems: &mut Problems) -> Self {
         let mut resolver = Resolver::new(objects, stack, problems);
         let served = objects.ingresses.iter().filter(|ingress| !ingress.is_foreign).flat_map(|ingress| &ingress.rules);
-        let hosts = BTreeSet::from_iter(served.clone().map(|rule| rule.host.as_str()));
-        let addresses = BTreeSet::from_iter(served.map(|rule| &rule.address));
+        // A route of any namespace or stack would get the requests.
+        let of_cluster = objects.known.routes.iter().map(|(address, _)| address);
+        let addresses = BTreeSet::from_iter(served.map(|rule| &rule.address).chain(of_cluster));
+        let hosts = BTreeSet::from_iter(addresses.iter().map(|address| address.host.as_str()));
         let would_fall_through = |rule: &Rule| {
             let wildcard = rule.host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
             [&*rule.host, &wildcard, ""].iter().any(|host| hosts.contains(host)) && !addresses.contains(&rule.address)
@@ -140,7 +142,7 @@ impl<'a> Resolver<'a> {
         let own = BTreeSet::from_iter(objects.workloads.iter().map(|workload| service_name(stack, &workload.meta)));
         let known = &objects.known;
         let taken = known.routes.iter().filter(|(_, service)| !own.contains(service));
-        let taken = taken.map(|(address, service)| (address.as_str(), service.as_str())).collect();
+        let taken = taken.map(|(address, service)| (address, service.as_str())).collect();
         let holder = |port: &u16| Some((*port, known.ports.get(&(Protocol::Tcp, *port))?.as_str()));
         let taken_port = known.gateway.0.iter().filter_map(holder).find(|(_, service)| !own.contains(*service));
         Self { objects, stack, mains, taken, taken_port, files: BTreeMap::new() }
@@ -157,7 +159,7 @@ impl<'a> Resolver<'a> {
             return Err(ingress.fault.clone().unwrap_or_default());
         }
         // The store would refuse the workload's service for these.
-        let rival = self.taken.get(&*rule.address.to_string());
+        let rival = self.taken.get(&rule.address);
         let conflict = rival.map(|service| format!("the route {} belongs to service {service}", rule.address));
         let port = |(port, service)| format!("the gateway needs port {port}, which service {service} publishes");
         if let Some(conflict) = conflict.or(self.taken_port.map(port)) {

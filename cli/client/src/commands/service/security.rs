@@ -81,8 +81,10 @@ impl SecurityFlags {
         };
         if self.privileged || !self.device.is_empty() {
             let privileges = container.privileges.get_or_insert_default();
-            privileges.privileged = self.privileged;
-            privileges.devices = self.device.iter().map(|flag| device(flag)).collect::<anyhow::Result<_>>()?;
+            privileges.privileged = self.privileged.then_some(true);
+            for flag in &self.device {
+                privileges.devices.get_or_insert_default().push(device(flag)?);
+            }
         }
         container.init = self.init.then_some(true);
         as_changes.apply(container)

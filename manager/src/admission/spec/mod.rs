@@ -1,4 +1,7 @@
-//! What the spec of a service must satisfy, whatever the state of the cluster.
+//! What the spec of a service must satisfy, whatever other services and the nodes have.
+
+pub mod files;
+mod pods;
 
 use std::collections::BTreeMap;
 
@@ -11,7 +14,7 @@ use skep_proto::model::service::EndpointMode;
 use skep_proto::model::{ServiceMode, ServiceSpec, dependency};
 use skep_wire::convert::encode;
 
-use super::{names, pods};
+use super::names;
 use crate::cron;
 
 /// Replicas of one service at most, so that a mistyped number does not fill the store.
@@ -44,7 +47,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     pods::check(&spec.task)?;
     check_resources(spec)?;
     check_ports(spec)?;
-    spec.check_single_host().map_err(ControlError::InvalidArgument)?;
+    spec.check_task_network().map_err(ControlError::InvalidArgument)?;
     for expression in &spec.task.placement.constraints {
         constraint::parse(expression).map_err(|error| ControlError::InvalidArgument(error.to_string()))?;
     }

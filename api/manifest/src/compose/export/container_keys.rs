@@ -1,7 +1,7 @@
 //! Writes the keys that `skep apply` has beyond those of `docker stack deploy`.
 
 use serde_json::{Value, json};
-use skep_proto::model::single_host::{IPV4_OPTION, IPV6_OPTION};
+use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION};
 
 use super::{remove, take};
 use crate::export::Export;

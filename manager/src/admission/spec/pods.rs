@@ -1,11 +1,11 @@
-//! Checks of tasks with several containers, and what updates by Docker's clients must preserve of them.
+//! Checks of tasks with several containers.
 
 use std::collections::BTreeSet;
 
 use skep_backend::control::ControlError;
 use skep_proto::model::pod::{Action, PodContainer, PortRedirect, Probe, Role};
 use skep_proto::model::service::Protocol;
-use skep_proto::model::{ContainerSpec, ServiceSpec, TaskSpec};
+use skep_proto::model::{ContainerSpec, TaskSpec};
 
 /// Containers in one task at most.
 const MAX_CONTAINERS: usize = 32;
@@ -128,36 +128,8 @@ fn check_action(action: &Action) -> Result<(), ControlError> {
     Err(ControlError::InvalidArgument(wrong.into()))
 }
 
-/// Preserves what Docker's clients do not know: they send a service back without it. This applies to an update that has
-/// one container and no pod settings.
-pub(super) fn preserve(spec: &mut ServiceSpec, old: &ServiceSpec) {
-    let (task, old_task) = (&mut spec.task, &old.task);
-    let [container] = task.containers.as_mut_slice() else { return };
-    let Some((first, others)) = old_task.containers.split_first() else { return };
-    if container.pod.is_some() || first.pod.is_none() {
-        return;
-    }
-    container.pod.clone_from(&first.pod);
-    container.name.clone_from(&first.name);
-    for mount in &mut container.mounts {
-        let before = first.mounts.iter().find(|old| (&old.source, &old.target) == (&mount.source, &mount.target));
-        if let (Some(volume), Some(before)) = (&mut mount.volume, before.and_then(|old| old.volume.as_ref())) {
-            (volume.scratch, volume.pinned, volume.gid) = (before.scratch, before.pinned, before.gid);
-        } else if let Some(before) = before {
-            mount.volume.clone_from(&before.volume);
-        }
-    }
-    task.containers.extend(others.iter().cloned());
-    if let (Some(endpoint), Some(before)) = (&mut spec.endpoint, &old.endpoint) {
-        endpoint.redirects.clone_from(&before.redirects);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::service::EndpointSpec;
-    use skep_proto::model::{Annotations, ServiceMode};
-
     use super::*;
 
     fn container(name: &str, role: Role) -> ContainerSpec {
@@ -176,38 +148,7 @@ mod tests {
         }
     }
 
-    fn service(task: TaskSpec, redirects: Vec<PortRedirect>) -> ServiceSpec {
-        ServiceSpec {
-            annotations: Annotations::default(),
-            task,
-            mode: ServiceMode::Global,
-            update: None,
-            rollback: None,
-            endpoint: Some(EndpointSpec { redirects, ..EndpointSpec::default() }),
-            order: None,
-            storage: None,
-        }
-    }
-
     const REDIRECT: PortRedirect = PortRedirect { protocol: Protocol::Tcp, port: 80, target: 8080 };
-
-    #[test]
-    fn a_docker_client_changes_the_first_container_and_preserves_the_others() {
-        let sent = TaskSpec {
-            containers: vec![ContainerSpec { image: "y".into(), ..ContainerSpec::default() }],
-            force_update: 1,
-            ..TaskSpec::default()
-        };
-        let mut sent = service(sent, Vec::new());
-        preserve(&mut sent, &service(pod(), vec![REDIRECT]));
-        let mut expected = TaskSpec { force_update: 1, ..pod() };
-        expected.containers[0].image = "y".into();
-        assert_eq!(sent, service(expected, vec![REDIRECT]));
-        let one_less = TaskSpec { containers: vec![container("web", Role::Main)], ..TaskSpec::default() };
-        let mut sent = service(one_less.clone(), Vec::new());
-        preserve(&mut sent, &service(pod(), vec![REDIRECT]));
-        assert_eq!(sent, service(one_less, Vec::new()));
-    }
 
     #[test]
     fn invalid_pods_are_refused() {

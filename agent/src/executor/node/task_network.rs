@@ -1,21 +1,15 @@
-//! What tasks of Compose files have as on a single host: the network of another service, a fixed address, Docker's
-//! socket, and an end that is no completion.
-
-use std::os::unix::fs::FileTypeExt;
+//! Tasks in the network namespace of another service, and tasks with fixed addresses.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use skep_engine::containers::WaitCondition;
+use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{Container, ContainerConfig, NetworkMode};
-use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::status::Reason;
-use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{ContainerId, ContainerSpec};
 use skep_runner::{Connection, Owner, is_live};
 
 use super::NodeExecutor;
-use super::lifecycle::restart_condition;
-use crate::executor::{Containers, ExecutorError, Exit, TaskUnit};
+use crate::executor::{ExecutorError, TaskUnit};
 
 impl NodeExecutor {
     /// The task whose network this one needs, or the one that still has its address.
@@ -80,29 +74,6 @@ impl NodeExecutor {
     pub(super) fn network_end(&self, unit: &TaskUnit) -> Option<BoxFuture<'static, ()>> {
         let end = self.runner.containers.wait(self.joined(unit)?, WaitCondition::NotRunning);
         Some(end.map_or_else(|_| std::future::ready(()).boxed(), |end| end.map(drop).boxed()))
-    }
-
-    /// A server exits with 0 when its machine shuts down or `docker stop` ends it. It has not completed, and a policy
-    /// that restarts after failures must bring it back.
-    pub(super) fn with_cause(&self, unit: &TaskUnit, containers: Containers) -> Containers {
-        let Containers::Ended(exit) = containers else { return containers };
-        let was_stopped = exit == Exit::default()
-            && restart_condition(unit) == RestartCondition::OnFailure
-            && PodDetails::of_task(&unit.spec.task).is_none()
-            && self.runner.containers.was_stopped(unit.container_id(0));
-        // The end of its network may have made it fail, or kept it from starting.
-        let is_interrupted = was_stopped || (exit != Exit::default() && self.has_lost_network(unit));
-        Containers::Ended(Exit { is_interrupted, ..exit })
-    }
-
-    /// Replaces Docker's socket by the daemon's own. Managers place such a task here only if the node allows it.
-    pub(super) fn provide_socket(&self, spec: &mut ContainerSpec) {
-        let is_socket = |path: &str| std::fs::metadata(path).is_ok_and(|file| file.file_type().is_socket());
-        for mount in spec.mounts.iter_mut().filter(|mount| mount.is_docker_socket()) {
-            if self.description.lacks_docker_socket() && !is_socket(&mount.source) {
-                mount.source = self.api_socket.display().to_string();
-            }
-        }
     }
 }
 

@@ -53,8 +53,8 @@ pub fn to_control_error(refusal: Refusal) -> ControlError {
         | Refusal::AddressInUse { .. }
         | Refusal::SubnetOverlap { .. }
         | Refusal::VniInUse { .. }
-        | Refusal::Exists { .. }
-        | Refusal::Invalid { .. }) => ControlError::InvalidArgument(refusal.to_string()),
+        | Refusal::Exists { .. }) => ControlError::InvalidArgument(refusal.to_string()),
+        Refusal::Invalid { reason } => ControlError::InvalidArgument(reason),
         refusal @ (Refusal::TaskGone
         | Refusal::LastManager
         | Refusal::NoIngress

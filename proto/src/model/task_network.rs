@@ -1,11 +1,7 @@
-//! What tasks have in common with containers on a single host: the network of another service, fixed addresses,
-//! Docker's socket, and privileges that a node must allow.
+//! Tasks in the network namespace of another service, and tasks with fixed addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::container::{Mount, MountKind};
-use super::kube::details::PodDetails;
-use super::node::Allowance;
 use super::task::NetworkAttachmentSpec;
 use super::{ServiceSpec, TaskSpec};
 
@@ -14,8 +10,6 @@ pub const SHARED_NETWORK: &str = "service:";
 /// The driver options of an attachment that fix the task's addresses. Docker's clients keep options in an update.
 pub const IPV4_OPTION: &str = "skep.ipv4-address";
 pub const IPV6_OPTION: &str = "skep.ipv6-address";
-/// Where programs look for Docker's API.
-pub const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
 impl NetworkAttachmentSpec {
     /// The addresses that the task must have on this network.
@@ -23,12 +17,6 @@ impl NetworkAttachmentSpec {
         let v4 = self.driver_options.get(IPV4_OPTION).and_then(|text| text.parse::<Ipv4Addr>().ok());
         let v6 = self.driver_options.get(IPV6_OPTION).and_then(|text| text.parse::<Ipv6Addr>().ok());
         v4.map(IpAddr::V4).into_iter().chain(v6.map(IpAddr::V6))
-    }
-}
-
-impl Mount {
-    pub fn is_docker_socket(&self) -> bool {
-        self.kind == MountKind::Bind && DOCKER_SOCKETS.contains(&self.source.as_str())
     }
 }
 
@@ -46,45 +34,14 @@ impl TaskSpec {
     pub fn connects_at_start(&self) -> bool {
         self.shared_network().is_some() || self.has_fixed_address()
     }
-
-    /// What the operator of a node must allow for it.
-    pub fn allowances(&self) -> Vec<Allowance> {
-        let privileges = || self.containers.iter().filter_map(|container| container.privileges.as_ref());
-        let options = || self.containers.iter().filter_map(|container| container.host_options.as_deref());
-        let needs = |what: &Allowance| match what {
-            Allowance::Privileged => {
-                privileges().any(|asked| asked.privileged)
-                    || options().any(|asked| asked.is_privileged())
-                    || PodDetails::of_task(self).is_some_and(|pod| pod.host_pid || pod.host_ipc)
-            }
-            Allowance::Device => {
-                privileges().any(|asked| !asked.devices.is_empty())
-                    || options().any(|asked| !asked.device_rules.is_empty())
-            }
-            Allowance::Socket => self.containers.iter().flat_map(|one| &one.mounts).any(Mount::is_docker_socket),
-        };
-        Allowance::ALL.into_iter().filter(needs).collect()
-    }
 }
 
 impl ServiceSpec {
-    /// What it has that a node below cluster version 11 would misread, in words for the user.
-    pub fn single_host_feature(&self) -> Option<&'static str> {
-        let mut ports = self.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-        let features = [
-            (ports.any(|port| port.address.is_some()), "a port on one address"),
-            (self.task.shared_network().is_some(), "the network of another service"),
-            (self.task.has_fixed_address(), "a fixed address"),
-            (self.task.containers.iter().any(|one| one.host_options.is_some()), "settings of a plain container"),
-        ];
-        features.into_iter().find_map(|(is_used, words)| is_used.then_some(words))
-    }
-
     /// Checks its shared network and its fixed addresses, as far as they do not depend on the cluster.
     ///
     /// # Errors
     /// What is wrong, and what to do.
-    pub fn check_single_host(&self) -> Result<(), String> {
+    pub fn check_task_network(&self) -> Result<(), String> {
         if let Some(other) = self.task.shared_network() {
             if other.is_empty() || other == self.annotations.name || self.task.networks.len() > 1 {
                 return Err(format!("the network {SHARED_NETWORK}NAME names another service, and is the only one"));

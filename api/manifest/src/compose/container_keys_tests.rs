@@ -116,15 +116,6 @@ fn what_docker_refuses_is_refused_with_a_reason() {
 }
 
 #[test]
-fn a_port_that_loses_its_address_says_so_to_the_manager() {
-    let observed =
-        applied(&wanted("services: {a: {image: x, pid: host, ports: ['127.0.0.1:80:80']}}"), Observed::default());
-    let widening = plan(&wanted("services: {a: {image: x, ports: ['80:80']}}"), &observed, PRUNE);
-    assert_eq!(written(&widening)["EndpointSpec"]["Ports"][0]["HostIP"], "0.0.0.0");
-    assert_eq!(written(&widening)["TaskTemplate"]["ContainerSpec"]["HostOptions"], json!({}));
-}
-
-#[test]
 fn services_of_inactive_profiles_stay_with_what_they_use() {
     let text = "services: {a: {image: x}, ops: {image: x, profiles: [ops], networks: [n], configs: [c]}}\n\
                 networks: {n: }\nconfigs: {c: {content: x}}";

@@ -1,0 +1,99 @@
+//! The ports of the node's own programs. The routing mesh translates addresses before a socket sees the packet, so it
+//! would take their clients.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use skep_proto::model::service::{Protocol, addresses_overlap};
+
+use super::ingress::{Ingress, Port, Published};
+
+/// Linux's default range for sockets that ask for no port (`ip_local_port_range`).
+const EPHEMERAL: RangeInclusive<u16> = 32768..=60999;
+
+#[derive(Debug, Default)]
+pub struct Listeners {
+    open: BTreeSet<Port>,
+    /// Those that the last regular check found; `None` before the first.
+    checked: Option<BTreeSet<Port>>,
+    /// Those that the check before found too.
+    lasting: BTreeSet<Port>,
+}
+
+impl Listeners {
+    /// Records the sockets that are open now. Only regular checks tell how long they last.
+    pub fn observe(&mut self, open: BTreeSet<Port>, is_regular: bool) {
+        if is_regular || self.checked.is_none() {
+            self.lasting = &open & self.checked.as_ref().unwrap_or(&open);
+            self.checked = Some(open.clone());
+        }
+        self.open = open;
+    }
+
+    /// Those whose clients the published ports would take.
+    pub fn contested(&self, published: impl Iterator<Item = Port>) -> BTreeSet<Port> {
+        // The socket of a UDP client looks like a server's, but is soon closed.
+        let is_server =
+            |own: &Port| own.0 == Protocol::Tcp || !EPHEMERAL.contains(&own.1) || self.lasting.contains(own);
+        published.flat_map(|port| overlapping(&self.open, port)).filter(is_server).collect()
+    }
+
+    /// Those worth an entry in the managers' log: they last, and have a number that was not drawn at random.
+    pub fn stable(&self) -> impl Iterator<Item = Port> {
+        self.lasting.iter().copied().filter(|port| !EPHEMERAL.contains(&port.1))
+    }
+}
+
+pub fn overlapping(listeners: &BTreeSet<Port>, (protocol, number, address): Port) -> impl Iterator<Item = Port> {
+    let same = listeners.range((protocol, number, None)..).take_while(move |own| (own.0, own.1) == (protocol, number));
+    same.copied().filter(move |own| addresses_overlap(own.2, address))
+}
+
+/// The published ports without the addresses on which programs listen.
+pub fn spare(mut ingress: Ingress, listeners: &BTreeSet<Port>) -> Ingress {
+    for port in Vec::from_iter(ingress.keys().copied()) {
+        let own = Vec::from_iter(overlapping(listeners, port));
+        if own.iter().any(|own| own.2.is_none() || *own == port) {
+            ingress.remove(&port);
+        } else {
+            let nobody = || Arc::new(Published { target: port.1, tasks: Vec::new(), twins: Vec::new() });
+            ingress.extend(own.into_iter().map(|own| (own, nobody())));
+        }
+    }
+    ingress
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tcp(number: u16, address: &str) -> Port {
+        (Protocol::Tcp, number, address.parse().ok())
+    }
+
+    #[test]
+    fn a_program_keeps_the_addresses_on_which_it_listens_and_no_others() {
+        let tasks = Arc::new(Published { target: 1, tasks: vec![[10, 0, 0, 1].into()], twins: Vec::new() });
+        let published = [tcp(22, ""), tcp(25, "127.0.0.1"), tcp(53, ""), tcp(80, "192.0.2.1"), tcp(81, "::1")];
+        let own = [tcp(22, ""), tcp(25, ""), tcp(53, "127.0.0.53"), tcp(80, "127.0.0.1"), tcp(81, "::1")];
+        let left = spare(published.into_iter().map(|port| (port, Arc::clone(&tasks))).collect(), &own.into());
+        assert_eq!(
+            Vec::from_iter(left.iter().map(|(port, to)| (*port, to.tasks.len()))),
+            [(tcp(53, ""), 1), (tcp(53, "127.0.0.53"), 0), (tcp(80, "192.0.2.1"), 1)]
+        );
+    }
+
+    #[test]
+    fn a_server_is_spared_at_once_and_reported_when_it_lasts() {
+        let (mut listeners, ssh, drawn) = (Listeners::default(), tcp(22, ""), (Protocol::Udp, 50_000, None));
+        let mut check = |open: &[Port]| {
+            listeners.observe(open.iter().copied().collect(), true);
+            (Vec::from_iter(listeners.contested([ssh, drawn].into_iter())), Vec::from_iter(listeners.stable()))
+        };
+        assert_eq!(check(&[]), (vec![], vec![]));
+        assert_eq!(check(&[ssh, drawn]), (vec![ssh], vec![]));
+        assert_eq!(check(&[ssh, drawn]), (vec![ssh, drawn], vec![ssh]));
+        assert_eq!(check(&[]), (vec![], vec![]));
+    }
+}

@@ -1,0 +1,121 @@
+//! Guards that cover less than they seem to, or that cannot work.
+
+use skep_backend::admission::Review;
+use skep_proto::command_line::quote;
+use skep_proto::labels::{ROUTE_LABEL, STACK_LABEL};
+use skep_proto::model::route::filters::forward_auth::Server;
+use skep_proto::model::route::{self, Route};
+use skep_proto::model::service::Protocol;
+use skep_proto::model::{NetworkId, ServiceSpec};
+
+use crate::admission::routes::closed;
+use crate::gateway::status::lacks_authenticator;
+use crate::store::State;
+
+pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: &State) {
+    let [old, new] =
+        [before, after].map(|spec| spec.map(|spec| route::of(&spec.annotations.labels)).unwrap_or_default());
+    let Some(spec) = after.or(before) else { return };
+    let name = &spec.annotations.name;
+    let [known, found] = [before, after].map(|spec| spec.map(|spec| gaps(spec, state)).unwrap_or_default());
+    for (known, found) in known.into_iter().zip(found) {
+        if let (None, Some(text)) = (known, found) {
+            review.warnings.push(format!("service {name}: {text}"));
+        }
+    }
+    if old == new {
+        return;
+    }
+    let added = || new.iter().filter(|route| !old.contains(route));
+    let has_new_server = |route: &&Route| {
+        !old.iter().any(|known| known.host == route.host && known.forward_auth() == route.forward_auth())
+    };
+    review.faults.extend(added().filter(has_new_server).find_map(|route| unanswered(route, state)));
+    let is_opened = |route: &&Route| {
+        let address = route.address();
+        !route.has_guard() && closed(&address, state).is_some() && !old.iter().any(|known| known.address() == address)
+    };
+    review.warnings.extend(added().filter(is_opened).map(|route| {
+        format!("service {name}: the route {} has no guard, and that of a removed service had one", route.address())
+    }));
+    let is_closed = |route: &&Route| closed(&route.address(), state).is_some() && state.route_owners(route).is_empty();
+    review.notes.extend(old.iter().filter(|route| route.has_guard() && !new.contains(route)).filter(is_closed).map(
+        |route| {
+            let address = route.address();
+            format!(
+                "{address} has a guard, and stays closed without {name}: `skep route rm {}` opens it",
+                quote(&address)
+            )
+        },
+    ));
+    review.warnings.extend(as_authenticator(spec, (&old, &new), state));
+}
+
+/// What the change does to the routes that ask this service who may enter.
+fn as_authenticator(spec: &ServiceSpec, (old, new): (&[Route], &[Route]), state: &State) -> Option<String> {
+    let name = &spec.annotations.name;
+    state.routes().find_map(|(guarded, of)| {
+        let auth = guarded.forward_auth()?;
+        let is_named = matches!(&auth.server, Server::Service(asked, _) if asked == name);
+        let answers =
+            |route: &Route| (is_named || auth.host(guarded) == Some(&route.host)) && auth.is_served_by(route, guarded);
+        match [old, new].map(|routes| routes.iter().any(answers)) {
+            [true, false] => unanswered(guarded, state),
+            [false, true] if !is_named && is_foreign(spec, &of.spec) => Some(format!(
+                "service {name} now decides who may enter {} of service {}, whose forward-auth names its host",
+                guarded.address(),
+                of.spec.annotations.name
+            )),
+            [_, _] => None,
+        }
+    })
+}
+
+fn unanswered(route: &Route, state: &State) -> Option<String> {
+    Some(format!("the route {} would answer 503: {}", route.address(), lacks_authenticator(state, route)?))
+}
+
+/// The first way around a guard of each kind: another route, a published port, a network.
+fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 3] {
+    let routes = route::read_named(&spec.annotations.labels).unwrap_or_default();
+    let guarded = || routes.iter().filter(|(_, route)| route.has_guard());
+    // The entries of a list in `x-route` have numbers, and plainly their own options.
+    let open = routes
+        .iter()
+        .find(|(name, route)| !route.has_guard() && route.redirect_to.is_empty() && name.parse::<u32>().is_err());
+    let guard = guarded().find(|(name, _)| name.is_empty()).and_then(|(_, route)| route.guards().next());
+    let by_route = guard.zip(open).map(|(guard, (name, route))| {
+        format!(
+            "{ROUTE_LABEL}.{guard} does not guard {}: add {ROUTE_LABEL}.{name}.{guard}, unless it is public",
+            route.address()
+        )
+    });
+    let ports = spec.ports().filter(|port| port.protocol == Protocol::Tcp);
+    let by_port = ports.filter(|port| !port.address.is_some_and(|address| address.is_loopback())).find_map(|port| {
+        let (_, route) = guarded().find(|(_, route)| route.port == port.target)?;
+        Some(format!(
+            "publishing port {} bypasses the guard of {}: a route needs no published port",
+            port.target,
+            route.address()
+        ))
+    });
+    let by_network = guarded().find(|(_, route)| route.forward_auth().is_some()).and_then(|(_, route)| {
+        let own =
+            Vec::from_iter(spec.task.networks.iter().map(|on| &on.target).filter(|id| id.parse::<NetworkId>().is_ok()));
+        let mut others =
+            state.services().values().filter(|other| !other.pending_delete && is_foreign(spec, &other.spec));
+        let other = others.find(|other| other.spec.task.networks.iter().any(|on| own.contains(&&on.target)))?;
+        Some(format!(
+            "{} shares a network with it, and can claim to be any user past the forward-auth of {}",
+            other.spec.annotations.name,
+            route.address()
+        ))
+    });
+    [by_route, by_port, by_network]
+}
+
+fn is_foreign(spec: &ServiceSpec, other: &ServiceSpec) -> bool {
+    let [own, theirs] =
+        [spec, other].map(|spec| spec.annotations.labels.get(STACK_LABEL).ok_or(&spec.annotations.name));
+    own != theirs
+}

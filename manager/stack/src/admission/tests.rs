@@ -1,0 +1,275 @@
+//! Plans and applies against the manager's real store.
+
+use proptest::prelude::*;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use skep_backend::admission::Trial;
+use skep_backend::stacks::{Draft, StackPlanner, Step};
+use skep_backend::state::ClusterState;
+use skep_backend::state::testing::World;
+use skep_manager::control::View;
+use skep_manager::store::{Change, State};
+use skep_manifest::reader::Isolated;
+use skep_manifest::{Input, Options};
+use skep_plan::checkout::Checkout;
+use skep_plan::{How, Prune};
+use skep_proto::labels::{ALLOW_LABEL, DOCKER_SOCKET_LABEL};
+use skep_proto::model::cluster::RootCa;
+use skep_proto::model::feature::{CLUSTER_VERSION, Feature};
+use skep_proto::model::node::ManagerMembership;
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::{Cluster, ClusterId, Node, NodeRole};
+
+use crate::decide::{Decision, decide};
+use crate::record::{Apply, Object, Record, Stage, all_targets};
+use crate::revisions::History;
+use crate::{Answer, Applies, Request, StackLimit};
+
+struct Store(Box<dyn Trial>, StdRng);
+
+impl Store {
+    fn new() -> Self {
+        Self::with(|_, _| {})
+    }
+
+    /// With the worker `a` and the manager `b`.
+    fn with(change: impl FnOnce(&mut Node, &mut Node)) -> Self {
+        let mut world = World::new(&["a", "b"]);
+        let [mut a, mut b] = [("a", NodeRole::Worker), ("b", NodeRole::Manager)].map(|(name, role)| {
+            let node = World::node(&mut world, name);
+            (node.spec.role, node.description.cluster_version, node.manager) = (role, CLUSTER_VERSION, None);
+            node.description.engine_labels.insert(DOCKER_SOCKET_LABEL.into(), "false".into());
+            node.clone()
+        });
+        b.manager = Some(ManagerMembership { raft_id: 1, address: "192.0.2.1:2377".parse().unwrap() });
+        change(&mut a, &mut b);
+        let cluster = Cluster {
+            id: ClusterId(1),
+            meta: Default::default(),
+            spec: Default::default(),
+            root_ca: RootCa { certificates: String::new(), key: String::new() },
+            join_tokens: Default::default(),
+            address_pools: vec!["10.0.0.0/8".parse().unwrap()],
+            subnet_size: 24,
+            data_path_port: 4789,
+            format: 1,
+            unlock: None,
+            rotation: None,
+            ingress_removed: false,
+            backup_targets: Vec::new(),
+            state_backups: None,
+            gateway: None,
+            infra: None,
+        };
+        let state =
+            State::default().after(vec![Change::create(&cluster), Change::create(&a), Change::create(&b)].into());
+        Self(View(state.unwrap().into()).trial().unwrap(), StdRng::seed_from_u64(1))
+    }
+
+    /// `None` if the reader of files refuses the text.
+    fn request(&self, stack: &str, text: &str) -> Option<Request> {
+        let input = Input { name: "f.yml".into(), text: text.into(), directory: "/".into() };
+        let options = Options { stack: Some(stack.into()), env_files: Some(Vec::new()), ..Options::default() };
+        let read =
+            skep_manifest::read(&[input], &options, &Isolated).inspect_err(|problems| println!("{problems}")).ok()?;
+        let request = Request::of(&read, "test".into(), History::of(&*self.0.state(), stack).unwrap().last());
+        Some(Request { how: How { force: false, prune: Prune::Owned }, ..request })
+    }
+
+    fn decide(&self, request: &Request) -> Decision {
+        decide(request, Default::default(), &*self.0.state(), self.0.state().now()).unwrap()
+    }
+
+    /// Runs the leader's planner, with the steps of each plan in any order. It must reach every target.
+    fn run(&mut self, request: Request) -> Answer {
+        let (stack, dry) = (request.wanted.name.clone(), Request { dry_run: true, ..request });
+        let (tried, Decision { answer, targets }) =
+            (self.decide(&dry).answer, self.decide(&Request { dry_run: false, ..dry }));
+        assert_eq!((&tried.refusals, &tried.text), (&answer.refusals, &answer.text));
+        if targets.is_empty() {
+            return answer;
+        }
+        let record = Record { stage: Stage::Running, targets: targets.len(), ..Record::default() };
+        self.put(Apply::create(&stack, self.0.state().index(), &record));
+        let apply = Apply::all(&*self.0.state(), &stack).pop().unwrap();
+        targets.iter().enumerate().for_each(|(position, target)| self.put(apply.target(position, target)));
+        loop {
+            let mut actions = Applies.plan(&self.0.state(), &stack, self.0.state().now()).actions;
+            actions.shuffle(&mut self.1);
+            let outcomes = Vec::from_iter(actions.into_iter().map(|action| self.0.execute(action)));
+            if outcomes.iter().all(Result::is_err) {
+                assert!(all_targets(&*self.0.state(), &stack).is_empty(), "{}{outcomes:?}", answer.text);
+                assert_eq!(Apply::all(&*self.0.state(), &stack).pop().unwrap().record.failures, [""; 0]);
+                return answer;
+            }
+        }
+    }
+
+    fn put(&mut self, draft: Draft) {
+        self.0.execute(Step::Put(draft).into()).unwrap();
+    }
+
+    /// Returns the plan.
+    #[track_caller]
+    fn apply(&mut self, stack: &str, text: &str) -> String {
+        let answer = self.run(self.request(stack, text).unwrap());
+        assert_eq!(answer.refusals, []);
+        answer.text
+    }
+
+    #[track_caller]
+    fn refuses(&mut self, text: &str, part: &str) {
+        let refusals = self.run(self.request("demo", text).unwrap()).refusals;
+        assert!(!refusals.is_empty() && refusals.iter().all(|one| one.message.contains(part)), "{part}: {refusals:?}");
+    }
+}
+
+/// Each service has a name and further keys.
+fn file(services: &[(&str, &str)]) -> String {
+    let services = Vec::from_iter(services.iter().map(|(name, keys)| format!("{name}: {{image: x, {keys}}}")));
+    format!("services: {{{}}}\n", services.join(", "))
+}
+
+const NETWORK: &str = "networks: {n: {ipam: {config: [{subnet: 10.0.0.0/24}]}}}";
+const GUARDED: &str = "x-route: {host: a.test, path: /admin, allow: 192.0.2.1}";
+const CLAIMS: [&str; 9] = [
+    "ports: ['1:1']",
+    GUARDED,
+    "networks: {n: {ipv4_address: 10.0.0.9}}",
+    "ports: ['80:1']",
+    "x-route: a.test",
+    "ports: ['2:1'], x-route: b.test",
+    "ports: ['127.0.0.1:1:1']",
+    "ports: [{published: 2, target: 1, mode: host}]",
+    "",
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn a_dry_run_and_the_apply_agree(
+        releases in prop::collection::vec(
+            (prop::bool::weighted(0.8), any::<bool>(), Just(CLAIMS).prop_shuffle(), 0..3usize),
+            2..6,
+        ),
+    ) {
+        let mut store = Store::new();
+        for (is_own, depends, claims, first) in releases {
+            let names = &["a", "b", "c", "d", "e"][first..first + 3];
+            let keys = if depends { format!("depends_on: [{}], {}", names[2], claims[0]) } else { claims[0].into() };
+            let text = file(&[(names[0], &keys), (names[1], claims[1]), (names[2], claims[2])]) + NETWORK;
+            if let Some(request) = store.request(if is_own { "demo" } else { "other" }, &text) {
+                store.run(request);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_removed_service_goes_first_only_if_another_needs_what_it_has() {
+    for (old, new) in [(0, 0), (1, 1), (2, 2), (3, 4), (4, 3)] {
+        let mut store = Store::new();
+        store.apply("demo", &(file(&[("old", CLAIMS[old]), ("idle", "")]) + NETWORK));
+        let plan = store.apply("demo", &(file(&[("new", CLAIMS[new])]) + NETWORK));
+        assert!(["demo_old", "demo_new", "demo_idle"].map(|name| plan.find(name).unwrap()).is_sorted(), "{plan}");
+    }
+}
+
+#[test]
+fn ports_may_move_along_a_chain_but_not_in_a_cycle() {
+    let text = |ports: [u16; 3]| {
+        let [a, b, c] = ports.map(|port| format!("ports: ['{port}:80']"));
+        file(&[("a", &a), ("b", &b), ("c", &c)])
+    };
+    let mut store = Store::new();
+    store.apply("demo", &text([1, 2, 3]));
+    store.refuses(&text([2, 3, 1]), "cannot exchange ports");
+    store.apply("demo", &text([2, 3, 4]));
+}
+
+#[test]
+fn the_plan_refuses_what_is_taken() {
+    let mut store = Store::new();
+    let taken = "configs: {c: {name: taken, content: x}}\nnetworks: {n: {name: taken}}";
+    store.apply("other", &(file(&[("a", "ports: ['1:1'], x-route: a.test, configs: [c], networks: [n]")]) + taken));
+    for (keys, declared, part) in [
+        ("ports: ['1:1']", "", "in use by service 'other_a'"),
+        ("ports: ['80:80']", "", "cannot both have port 80"),
+        ("ports: ['2377:1']", "", "its managers"),
+        ("x-route: a.test", "", "belongs to service other_a"),
+        ("configs: [c]", "configs: {c: {name: taken, content: y}}", "does not belong to this stack"),
+        ("configs: [c]", "configs: {c: {name: demo.revision.1.1, content: y}}", "is reserved"),
+        ("networks: [n]", "networks: {n: {name: taken}}", "does not belong to this stack"),
+        ("networks: [n]", NETWORK, "overlaps 10.0.0.0/24 of network taken"),
+    ] {
+        store.refuses(&(file(&[("a", keys)]) + declared), part);
+    }
+}
+
+#[test]
+fn forward_auth_needs_an_answer_by_the_end_of_the_release() {
+    let (mut store, app) = (Store::new(), ("app", "x-route: {host: a.test, forward-auth: 'http://sso/check'}"));
+    store.refuses(&file(&[app, ("sso", "")]), "forward-auth needs a route of the service demo_sso");
+    store.apply("demo", &file(&[app, ("sso", "x-route: sso.test")]));
+}
+
+#[test]
+fn a_token_takes_neither_a_closed_path_nor_a_host_from_a_route_for_all() {
+    let mut store = Store::new();
+    let is_allowed = |store: &Store, host: &str| {
+        let request = store.request("demo", &file(&[("web", &format!("x-route: {host}"))])).unwrap();
+        StackLimit(["demo".to_owned()].into()).check_request(&request, &*store.0.state()).is_ok()
+    };
+    store.apply("demo", &file(&[("web", "x-route: own.test")]));
+    store.apply("other", &file(&[("admin", GUARDED)]));
+    assert!(store.apply("other", &file(&[("web", "")])).contains("`skep route rm a.test/admin`"));
+    assert_eq!(["a.test", "b.test"].map(|host| is_allowed(&store, host)), [false, true]);
+    store.apply("other", &file(&[("web", "x-route: '*'")]));
+    assert_eq!(["b.test", "own.test"].map(|host| is_allowed(&store, host)), [false, true]);
+}
+
+#[test]
+fn pod_security_judges_what_an_apply_adds() {
+    let mut store = Store::new();
+    store.apply("demo", &file(&[("a", "cap_add: [NET_ADMIN]")]));
+    let labelled = r#"{"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}"#;
+    store.put(Draft::new(None, "namespaces//demo".into(), SecretData(labelled.into())));
+    store.apply("demo", &file(&[("a", "cap_add: [NET_ADMIN], command: other")]));
+    store.refuses(&file(&[("a", "network_mode: host")]), "host namespaces");
+    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: a, image: x}]}}";
+    store.refuses(pod, "runAsNonRoot != true");
+}
+
+#[test]
+fn one_command_allows_all_that_a_stack_needs() {
+    let answer = |store: Store| {
+        let text = file(&[("a", "volumes: ['/var/run/docker.sock:/s']"), ("b", "pid: host, devices: [/dev/x]")]);
+        let mut request = store.request("demo", &text).unwrap();
+        let services = request.wanted.services.keys().map(|name| (name.clone(), Default::default())).collect();
+        request.wanted.checkout = Some(Checkout { services, ..Checkout::default() });
+        store.decide(&request).answer
+    };
+    let (refusals, command) = (answer(Store::new()).refusals, "`skep node policy b --allow privileged,device,socket`");
+    assert!(refusals.len() == 2 && refusals.iter().all(|one| one.message.ends_with(command)), "{refusals:?}");
+    let allowed = answer(Store::with(|a, b| {
+        a.description.engine_labels.clear();
+        b.spec.annotations.labels.insert(ALLOW_LABEL.into(), "privileged,device".into());
+    }));
+    assert_eq!(allowed.refusals, []);
+    assert!(allowed.text.contains("the socket of a worker such as a"), "{}", allowed.text);
+}
+
+#[test]
+fn removals_are_marked_only_while_an_earlier_leader_may_execute_them() {
+    for (version, is_marked) in [(Feature::Stacks.version() - 1, true), (CLUSTER_VERSION, false)] {
+        let mut store = Store::with(|_, b| b.description.cluster_version = version);
+        store.apply("demo", &file(&[("a", "cpu_shares: 512, ports: ['127.0.0.1:1:1']")]));
+        let request = store.request("demo", &file(&[("a", "ports: ['1:1']")])).unwrap();
+        let has_marks = |wanted| matches!(wanted, Object::Service { spec, .. } if spec.0.compose_feature().is_some());
+        assert_eq!(store.decide(&request).targets.into_iter().any(|target| has_marks(target.wanted)), is_marked);
+        store.run(request);
+        assert_eq!(store.0.state().service_named("demo_a").unwrap().spec.compose_feature(), None);
+    }
+}
