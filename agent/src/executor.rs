@@ -135,6 +135,15 @@ pub struct Used {
     pub memory: u64,
 }
 
+/// A running container that writes to the storage of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Writer {
+    /// `None` for one that Compose has started.
+    pub task: Option<TaskId>,
+    pub name: String,
+    pub source: skep_proto::model::mount_source::MountSource,
+}
+
 /// Runs tasks on the node.
 #[async_trait]
 pub trait Executor: Send + Sync + 'static {
@@ -164,6 +173,11 @@ pub trait Executor: Send + Sync + 'static {
     /// What a task that connects at its start must still wait for; `None` if it can be created.
     async fn awaited(&self, _unit: &TaskUnit) -> Option<Reason> {
         None
+    }
+
+    /// Those of the stack's other services, and of a Compose project with its name. The task's containers exist.
+    fn other_writers(&self, _unit: &TaskUnit) -> Vec<Writer> {
+        Vec::new()
     }
 
     /// Creates the containers without starting them.

@@ -3,7 +3,9 @@
 use std::os::unix::fs::MetadataExt;
 
 use skep_backend::EngineError;
-use skep_proto::model::survey::{FoundPath, FoundVolume, Survey, SurveyQuery};
+use skep_proto::model::engine::{Container, ContainerRestart};
+use skep_proto::model::survey::{FoundContainer, FoundPath, FoundVolume, Survey, SurveyQuery};
+use skep_runner::is_live;
 
 use crate::NodeEngine;
 
@@ -24,7 +26,20 @@ const NETWORK_FILE_SYSTEMS: [u32; 10] = [
 
 impl NodeEngine {
     pub(super) async fn survey(&self, query: SurveyQuery) -> Result<Survey, EngineError> {
-        let SurveyQuery { listening, paths, volumes } = query;
+        let SurveyQuery { listening, paths, volumes, project, written } = query;
+        let container = |plain: &Container| {
+            let found = FoundContainer {
+                id: plain.config.id.to_string(),
+                name: plain.config.name.clone(),
+                service: plain.compose_service(&project).map(str::to_owned),
+                is_active: is_live(plain.state.status) || plain.config.restart == ContainerRestart::Always,
+                written: plain.written().map(|(target, source)| (target.clone(), source)).collect(),
+            };
+            let writes = found.written.values().any(|source| written.iter().any(|asked| asked.overlaps(source)));
+            (found.service.is_some() || (writes && found.is_active)).then_some(found)
+        };
+        let containers =
+            self.runner.containers.select(|config| config.task.is_none()).iter().filter_map(container).collect();
         let listening = self.listening(&listening).await;
         let volume = |name: String| {
             let found = self.runner.volumes.get(&name).ok()?;
@@ -34,9 +49,10 @@ impl NodeEngine {
         let paths = move || paths.into_iter().filter_map(|path| find(&path).map(|found| (path, found))).collect();
         let paths = skep_io::task::spawn_blocking(paths).await;
         Ok(Survey {
-            listening,
+listening,
             paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?,
             volumes,
+            containers,
         })
     }
 }

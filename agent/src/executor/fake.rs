@@ -40,6 +40,7 @@ struct Inner {
     log: Vec<(TaskId, Op)>,
     busy: BTreeSet<TaskId>,
     overlaps: u32,
+    writers: Vec<Writer>,
     closed: BTreeSet<(TaskId, u16)>,
 }
 
@@ -92,6 +93,10 @@ impl FakeNode {
     pub fn set_closed(&self, task: TaskId, port: u16, is_closed: bool) {
         let closed = &mut self.inner().closed;
         _ = if is_closed { closed.insert((task, port)) } else { closed.remove(&(task, port)) };
+    }
+
+    pub fn set_writers(&self, writers: Vec<Writer>) {
+        self.inner().writers = writers;
     }
 
     /// Another client removes all containers of the task.
@@ -183,6 +188,10 @@ impl Executor for FakeNode {
 
     async fn fetch_image(&self, _: &TaskImage) -> Result<(), ExecutorError> {
         Ok(())
+    }
+
+    fn other_writers(&self, _: &TaskUnit) -> Vec<Writer> {
+        self.inner().writers.clone()
     }
 
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {

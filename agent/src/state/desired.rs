@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::IpNet;
 use skep_proto::model::ServiceId;
-use skep_proto::model::TaskId;
 use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::session::{AssignedTask, AssignmentChange, Assignments, ManagerPeer, Position};
 use skep_proto::model::traffic::Usage;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
+use skep_proto::model::{TaskId, TaskState};
 use tokio::sync::{broadcast, watch};
 
 use super::assignment_set::{AssignmentSet, RefusedSet};
@@ -168,6 +168,11 @@ impl Desired {
         let assigned = self.assigned();
         let live = assigned.tasks.values().filter(|entry| !entry.gone && !entry.task.observed.is_terminal());
         live.filter(|entry| services.contains(&entry.task.spec.service)).map(|entry| entry.task.id).collect()
+    }
+
+    /// Whether the task is assigned, and is not to stop.
+    pub fn wants(&self, task: TaskId) -> bool {
+        self.assigned().tasks.get(&task).is_some_and(|entry| !entry.gone && entry.task.desired <= TaskState::Running)
     }
 
     /// A session began. `infra` is the cluster's infrastructure range.

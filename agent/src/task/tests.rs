@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use skep_io::thread::Workers;
+use skep_proto::model::mount_source::MountSource;
 use skep_proto::model::{HealthStatus, TaskId, TaskState};
 use tokio::sync::watch;
 
 use super::step::Goal;
 use super::worker::{Deps, Worker};
 use crate::executor::fake::{FakeNode, Op};
-use crate::executor::{Containers, Executor, ExecutorError, Exit};
+use crate::executor::{Containers, Executor, ExecutorError, Exit, Writer};
 use crate::reports::Reports;
 use crate::session::tests::World;
 use crate::state::desired::Desired;
@@ -55,6 +56,27 @@ async fn a_shutdown_stops_reports_and_releases_but_keeps_the_ended_containers() 
     world.managers.forget(1);
     world.eventually("removed", |w| w.node.task(1).is_none()).await;
     assert_eq!(world.node.log(1), [Op::Prepare, Op::Create, Op::Start, Op::Stop, Op::Release, Op::Remove]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_starts_only_beside_writers_that_are_meant_to_run() {
+    let world = World::new(Duration::from_millis(10));
+    let writer = |task| vec![Writer { task, name: "db".into(), source: MountSource::Path("/srv".into()) }];
+    world.node.set_writers(writer(None));
+    for (id, desired) in [(1, TaskState::Running), (2, TaskState::Running), (3, TaskState::Shutdown)] {
+        world.managers.assign(task(id, desired));
+    }
+    for other in [None, Some(TaskId(3)), Some(TaskId(4))] {
+        world.node.set_writers(writer(other));
+        tokio::time::sleep(SLOW).await;
+        assert_eq!(world.node.log(1), [Op::Prepare, Op::Create]);
+    }
+    assert_eq!(
+        world.managers.inner().last[&TaskId(1)].error(),
+        "waiting for the container db to stop: it writes to /srv"
+    );
+    world.node.set_writers(writer(Some(TaskId(2))));
+    reaches(&world, TaskState::Running).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use skep_proto::model::Clock;
 use skep_proto::model::HealthStatus;
 use skep_proto::model::session::{StatusReport, TaskVitals};
+use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeId, TaskState, TaskStatus};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use tracing::{debug, warn};
 use super::ports;
 use super::step::{self, Goal, Outcome, Ports, Situation, Step};
 use crate::executor::Running;
-use crate::executor::{Containers, Executor, ExecutorError, Exit, Seen, TaskUnit};
+use crate::executor::{Containers, Executor, ExecutorError, Exit, Seen, TaskUnit, Writer};
 use crate::reports::Reports;
 use crate::state::StateError;
 use crate::state::desired::Desired;
@@ -169,11 +170,7 @@ impl Worker {
 
     async fn create(&mut self) {
         if let Some(reason) = self.deps.executor.awaited(&self.unit).await {
-            if self.status.reason.replace(reason.clone()) != Some(reason) {
-                self.publish();
-            }
-            _ = tokio::time::timeout(AWAITED_PAUSE, unwanted(&mut self.goal)).await;
-            return;
+            return self.wait_for(reason).await;
         }
         match self.deps.executor.create(&self.unit).await {
             Ok(()) => {
@@ -184,7 +181,24 @@ impl Worker {
         }
     }
 
+    async fn wait_for(&mut self, reason: Reason) {
+        if self.status.reason.replace(reason.clone()) != Some(reason) {
+            self.publish();
+        }
+        _ = tokio::time::timeout(AWAITED_PAUSE, unwanted(&mut self.goal)).await;
+    }
+
     async fn start(&mut self) {
+        // The managers wait too, but know neither plain containers nor what still runs on a node that was away.
+        let is_replaced = |writer: &Writer| writer.task.is_none_or(|task| !self.deps.desired.wants(task));
+        if let Some(Writer { name, source, .. }) =
+            self.deps.executor.other_writers(&self.unit).into_iter().find(is_replaced)
+        {
+            let text = format!("waiting for the container {name} to stop: it writes to {source}");
+            // The time for its ports does not run yet.
+            self.status.at = (self.deps.clock)();
+            return self.wait_for(Reason::other(text)).await;
+        }
         match self.deps.executor.start(&self.unit).await {
             Ok(running) => {
                 self.retry = Retry::default();

@@ -16,7 +16,7 @@ use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_proto::model::storage::StorageReport;
-use skep_proto::model::survey::{Survey, SurveyQuery};
+use skep_proto::model::survey::{StorageOrder, Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 
@@ -105,6 +105,8 @@ pub trait RemoteEngines: RemoteImages {
 
     /// What a node has of these paths and volumes.
     async fn survey(&self, node: NodeId, query: &SurveyQuery) -> Result<Survey, RemoteError>;
+
+    async fn order_storage(&self, node: NodeId, order: &StorageOrder) -> Result<(), RemoteError>;
 
     /// How far moves to a node, its backups and its restores are, by volume.
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError>;

@@ -70,6 +70,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::logins::routes())
         .merge(routes::history::routes())
         .merge(routes::sent_files::routes())
+        .merge(routes::stack_storage::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())
         .merge(routes::volumes::routes())
@@ -87,6 +88,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::volume_copies::node_routes().with_state(local.clone()))
         .merge(routes::snapshots::node_routes().with_state(local.clone()))
         .merge(routes::sent_files::node_routes().with_state(local.clone()))
+        .merge(routes::stack_storage::node_routes().with_state(local.clone()))
         .merge(routes::doctor::node_routes().with_state(local))
         .merge(proxied);
     api_version::layer(with_not_found(routes), &version)
@@ -102,7 +104,10 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     let routes = routes.merge(routes::build::routes(None));
     let routes = routes.merge(routes::doctor::node_routes()).merge(routes::images::content::node_routes());
     let routes = routes.merge(routes::volume_copies::node_routes()).merge(routes::snapshots::node_routes());
-    let routes = routes.merge(routes::sent_files::node_routes()).merge(routes::history::node_routes());
+    let routes = routes
+        .merge(routes::sent_files::node_routes())
+        .merge(routes::stack_storage::node_routes())
+        .merge(routes::history::node_routes());
     let routes = routes.with_state(local);
     api_version::layer(with_not_found(routes), version)
 }

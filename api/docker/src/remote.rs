@@ -31,7 +31,7 @@ use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_proto::model::storage::StorageReport;
-use skep_proto::model::survey::{Survey, SurveyQuery};
+use skep_proto::model::survey::{StorageOrder, Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
 use skep_proto::model::{ContainerId, NodeId};
 use skep_proto::percent;
@@ -260,6 +260,10 @@ impl RemoteEngines for HttpEngines {
 
     async fn survey(&self, node: NodeId, query: &SurveyQuery) -> Result<Survey, RemoteError> {
         self.ask(node, "/skep/survey/node", query, "the storage of Compose files").await
+    }
+
+    async fn order_storage(&self, node: NodeId, order: &StorageOrder) -> Result<(), RemoteError> {
+        self.ask(node, "/skep/stack-storage/node", order, "the storage of stacks").await
     }
 
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError> {

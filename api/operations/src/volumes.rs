@@ -6,8 +6,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, EngineError, RemoteError};
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::BackupStatus;
+use skep_proto::model::engine::Volume;
 use skep_proto::model::recovery::RecoveryStatus;
+use skep_proto::model::sent_files::CONTENT;
+use skep_proto::model::stack::storage::folder_words;
 use skep_proto::model::standby::{Standby, StandbyStatus};
 use skep_proto::model::transfer::{MovePhase, MoveProgress, MoveStatus};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
@@ -77,6 +81,9 @@ impl Backend {
             BTreeSet::from_iter(if asked.is_empty() { asked } else { self.swarm.needed_volumes(asked).await? });
         let (mut deleted, mut reclaimed) = (Vec::new(), 0);
         for name in names.into_iter().filter(|name| !needed.contains(name)) {
+            if self.engine.volume(&name).await.is_ok_and(|volume| is_folder(&volume)) {
+                continue;
+            }
             let size = self.engine.volume_size(&name).await.unwrap_or_default();
             // The engine refuses to remove a volume that is in use by then.
             if self.engine.remove_volume(&name, false).await.is_ok() {
@@ -90,6 +97,13 @@ impl Backend {
         }
         Ok((deleted, reclaimed))
     }
+}
+
+/// Whether it was a folder in a Compose file. The managers have no record of a stack that was removed under release
+/// 0.4.0, and a node may have left its cluster.
+fn is_folder(volume: &Volume) -> bool {
+    volume.labels.get(STACK_LABEL).is_some_and(|stack| folder_words(&volume.name, stack).is_some())
+        && volume.mountpoint.join(CONTENT).exists()
 }
 
 /// The answers of those nodes that give one at once.

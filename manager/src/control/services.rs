@@ -88,6 +88,14 @@ impl Control {
     }
 
     pub(super) async fn remove_service(&self, reference: &str) -> Result<(), ControlError> {
+        match self.remove_and_record(reference).await {
+            // The removal of another service has just created the stack's document.
+            Err(ControlError::NameConflict(_)) => self.remove_and_record(reference).await,
+            removed => removed,
+        }
+    }
+
+    async fn remove_and_record(&self, reference: &str) -> Result<(), ControlError> {
         self.change_latest_together(|state| {
             let service = find(state, reference)?;
             // The document that the service was made from would make it again.
@@ -96,7 +104,8 @@ impl Control {
             document.map(|document| workloads::check_removal(document)).transpose()?;
             let mut group = admitted::remove(&service, state);
             group.changes.extend(document.map(|document| Change::delete(&**document)));
-            Ok(Some(group))
+            group.changes.extend(crate::volumes::stack_storage::before_removal(state, &service));
+Ok(Some(group))
         })
         .await
     }

@@ -90,7 +90,11 @@ impl ClusterView for State {
     }
 
     fn recorded_volumes(&self, handle: u32) -> Vec<String> {
-        self.row_at(handle).map(|row| mounts::recorded(self, row)).unwrap_or_default()
+        let Some(row) = self.row_at(handle) else { return Vec::new() };
+        mounts::recorded(self, row)
+            .into_iter()
+            .chain(crate::volumes::stack_storage::project_directory(self, row))
+            .collect()
     }
 
     fn volumes_of(&self, node: NodeId) -> VolumeOrders {

@@ -15,6 +15,7 @@ use skep_proto::labels::OBJECT_LABEL;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::release::Release;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
+use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary};
 
 use super::restart::Decision;
@@ -331,7 +332,7 @@ fn on_failure(
 /// The service with its previous spec; `None` without one.
 pub(crate) fn roll_back(service: &Service, message: String, now: Timestamp) -> Option<Service> {
     let mut spec = service.previous.as_ref()?.spec.clone();
-    spec.keep_storage_in_rollback(&service.spec);
+    spec.inherit_storage(&service.spec, Rewrite::Rollback);
     autoscale::keep_count(&mut spec, service.spec.mode);
     let status = UpdateStatus { state: UpdateState::RollbackStarted, started_at: now, completed_at: None, message };
     let release = service.release.map(|_| Release::CLEARED);

@@ -6,6 +6,7 @@
 //! | Does a node suit a spec, whatever runs there? | [`filter`], [`constraint`] |
 //! | Which nodes have room for a task now, and which is best? | `columns`, `affinity`, `service_tasks`, [`rank`] |
 //! | Where is the data of a task? | [`location`], [`mounts`] |
+//! | Does a removed service still write to it? | `writers` |
 //! | Which node would take tasks that do not wait for one yet? | [`targets`], [`preferred_node`] |
 //! | Which node has room for services that share storage? | [`groups`] |
 //! | Must a task leave its node, and may it? | [`eviction`], `budget` |
@@ -23,6 +24,7 @@ pub(crate) mod service_tasks;
 pub mod targets;
 #[cfg(test)]
 mod tests;
+pub(crate) mod writers;
 
 use skep_proto::model::{TaskState, Timestamp};
 

@@ -8,6 +8,7 @@
 mod tests;
 mod window;
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::placement::filter::Filter;
 use crate::placement::location::{self, Location, Locator, Query};
 use crate::placement::rank::{Domain, Key};
 use crate::placement::service_tasks::{ROUND, ServiceTasks};
+use crate::placement::writers::RemovedWriters;
 use crate::placement::{eviction, filter_by_affinity, mounts};
 use crate::reconcile::{Env, Plan, Planner, isolate};
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, SharedSpec, State, TaskRow, Touched};
@@ -92,6 +94,7 @@ fn plan_within(room: &Room, state: &State, cache: &mut Cache, now: Timestamp) ->
         columns: Columns::of(state, cache),
         own: ServiceTasks::default(),
         volumes: Locator::default(),
+        removed: OnceCell::new(),
         tried: BTreeSet::new(),
         room,
         cache,
@@ -124,6 +127,7 @@ struct Round<'a> {
     columns: Columns,
     own: ServiceTasks,
     volumes: Locator,
+    removed: OnceCell<RemovedWriters<'a>>,
     /// The specs that have had their turn.
     tried: BTreeSet<(ServiceRef, u64)>,
     room: &'a Room,
@@ -162,6 +166,13 @@ impl Round<'_> {
         let Some((spec, record)) = state.spec(service, version).zip(state.services().lookup(service)) else { return };
         let query = Query { state, reference: service, service: record, spec: &spec.task, slot: 0, now: self.now };
         let rows: Vec<(u32, &TaskRow)> = state.unplaced_of(service, version).take(ROUND).collect();
+        if spec.task.written().next().is_some() {
+            // The end of those tasks triggers another plan. No reason is stored: clients take one for a lack of nodes.
+            let removed = self.removed.get_or_init(|| RemovedWriters::of(state));
+            if record.pending_delete || removed.hold_back(record, &spec.task) {
+                return;
+            }
+        }
         let (bound, mut unbound): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, row)| row.node.is_some());
         let mut counted = false;
         for (handle, row) in bound {

@@ -192,9 +192,9 @@ pub fn before_removal(state: &State, node: &Node, rng: &mut dyn RngCore) -> Vec<
 }
 
 /// Those of `names` that a prune on `node` must keep: volumes of services, whether or not these have tasks; claims,
-/// which exist without a service; and volumes with a schedule or a standby.
+/// which exist without a service; folders of stacks; and volumes with a schedule or a standby.
 pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String> {
-    let mounted = mounted(state, node);
+    let (mounted, folders) = (mounted(state, node), super::stack_storage::folders(state));
     let has_user = |record: &Arc<ClusterVolume>| {
         let mut services = record.users.iter().filter_map(|user| Some((state.services().named(&user.service)?, user)));
         services.any(|(service, user)| {
@@ -204,6 +204,7 @@ pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String>
     let is_protected = |record: &ClusterVolume| !record.protection().schedule.is_empty() || !record.standbys.is_empty();
     names.retain(|name| {
         mounted.contains(name)
+            || folders.contains(name)
             || node.description.volumes.contains(name)
             || state.volume_on(name, node.id).is_some_and(|record| has_user(record) || is_protected(record))
     });

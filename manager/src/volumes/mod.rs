@@ -16,6 +16,7 @@ pub mod protection;
 pub mod recorder;
 #[cfg(test)]
 mod shared_tests;
+pub mod stack_storage;
 #[cfg(test)]
 mod tests;
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use skep_backend::state::{GroupFit, ServiceGroup};
-use skep_proto::model::service_storage::ServiceStorage;
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::container::MountKind;
+use skep_proto::model::service_storage::{RelativeMount, ServiceStorage};
 use skep_proto::model::task::{NetworkAttachmentSpec, Reservations};
 use skep_proto::model::{Availability, NodeState, ServiceId, ServiceMode, ServiceSpec};
 
@@ -170,4 +172,49 @@ fn a_group_needs_room_for_all_its_tasks_on_one_node() {
     let own = ServiceGroup { nodes: vec![world.named("n1")], ..group(vec![spec("db", 1), spec("a", 1)]) };
     assert_eq!(fit(&[own]), [on("n1")]);
     assert!(matches!(fit(&[group(vec![spec("a", 2), spec("b", 1)])])[0], GroupFit::NotTogether(_)));
+}
+
+#[test]
+fn a_renamed_service_gets_no_node_while_its_predecessor_writes() {
+    for (kind, source) in [(MountKind::Volume, "data"), (MountKind::Bind, "/srv/data")] {
+        let mounts = |spec: &mut ServiceSpec| {
+            mount(source, None)(spec);
+            spec.task.containers[0].mounts[0].kind = kind;
+        };
+        let mut world = world();
+        let old = world.deploy("db", 1, mounts);
+        world.update_service(old, |service| service.pending_delete = true);
+        let new = world.add_service("postgres", ServiceMode::Replicated { replicas: 1 }, mounts);
+        // No agent reports.
+        for _ in 0..5 {
+            let groups = world.plans().groups;
+            world.propose(groups);
+        }
+        assert_eq!(Vec::from_iter(world.tasks(new).iter().map(|task| task.node)), [None], "{source}");
+        world.settle();
+        assert_eq!((world.tasks(old).len(), world.running(new).len()), (0, 1), "{source}");
+    }
+}
+
+#[test]
+fn the_removal_of_an_unrecorded_stack_records_its_folders_and_no_prune_takes_them() {
+    let mut world = world();
+    let id = world.deploy("shop_db", 1, |spec| {
+        once(&["folder", "named"])(spec);
+        spec.annotations.labels.insert(STACK_LABEL.into(), "shop".into());
+        spec.task.containers[0].mounts[0].volume.get_or_insert_default().subpath = "content".into();
+        record(spec).relative.push(RelativeMount {
+            target: "/folder".into(),
+            path: "./db".into(),
+            import: String::new(),
+        });
+    });
+    let change = |world: &World| super::stack_storage::before_removal(&world.view(), &world.service(id).unwrap());
+    world.apply(change(&world).unwrap());
+    assert_eq!(change(&world), None);
+    world.update_service(id, |service| service.pending_delete = true);
+    world.settle();
+    let state = world.view();
+    let node = state.nodes().get(world.named("n1")).unwrap();
+    assert_eq!(super::choice::needed(&state, node, vec!["folder".into(), "named".into()]), ["folder"]);
 }

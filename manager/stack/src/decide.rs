@@ -42,6 +42,8 @@ pub struct Remarks {
     pub notes: Vec<String>,
     pub refusals: Vec<Refusal>,
     pub losses: Vec<Loss>,
+    pub warnings: Vec<String>,
+    pub takeover: crate::writers::Takeover,
     pub change: StackChange,
     /// For the revision.
     pub author: Option<String>,
@@ -73,7 +75,7 @@ pub fn check(request: &Request) -> Result<(), StackError> {
 
 pub fn decide(
     request: &Request,
-    remarks: Remarks,
+    mut remarks: Remarks,
     state: &dyn ClusterState,
     now: Timestamp,
 ) -> Result<Decision, StackError> {
@@ -84,6 +86,8 @@ pub fn decide(
     plan.notes.extend(remarks.notes);
     plan.refusals.extend(remarks.refusals);
     plan.losses.extend(remarks.losses);
+    crate::writers::check(&mut plan, request, state);
+    remarks.change.storage = Some(crate::inventory::after(wanted, state)?);
     releases::complete(&mut plan, wanted, &observed, state);
     let warnings = crate::admission::check(&mut plan, request, state);
     let mut answer =

@@ -12,11 +12,11 @@ mod decide;
 mod fake;
 pub mod files;
 pub mod follow;
+pub mod inventory;
 mod kept_images;
 mod limit;
 mod messages;
 mod observe;
-mod orphaned_backups;
 mod pins;
 mod planner;
 mod pods;
@@ -30,6 +30,7 @@ mod stacks;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod writers;
 
 use skep_backend::ControlError;
 

@@ -12,6 +12,7 @@ pub use skep_proto::model::document::records::{ApplyRecord as Record, ApplyStage
 use skep_proto::model::document::{Kind, Stored, Unreadable};
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::service::{FailureAction, UpdateState};
+use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::stack::StackChange;
 use skep_proto::model::{Document, FileKind, NetworkSpec, Service, ServiceMode, ServiceSpec, autoscale};
 use skep_wire::convert::{decode, encode};
@@ -232,7 +233,7 @@ pub fn successors(service: &Service) -> Vec<Base64> {
     let previous = previous.as_ref().filter(|_| canary.is_some() || (is_rolling_out && undoes_failures));
     let rolled_back = previous.map(|previous| {
         let mut previous = previous.spec.clone();
-        previous.keep_storage_in_rollback(spec);
+        previous.inherit_storage(spec, Rewrite::Rollback);
         previous
     });
     let scaled = Some(spec).filter(|spec| autoscale::has_any(&spec.annotations.labels));

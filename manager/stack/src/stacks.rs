@@ -24,7 +24,6 @@ use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision, Remarks};
 use crate::files;
-use crate::orphaned_backups;
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::release::begin::NewRelease;
@@ -108,20 +107,24 @@ impl Stacks {
             Resolver { state, backend: self.backend.as_ref(), limit: self.limit.as_ref(), workers: self.workers };
         let (mut request, remarks) = resolver.run(request).await?;
         let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
-        let remarks = Remarks { author: author.clone(), ..remarks };
+        let mut remarks = Remarks { author: author.clone(), ..remarks };
         let missing = self.check_images(&request).await;
         request.dry_run |= !missing.is_empty();
-        let attached = match &self.backend {
+        let mut attached = match &self.backend {
             Some(backend) => files::attach(backend, &mut request).await?,
             None => files::Attached::default(),
         };
         if let Some(question) = attached.question() {
             return Ok(question);
         }
+        remarks.losses.append(&mut attached.losses);
+        resolver.find_backups(&request, &mut remarks, &*self.control).await;
+        warnings.append(&mut remarks.warnings);
+        let takeover = std::mem::take(&mut remarks.takeover).run(self.backend.clone());
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
         let is_limited = self.limit.is_some();
-        let (Decision { mut answer, mut targets, release }, index, new_volumes) = self
+        let (Decision { mut answer, mut targets, release }, index) = self
             .compute(move |state| {
                 if !request.dry_run {
                     next_number(state, &request.wanted.name, state.index())?;
@@ -130,16 +133,18 @@ impl Stacks {
                 if is_limited {
                     StackLimit::check_targets(&request.wanted.name, &decision.targets, state)?;
                 }
-                let mut new_volumes = orphaned_backups::new_volumes(&request.wanted, state);
-                new_volumes.retain(|name| !is_limited || name.starts_with(&format!("{}_", request.wanted.name)));
-                Ok((decision, state.index(), new_volumes))
+                Ok((decision, state.index()))
             })
             .await?;
         answer.refusals.extend(missing);
         answer.warnings.extend(warnings);
-        answer.warnings.extend(orphaned_backups::warnings(new_volumes, &*self.control).await);
         attached.add_to(&mut answer);
-        let Some(mut release) = release else { return Ok(answer) };
+        let Some(mut release) = release else {
+            if answer.accepted.is_some() {
+                answer.warnings.extend(takeover.await);
+            }
+            return Ok(answer);
+        };
         check_managers(&*self.control.state(), self.node)?;
         if resolve != ResolveImage::Never {
             answer.warnings.extend(self.pin(&mut targets).await);
@@ -158,12 +163,11 @@ impl Stacks {
         }));
         release.describe(&answer, author.clone());
         let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
-        let storing = skep_io::task::spawn(store(Arc::clone(&self.control), stack, index, record, targets, release));
-        let number = storing.await.map_err(internal)??;
-        answer
-            .accepted
-            .iter_mut()
-            .for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
+        let storing = store(Arc::clone(&self.control), stack, index, record, targets, release);
+        let storing = skep_io::task::spawn(async { Ok::<_, StackError>((storing.await?, takeover.await)) });
+        let (number, unstopped) = storing.await.map_err(internal)??;
+        answer.warnings.extend(unstopped);
+        answer.accepted.iter_mut().for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
         Ok(answer)
     }
 

@@ -32,6 +32,7 @@ pub mod isolation;
 pub mod kube;
 pub mod listener;
 pub mod load;
+pub mod mount_source;
 pub mod network;
 pub mod node;
 pub mod pod;

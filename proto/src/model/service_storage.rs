@@ -70,44 +70,62 @@ impl ServiceStorage {
     }
 }
 
+/// How a service gets a spec whose storage no apply has just decided.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rewrite {
+    /// From a client that may not know the record.
+    Update,
+    /// From a file without its checkout, or from a revision of the stack.
+    Deploy,
+    /// It is an earlier spec of the service.
+    Rollback,
+}
+
 impl ServiceSpec {
-    /// A spec without a record gets that of `present`, as far as it has the same mounts. So the record outlives updates
-    /// by clients that do not know it, and a rollback to a spec from before it.
-    pub fn keep_storage(&mut self, present: &Self) {
-        let (None, Some(mut storage)) = (&self.storage, present.storage.clone()) else { return };
-        let before: Vec<&Mount> = present.mounts().collect();
+    /// Leaves the data where `present` has it. Returns the relative paths that this spec had as binds, and that have
+    /// become something else.
+    pub fn inherit_storage(&mut self, present: &Self, rewrite: Rewrite) -> Vec<String> {
+        if rewrite == Rewrite::Update && self.storage.is_some() {
+            return Vec::new();
+        }
+        let paths = self.inherit_mounts(present, rewrite);
+        if self.storage.is_none() || !paths.is_empty() || rewrite == Rewrite::Deploy {
+            self.inherit_record(present);
+        }
+        if rewrite == Rewrite::Rollback {
+            self.inherit_protection(present);
+        }
+        paths
+    }
+
+    /// Its own record remains for the mounts that `present` lacks.
+    fn inherit_record(&mut self, present: &Self) {
+        let Some(mut storage) = present.storage.clone() else { return };
+        let own = self.storage.take().unwrap_or_default();
         let is_same =
-            |mount: &&Mount| before.iter().any(|old| old.source == mount.source && old.target == mount.target);
-        let kept: Vec<&Mount> = self.mounts().filter(is_same).collect();
-        let has_target = |target: &str| kept.iter().any(|mount| mount.target == target);
+            |mount: &Mount| present.mounts().any(|old| old.source == mount.source && old.target == mount.target);
+        let has_target = |target: &str| self.mounts().any(|mount| mount.target == target && is_same(mount));
         storage.volumes.retain(|source| self.mounts().any(|mount| mount.source == *source));
         storage.anonymous.retain(|target| has_target(target));
         storage.relative.retain(|mount| has_target(&mount.target));
-        if !before.is_empty() && self.mounts().next().is_none() {
-            storage.nodes.clear();
+        storage.relative.extend(own.relative);
+        storage.relative.sort_by(|a, b| a.target.cmp(&b.target));
+        storage.relative.dedup_by(|a, b| a.target == b.target);
+        for (all, own) in [(&mut storage.volumes, own.volumes), (&mut storage.anonymous, own.anonymous)] {
+            all.extend(own);
+            all.sort();
+            all.dedup();
+        }
+        let has_other_path = self.mounts().any(|mount| mount.host_path().is_some() && !is_same(mount));
+        let has_lost_all = present.mounts().next().is_some() && self.mounts().next().is_none();
+        if has_lost_all || (has_other_path && !own.nodes.is_empty()) {
+            storage.nodes = own.nodes;
         }
         self.storage = Some(storage);
     }
 
-    /// Prepares a previous spec for its return. Data stays where it is now, since a folder that was imported is out of
-    /// date. And the original of sent files has changed, so its node gets a copy too.
-    pub fn keep_storage_in_rollback(&mut self, present: &Self) {
-        if !self.keep_placed_mounts(present).is_empty() {
-            self.storage = None;
-        }
-        self.keep_storage(present);
-        self.keep_protection(present);
-        for own in self.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
-            let now = present.mounts().find(|mount| mount.target == own.target).and_then(Mount::sent_files);
-            let files = own.volume.as_mut().and_then(|options| options.files.as_mut());
-            if let Some(files) = files.filter(|files| now.is_some_and(|now| now.parts != files.parts)) {
-                (files.node, files.original) = (None, String::new());
-            }
-        }
-    }
-
     /// A rollback is about the program, so it changes no backup or standby of `present`, and brings back no retention.
-    pub fn keep_protection(&mut self, present: &Self) {
+    fn inherit_protection(&mut self, present: &Self) {
         let mut kept = self.clone();
         for own in kept.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
             let mut same = present.mounts().filter(|mount| (mount.kind, &mount.source) == (own.kind, &own.source));
@@ -126,7 +144,7 @@ impl ServiceSpec {
 
     /// Replaces binds of relative paths, and anonymous volumes, by what they have become in `present`: a client that
     /// deploys the same file knows nothing of that. Returns the relative paths among them.
-    pub fn keep_placed_mounts(&mut self, present: &Self) -> Vec<String> {
+    fn inherit_mounts(&mut self, present: &Self, rewrite: Rewrite) -> Vec<String> {
         let mut paths = Vec::new();
         let Some(record) = &present.storage else { return paths };
         for own in self.task.containers.iter_mut().flat_map(|container| &mut container.mounts) {
@@ -139,6 +157,21 @@ impl ServiceSpec {
             if relative.is_some() || (is_unnamed && record.anonymous.contains(&own.target)) {
                 paths.extend(relative.map(|relative| relative.path.clone()));
                 own.clone_from(kept);
+            }
+            // The original of sent files has changed since, so its node gets a copy too.
+            if let Some(earlier) = own.volume.as_mut().and_then(|options| options.files.as_mut())
+                && rewrite == Rewrite::Rollback
+                && files.is_some_and(|now| now.parts != earlier.parts)
+            {
+                (earlier.node, earlier.original) = (None, String::new());
+            }
+        }
+        // The volumes of images are in no file.
+        if let (Rewrite::Deploy, Some(container)) = (rewrite, self.task.containers.first_mut()) {
+            for declared in present.mounts().filter(|mount| record.anonymous.contains(&mount.target)) {
+                if container.mounts.iter().all(|own| own.target != declared.target) {
+                    container.mounts.push(declared.clone());
+                }
             }
         }
         paths
@@ -187,27 +220,6 @@ pub fn is_spread(spec: &ServiceSpec) -> bool {
     }
 }
 
-/// Whether a path belongs to the operating system, so that each node's is as good as another's.
-pub fn is_system_path(path: &str, is_read_only: bool) -> bool {
-    #[rustfmt::skip]
-    const PATHS: [&str; 16] = [
-        "/", "/etc", "/etc/group", "/etc/hostname", "/etc/hosts", "/etc/localtime", "/etc/machine-id", "/etc/os-release",
-        "/etc/passwd", "/etc/resolv.conf", "/etc/timezone", "/run", "/var/log", "/var/run", "/usr", "/var",
-    ];
-    #[rustfmt::skip]
-    const TREES: [&str; 18] = [
-        "/boot", "/dev", "/etc/ssl/certs", "/lib", "/proc", "/run/dbus", "/run/systemd", "/run/udev", "/sys",
-        "/tmp/.X11-unix", "/usr/bin", "/usr/lib", "/usr/share/zoneinfo", "/usr/src", "/var/lib/docker", "/var/log/journal",
-        "/var/run/dbus", "/var/lib/dbus",
-    ];
-    let path = crate::path::clean_absolute(path);
-    let is_below = |tree: &str| path.strip_prefix(tree).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    PATHS.contains(&path.as_str())
-        || TREES.into_iter().any(is_below)
-        || path.ends_with(".sock")
-        || (is_read_only && path.starts_with("/var/log/") && path.ends_with(".log"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::container::VolumeOptions;
@@ -239,7 +251,7 @@ mod tests {
     #[test]
     fn a_rollback_does_not_return_to_a_folder_that_was_imported() {
         let (mut previous, present) = (spec("/srv/shop/db", None), spec("shop_db", Some(SentFiles::default())));
-        previous.keep_storage_in_rollback(&present);
+        previous.inherit_storage(&present, Rewrite::Rollback);
         assert_eq!(previous, present);
     }
 
@@ -252,7 +264,7 @@ mod tests {
         };
         for (present, node) in [("good", Some(NodeId(1))), ("bad", None)] {
             let mut previous = copy("good", Some(NodeId(1)));
-            previous.keep_storage_in_rollback(&copy(present, Some(NodeId(1))));
+            previous.inherit_storage(&copy(present, Some(NodeId(1))), Rewrite::Rollback);
             assert_eq!(previous, copy("good", node));
         }
     }

@@ -268,7 +268,8 @@ pub struct AssignedTask {
     pub attachments: Vec<NetworkAttachment>,
     /// The first task of the pod that it continues; `None` for the first task itself.
     pub pod: Option<TaskId>,
-    /// Its volumes whose data this node has by the cluster's records. The node must not create them empty.
+    /// Its volumes whose data this node has by the cluster's records. The node must not create them empty. Since
+    /// cluster version 16, an absolute path among them is a project directory that must exist.
     pub recorded_volumes: Vec<String>,
     /// From the present routes of its service, until it runs.
     pub awaited: Option<super::release::AwaitedPorts>,

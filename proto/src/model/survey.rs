@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::engine::Container;
+use super::mount_source::MountSource;
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct SurveyQuery {
@@ -13,6 +16,11 @@ pub struct SurveyQuery {
     pub listening: BTreeSet<String>,
     pub paths: BTreeSet<String>,
     pub volumes: BTreeSet<String>,
+    /// Asks for the plain containers of this Compose project, and for those that write to any of `written`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub project: String,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub written: BTreeSet<MountSource>,
 }
 
 /// Without what the node lacks.
@@ -24,6 +32,7 @@ pub struct Survey {
     pub listening: BTreeMap<String, BTreeSet<u16>>,
     pub paths: BTreeMap<String, FoundPath>,
     pub volumes: BTreeMap<String, FoundVolume>,
+    pub containers: Vec<FoundContainer>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -44,4 +53,38 @@ pub struct FoundPath {
 pub struct FoundVolume {
     pub driver: String,
     pub options: BTreeMap<String, String>,
+}
+
+/// A container that belongs to no task.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FoundContainer {
+    pub id: String,
+    pub name: String,
+    /// See [`Container::compose_service`].
+    pub service: Option<String>,
+    /// It runs, or its restart policy may start it.
+    pub is_active: bool,
+    /// What it writes to, by target.
+    pub written: BTreeMap<String, MountSource>,
+}
+
+/// What a manager has a node do for the storage of a stack (`POST /skep/stack-storage/node`).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StorageOrder {
+    /// Ids of plain containers that stop, and lose their restart policy.
+    pub stop: Vec<String>,
+    /// Volumes that are deleted.
+    pub remove: Vec<String>,
+}
+
+impl Container {
+    /// The service for which `docker compose up` has made it in that project.
+    pub fn compose_service(&self, project: &str) -> Option<&str> {
+        let label = |key: &str| self.config.spec.labels.get(key).map(String::as_str);
+        let is_of_project = self.config.task.is_none() && label("com.docker.compose.project") == Some(project);
+        let is_one_off = label("com.docker.compose.oneoff") == Some("True");
+        if is_of_project && !is_one_off { label("com.docker.compose.service") } else { None }
+    }
 }

@@ -105,7 +105,9 @@ fn files_travel_with_an_apply_and_what_containers_wrote_stays() {
     let web = lab.running("m1", "shop_web");
     laptop.write(&[("app/a", "2"), ("app/b", "2")]);
     fs::remove_file(laptop.dir.path().join("app/old")).unwrap();
-    let said = laptop.apply("").unwrap();
+    let loss = laptop.apply("").unwrap_err();
+    assert!(loss.contains("(old in ./app)") && loss.contains("--accept-loss ./app"), "{loss}");
+    let said = laptop.apply("--accept-loss ./app").unwrap();
     assert!(said.contains("./app: 2 files changed (a, b), 1 file removed (old)"), "{said}");
     app_has(&lab, "a:2 b:2 uploads/p:photo");
     assert_eq!(lab.running("m1", "shop_web"), web);
@@ -127,7 +129,7 @@ fn files_travel_with_an_apply_and_what_containers_wrote_stays() {
         assert!(said.contains("stack shop: no changes"), "{said}");
     }
     laptop.write(&[("conf/site.conf", "off")]);
-    laptop.apply("--send-files ./app").unwrap();
+    laptop.apply("--send-files ./app --accept-loss ./app").unwrap();
     app_has(&lab, "a:2 b:2 uploads/p:photo");
 
     // The record moves with the volume, and a node that had no copy gets one.
@@ -142,4 +144,55 @@ fn files_travel_with_an_apply_and_what_containers_wrote_stays() {
     laptop.write(&[("app/a", "3")]);
     laptop.apply("").unwrap();
     app_has(&lab, "a:3 b:2 uploads/p:photo");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn large_trees_get_their_changes_and_keep_their_data_until_it_is_deleted_by_name() {
+    let lab = Lab::up(1, 1, &[]);
+    load_busybox(&lab);
+    let compose = r#"
+name: shop
+services:
+  app:
+    image: busybox:test
+    command: sleep 9999
+    stop_signal: SIGKILL
+    volumes: ["./app:/app", "./site:/site:ro", "./extra:/site/extra:ro"]
+    x-pre-deploy: {command: grep -v broken /app/a}
+    deploy: {placement: {constraints: [node.role==worker]}, update_config: {monitor: 1ms}}
+"#;
+    let files = [("app/a", "1"), ("app/photo", "p"), ("site/a", "1"), ("site/kind/old", "1"), ("extra", "+")];
+    let laptop = Checkout::of(&lab, &files);
+    laptop.write(&[("compose.yml", compose)]);
+    for (folder, count) in [("app", 110), ("site", 510)] {
+        (0..count).for_each(|number| laptop.write(&[(&format!("{folder}/many/{number}"), "")]));
+    }
+    laptop.apply("").unwrap();
+    fs::remove_file(laptop.dir.path().join("app/photo")).unwrap();
+    fs::remove_dir_all(laptop.dir.path().join("site/kind")).unwrap();
+    laptop.write(&[("app/a", "2"), ("site/a", "2"), ("site/kind", "file")]);
+    laptop.apply("--keep-files app").unwrap();
+    app_has(&lab, "a:2 photo:p");
+    let site = "cd /site; echo $(grep -r . * | sort) $(ls many | wc -l) $(grep -c '/site overlay ro' /proc/mounts)";
+    assert_eq!(inside(&lab, "app", site).unwrap().trim(), "a:2 extra:+ kind:file 510 1");
+
+    laptop.write(&[("app/a", "broken")]);
+    laptop.apply("").unwrap_err();
+    app_has(&lab, "a:2 photo:p");
+
+    let refused = lab.skep("m1", "stack storage rm shop ./app").unwrap_err().to_string();
+    assert!(refused.contains("it is mounted by shop_app"), "{refused}");
+    lab.docker("m1", "stack rm shop").unwrap();
+    eventually("the containers are gone", || {
+        ensure!(lab.docker("w1", "ps -aq")?.trim().is_empty());
+        Ok(())
+    });
+    lab.docker("w1", "volume prune -af").unwrap();
+    let list = || lab.skep("m1", "stack storage ls shop --format {{.Name}},{{.Kind}},{{.Node}}").unwrap();
+    let volumes = || lab.docker("w1", "volume ls -q --filter name=shop").unwrap().lines().count();
+    assert_eq!((list().trim(), volumes()), ("./app,folder,w1", 1));
+    lab.skep("m1", "stack storage rm shop ./app").unwrap();
+    assert_eq!((list().trim(), volumes()), ("", 0));
+    assert!(!lab.skep("m1", "volume ls --cluster").unwrap().contains("shop"));
 }

@@ -67,7 +67,13 @@ fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
 
     let external = COMPOSE.replace("{media: }", "{media: {external: true, name: medai}}");
     assert!(apply(&lab, &external, "1").unwrap_err().contains("external volume \"medai\" not found"));
+    let labels = "-l com.docker.compose.project=shop -l com.docker.compose.service=web";
+    let flags = "--name shop-web-1 --restart always --stop-signal KILL -v shop_media:/data";
+    lab.docker("m1", &format!("run -d {labels} {flags} busybox:test sleep 9999")).unwrap();
     let plan = apply(&lab, COMPOSE, "1").unwrap();
+    let taken = lab.docker("m1", "inspect -f {{.State.Status}},{{.HostConfig.RestartPolicy.Name}} shop-web-1").unwrap();
+    assert_eq!((taken.trim(), &*node_of(&lab, "web")), ("exited,no", "m1"), "{plan}");
+    lab.docker("m1", "rm shop-web-1").unwrap();
     assert!(plan.contains("shop_archive runs on node w2, also when it is drained"), "{plan}");
     SEEN.iter().for_each(|(service, _)| drop(inside(&lab, service, &format!("touch /data/{service}")).unwrap()));
     each_sees_its_own(&lab);

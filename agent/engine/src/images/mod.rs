@@ -58,7 +58,7 @@ pub use registry::{Distribution, LayerSource, Mirror, PullStream, PushStream};
 pub use remove::ImageUse;
 pub use resolve::{ImageRef, PullPolicy};
 pub use save::Download;
-pub use sent::{SentImage, SentLayer};
+pub use sent::{SentImage, SentLayers};
 pub use skep_archive::{ArchiveError, Limits};
 pub use skep_proto::digest::{Digest, DigestError};
 pub use skep_proto::reference::{Reference, ReferenceError};

@@ -1,15 +1,21 @@
 //! Images with the files that an apply has sent. They travel as other images do, but no container runs on one.
 //!
-//! The one layer has the `listing`, and in `files/` each regular file under its position there. So no name of the
-//! client's is a path in the layer.
+//! The first layer has a `listing`, and in `files/` each regular file under its position there. Each further layer has
+//! all `changes` since that listing, and new content under its digest. So no name of the client's is a path in a layer.
 
+mod upload;
+
+use std::cell::OnceCell;
+use std::collections::HashMap;
 use std::io::{self, Read, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use skep_archive::unpack::{Decompressed, Entry as TarEntry, Kind};
-use skep_archive::{ArchiveError, Node, TarWriter, Upload, feed, open_folder};
-use skep_proto::digest::DigestReader;
-use skep_proto::model::sent_files::{Listing, MAX_LISTING_BYTES};
+use skep_archive::unpack::Decompressed;
+use skep_archive::{Node, Upload, feed, open_folder};
+use skep_proto::digest::Digest;
+use skep_proto::model::sent_files::{Changes, Listing, MAX_LISTING_BYTES};
 use skep_proto::reference::Reference;
 
 use super::catalog::StoredImage;
@@ -20,37 +26,73 @@ use super::{Draft, ImageLayer, ImageRef, Images, Platform};
 
 /// Has the repository for which the image was made. Nodes fetch a digest under any name, so the name proves nothing.
 const LABEL: &str = "skep.sent-files";
+/// Begins the label of an image with several layers. Release 0.4.0 would read only the first, and refuses this label.
+const FORMAT_2: &str = "2 ";
 const LISTING: &[u8] = b"listing";
+const CHANGES: &[u8] = b"changes";
 
 /// While it exists, the image is not collected.
 #[derive(Debug, Clone)]
 pub struct SentImage(pub ImageRef);
 
-/// The unpacked layer. Anybody who builds images may have made it, so no link in it is followed.
-pub struct SentLayer {
-    root: Node,
+/// The unpacked layers. Anybody who builds images may have made them, so no link in them is followed.
+pub struct SentLayers {
+    first: Node,
+    further: Vec<Node>,
+    /// Where the first layer is.
+    pub folder: PathBuf,
     pub listing: Listing,
+    /// Leads back to the listing of the first layer.
+    pub undo: Changes,
+    /// In the first layer.
+    positions: OnceCell<HashMap<Digest, usize>>,
 }
 
 impl SentImage {
     /// Blocks.
-    pub fn open(&self) -> io::Result<SentLayer> {
-        SentLayer::open(self.0.layers.first().ok_or(io::ErrorKind::NotFound)?)
+    pub fn open(&self) -> io::Result<SentLayers> {
+        SentLayers::open(&self.0.layers)
     }
 }
 
-impl SentLayer {
-    pub(crate) fn open(folder: &std::path::Path) -> io::Result<Self> {
-        let (root, mut bytes) = (open_folder(folder)?, Vec::new());
-        Node::open(&root, LISTING)?.read()?.take(MAX_LISTING_BYTES as u64).read_to_end(&mut bytes)?;
-        let listing = Listing::decode(&bytes).map_err(io::Error::other)?;
+impl SentLayers {
+    pub(crate) fn open(folders: &[PathBuf]) -> io::Result<Self> {
+        let read = |layer: &Node, name| {
+            let mut bytes = Vec::new();
+            Node::open(layer, name)?.read()?.take(MAX_LISTING_BYTES as u64).read_to_end(&mut bytes).map(|_| bytes)
+        };
+        let (folder, further) = folders.split_first().ok_or(io::ErrorKind::NotFound)?;
+        let first = open_folder(folder)?;
+        let further = further.iter().map(|folder| open_folder(folder)).collect::<io::Result<Vec<_>>>()?;
+        let mut listing = Listing::decode(&read(&first, LISTING)?).map_err(io::Error::other)?;
+        let undo = match further.last() {
+            Some(last) => Changes::decode(&read(last, CHANGES)?).map_err(io::Error::other)?.apply_to(&mut listing),
+            None => Changes::default(),
+        };
         listing.check().map_err(io::Error::other)?;
-        Ok(Self { root, listing })
+        Ok(Self { first, further, folder: folder.clone(), listing, undo, positions: OnceCell::new() })
     }
 
-    /// The file at this position of [`Listing::files`].
-    pub fn file(&self, position: usize) -> io::Result<Node> {
-        let node = Node::open(&self.root, format!("files/{position}").as_bytes())?;
+    pub fn first_listing(&self) -> Listing {
+        let mut listing = self.listing.clone();
+        self.undo.apply_to(&mut listing);
+        listing
+    }
+
+    fn position(&self, content: &Digest) -> Option<usize> {
+        self.positions.get_or_init(|| self.first_listing().positions()).get(content).copied()
+    }
+
+    /// A file with this content. It may have the mode and owner of any entry that had the content.
+    pub fn file(&self, content: &Digest) -> io::Result<Node> {
+        let name = format!("files/{}", content.hex());
+        let node = match self.further.iter().rev().find_map(|layer| Node::open(layer, name.as_bytes()).ok()) {
+            Some(node) => node,
+            None => {
+                let position = self.position(content).ok_or(io::ErrorKind::NotFound)?;
+                Node::open(&self.first, format!("files/{position}").as_bytes())?
+            }
+        };
         if node.kind() == rustix::fs::FileType::RegularFile { Ok(node) } else { Err(io::ErrorKind::InvalidData.into()) }
     }
 }
@@ -66,8 +108,9 @@ impl Images {
         let repository = reference.parse::<Reference>()?.name();
         let state = self.0.catalog.state();
         let stored = state.find(reference)?;
-        let is_own = stored.document.config.labels.get(LABEL) == Some(&repository);
-        let image = self.lease_of(stored).filter(|_| is_own);
+        let label = stored.document.config.labels.get(LABEL);
+        let is_own = label.is_some_and(|label| label.strip_prefix(FORMAT_2).unwrap_or(label) == repository);
+        let image = if is_own { self.lease_of(stored) } else { None };
         image.map(SentImage).ok_or_else(|| ImageError::NotFound(reference.to_owned()))
     }
 
@@ -80,7 +123,8 @@ impl Images {
     }
 
     /// Makes an image of an upload, and returns its reference. The upload may be compressed. It has the length of a
-    /// listing in 8 bytes, that listing, and the content of each of its files that the image `base` lacks.
+    /// listing in 8 bytes, that listing, and the content of each of its files that the image `base` lacks. With
+    /// [`Changes`] in place of the listing, the image shares the layers of `base`.
     ///
     /// # Errors
     /// [`ImageError::Archive`] if the content is not what the listing says.
@@ -91,25 +135,36 @@ impl Images {
         upload: Upload,
     ) -> Result<String, ImageError> {
         let base = base.map(|base| self.sent(base)).transpose()?;
-        let lease = Arc::new(self.0.pins.lease());
+        let hold = self.new_hold();
+        let (lease, images, image) = (hold.lease().clone(), self.clone(), base.clone());
+        let earlier = blocking(move || image.map(|image| images.draft_of(&hold, &image.0)).transpose()).await?;
+        let mut layers = earlier.map(|draft| draft.layers).unwrap_or_default();
+        let (stored, shared) = (layers.iter().map(|layer| layer.size).sum(), Arc::new(AtomicUsize::new(0)));
         let layer = feed(upload, |reader| {
+            let shared = Arc::clone(&shared);
             let write = move |out: &mut dyn Write| {
-                let layer = base.as_ref().map(SentImage::open).transpose()?;
-                write_layer(Decompressed::new(reader)?, layer.as_ref(), out)
+                let base = base.as_ref().map(SentImage::open).transpose()?;
+                let count = upload::write_layer(Decompressed::new(reader)?, base.as_ref(), stored, out)?;
+                shared.store(count, Ordering::SeqCst);
+                Ok(())
             };
             self.make_layer(&lease, Box::new(write))
         });
         let layer = layer.await?;
+        layers.truncate(shared.load(Ordering::SeqCst));
+        let format = if layers.is_empty() { "" } else { FORMAT_2 };
         let (diff_id, size) = (layer.diff_id, layer.size);
-        let mut draft = Draft { created: (self.0.clock)(), ..Draft::scratch(Platform::host()) };
-        draft.config.labels.insert(LABEL.to_owned(), repository.to_owned());
-        draft.layers.push(ImageLayer { diff_id, blob: diff_id, media_type: OCI_LAYER.to_owned(), size });
-        draft.record("skep apply", true);
+        layers.push(ImageLayer { diff_id, blob: diff_id, media_type: OCI_LAYER.to_owned(), size });
+        let mut draft = Draft { created: (self.0.clock)(), layers, ..Draft::scratch(Platform::host()) };
+        draft.config.labels.insert(LABEL.to_owned(), format!("{format}{repository}"));
+        (0..draft.layers.len()).for_each(|_| draft.record("skep apply", true));
         let (images, held, document) = (self.clone(), lease.clone(), draft.document());
         let pending = blocking(move || {
-            let layers = vec![Descriptor::new(OCI_LAYER, diff_id, size)];
+            let describe =
+                |layer: &ImageLayer| (layer.blob, Descriptor::new(&layer.media_type, layer.blob, layer.size));
+            let (blobs, layers) = draft.layers.iter().map(describe).unzip();
             let (id, manifest) = images.write_manifest(&held, document.as_bytes(), layers)?;
-            Ok::<_, ImageError>(PendingImage { id, manifest, index: None, blobs: vec![diff_id], document })
+            Ok::<_, ImageError>(PendingImage { id, manifest, index: None, blobs, document })
         });
         let pending = pending.await?;
         let reference = format!("{repository}@{}", pending.manifest);
@@ -118,60 +173,9 @@ impl Images {
     }
 }
 
-pub(crate) fn write_layer(
-    mut upload: impl Read,
-    base: Option<&SentLayer>,
-    out: impl Write,
-) -> Result<(), ArchiveError> {
-    let broken = |reason: String| ArchiveError::Broken { position: 0, reason };
-    let (mut length, mut encoded) = ([0; 8], Vec::new());
-    upload.read_exact(&mut length)?;
-    let (length, limit) = (u64::from_be_bytes(length), MAX_LISTING_BYTES as u64);
-    if length > limit {
-        return Err(ArchiveError::TooLarge { limit });
-    }
-    if upload.by_ref().take(length).read_to_end(&mut encoded)? as u64 != length {
-        return Err(ArchiveError::Truncated);
-    }
-    let listing = Listing::decode(&encoded).map_err(|error| broken(error.to_string()))?;
-    listing.check().map_err(|error| broken(error.to_string()))?;
-    let mut archive = TarWriter::new(out);
-    // Viewers see the digests of layers, and could otherwise test guesses of a password in a file.
-    let salt = rand::random::<[u8; 16]>();
-    for (name, bytes) in [(&b"salt"[..], &salt[..]), (LISTING, &encoded[..])] {
-        archive.begin(&header(name, bytes.len() as u64))?;
-        archive.write_all(bytes)?;
-    }
-    let known = base.map(|base| base.listing.positions()).unwrap_or_default();
-    for (position, (path, entry, size, digest)) in listing.files().enumerate() {
-        let plain = header(format!("files/{position}").as_bytes(), size);
-        let (mode, uid, gid, mtime) = (entry.mode, entry.uid, entry.gid, (entry.mtime, 0));
-        archive.begin(&TarEntry { mode, uid, gid, mtime, ..plain })?;
-        let source: Box<dyn Read + '_> = match base.zip(known.get(&digest)) {
-            Some((base, position)) => Box::new(base.file(*position)?.read()?),
-            None => Box::new(&mut upload),
-        };
-        let mut content = DigestReader::new(source.take(size));
-        io::copy(&mut content, &mut archive)?;
-        if content.finish() != (digest, size) {
-            return Err(broken(format!("{:?} has other content than listed", String::from_utf8_lossy(path))));
-        }
-    }
-    if upload.read(&mut [0])? > 0 {
-        return Err(broken("it has more content than listed".into()));
-    }
-    Ok(archive.finish().map(drop)?)
-}
-
-fn header(name: &[u8], size: u64) -> TarEntry {
-    let (path, link, xattrs) = (name.to_vec(), Vec::new(), Vec::new());
-    TarEntry { path, link, kind: Kind::File, mode: 0o600, uid: 0, gid: 0, mtime: (0, 0), device: (0, 0), size, xattrs }
-}
-
 #[cfg(test)]
 mod tests {
-    use skep_proto::digest::Digest;
-    use skep_proto::model::sent_files::{Content, Entry, repository};
+    use skep_proto::model::sent_files::{Content, Entry, Tracking, repository};
 
     use super::*;
     use crate::images::PullPolicy;
@@ -179,14 +183,44 @@ mod tests {
 
     /// Lists files with these texts, and has the content `sent`.
     fn body(texts: &[&str], sent: &str) -> Vec<u8> {
-        let entry = |content| Entry { content, mode: 0o600, uid: 0, gid: 0, mtime: 0 };
+        framed(&listing(texts).encode(), sent)
+    }
+
+    fn listing(texts: &[&str]) -> Listing {
+        let entry = |content| Entry { content, mode: 0o600, uid: 0, gid: 0, mtime: 0, tracking: Tracking::Untracked };
         let file = |text: &&str| {
             let content = Content::File { size: text.len() as u64, digest: Digest::of(text.as_bytes()) };
             (format!(".wh.{text}").into_bytes(), entry(content))
         };
-        let listing = Listing(texts.iter().map(file).chain([(Vec::new(), entry(Content::Directory))]).collect());
-        let encoded = listing.encode();
-        [&(encoded.len() as u64).to_be_bytes()[..], &encoded, sent.as_bytes()].concat()
+        Listing(texts.iter().map(file).chain([(Vec::new(), entry(Content::Directory))]).collect())
+    }
+
+    fn framed(encoded: &[u8], sent: &str) -> Vec<u8> {
+        [&(encoded.len() as u64).to_be_bytes()[..], encoded, sent.as_bytes()].concat()
+    }
+
+    fn texts(layers: &SentLayers) -> Vec<String> {
+        let read = |(_, _, _, digest)| io::read_to_string(layers.file(&digest).unwrap().read().unwrap()).unwrap();
+        layers.listing.files().map(read).collect()
+    }
+
+    #[tokio::test]
+    async fn a_change_adds_a_layer_with_its_own_content_until_the_layers_are_merged() {
+        let (world, shop) = (world().await, repository("shop"));
+        let all = Vec::from_iter((100..130).map(|number| number.to_string()));
+        let all = Vec::from_iter(all.iter().map(String::as_str));
+        let first = upload(body(&all[..20], &all[..20].concat()));
+        let mut image = world.images.receive_sent(&shop, None, first).await.unwrap();
+        let mut shapes = Vec::new();
+        for count in 21..30 {
+            let changes = Changes::between(&world.images.sent_listing(&image).await.unwrap(), &listing(&all[1..count]));
+            let sent = upload(framed(&changes.encode(), all[count - 1]));
+            image = world.images.receive_sent(&shop, Some(&image), sent).await.unwrap();
+            let held = world.images.sent(&image).unwrap();
+            assert_eq!(texts(&held.open().unwrap()), all[1..count]);
+            shapes.push((held.0.layers.len(), held.0.layers.last().unwrap().join("files").read_dir().unwrap().count()));
+        }
+        assert_eq!(shapes, [(2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (2, 8), (3, 1)]);
     }
 
     #[tokio::test]
@@ -196,8 +230,7 @@ mod tests {
         let first = images.receive_sent(&shop, None, upload(body(&["a", "b"], "ab"))).await.unwrap();
         let second = images.receive_sent(&shop, Some(&first), upload(body(&["b", "c"], "c"))).await.unwrap();
         let layer = images.sent(&second).unwrap().open().unwrap();
-        let read = |position| io::read_to_string(layer.file(position).unwrap().read().unwrap()).unwrap();
-        assert_eq!([read(0), read(1)], ["b", "c"]);
+        assert_eq!(texts(&layer), ["b", "c"]);
 
         let id = images.get(&second).unwrap().id;
         for name in [&second, &id] {

@@ -1,19 +1,20 @@
 //! Writes one part into a volume: stages the new files, records the intent, moves them into place, and commits.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{self, AtFlags, FileType, RenameFlags};
+use rustix::fs::{self, FileType, RenameFlags};
 use rustix::io::Errno;
 use skep_archive::Node;
-use skep_proto::model::sent_files::compare::{Difference, Found, Verdict, compare, verdict, would_mix};
-use skep_proto::model::sent_files::{Content, Entry, Listing, SentPart, join};
+use skep_proto::model::sent_files::compare::{
+    Difference, Found, Verdict, forget_untracked, is_loss, verdict, would_mix,
+};
+use skep_proto::model::sent_files::{Content, Entry, Listing, SentPart, Tracking};
 
 use super::Scope;
 use super::disk::{Disk, FOLDER_MODE, create, find, make_folder, mode_of, set_metadata, set_mode};
 use super::record::{Record, State};
-use crate::images::SentLayer;
+use crate::images::SentLayers;
 
 /// Listings and decisions that a location remembers: more than a stack has revisions.
 const MEMORY: usize = 32;
@@ -23,8 +24,6 @@ pub struct Delivery {
     pub service: String,
     pub part: SentPart,
     pub scope: Scope,
-    /// The volume belongs to one container, which cannot write to it. It shares the inodes of the image.
-    pub is_copy: bool,
 }
 
 impl Delivery {
@@ -40,23 +39,37 @@ pub fn is_delivered(volume: &Path, delivery: &Delivery) -> io::Result<bool> {
 }
 
 /// Returns false if the location is data, and has got nothing. Files that it has had before are a rollback: they
-/// replace those that containers have not changed.
-pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayer) -> io::Result<bool> {
+/// replace those that containers have not changed. Files that git did not track are removed only with consent.
+pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayers) -> io::Result<bool> {
     let disk = Disk::open(volume)?;
     let mut record = Record::lock(&disk)?;
-    record.is_durable = !delivery.is_copy;
     let (Delivery { part, service, .. }, scope) = (delivery, delivery.scope.without_data(&record.state));
     let known = record.state.at(&scope.location);
     if delivery.is_in(&record.state) {
         return Ok(!known.is_withheld);
     }
-    let decision = part.overwrite.filter(|decision| !known.overwrites.contains(decision));
-    let ((sent, others), new) = (scope.split(record.sent(&disk)?), scope.place(&layer.listing));
-    let differences = compare(&sent, &new, |path, sent, new| disk.look(path, sent, new))?;
+    let [decision, consent] =
+        [part.overwrite, part.discard].map(|one| one.filter(|one| !known.overwrites.contains(one)));
+    let ((mut sent, mut others), new) = (scope.split(record.sent(&disk)?), scope.place(&layer.listing));
+    let has_forgotten = part.keeps_untracked && forget_untracked(&mut sent, &new);
+    let mut differences = disk.compare(&sent, &new)?;
     let is_rollback = known.listings.contains(&part.listing);
     let is_data = known.is_data && !differences.is_empty();
     let is_withheld = decision.is_none() && (is_data || (!is_rollback && would_mix(&differences)));
-    if !is_withheld && !differences.is_empty() {
+    let is_lost = |one: &Difference<'_>| one.verdict == Verdict::Send && one.new.is_none() && is_loss(one.sent, None);
+    let lacks_consent = consent.is_none() && differences.iter().any(is_lost);
+    if lacks_consent {
+        // They remain sent files, so the next apply asks about them.
+        let stays = |one: &mut Difference<'_>| {
+            one.verdict == Verdict::Send
+                && one.new.is_none()
+                && one.sent.is_some_and(|sent| sent.tracking != Tracking::Tracked)
+        };
+        others
+            .0
+            .extend(differences.extract_if(.., stays).filter_map(|one| Some((one.path.to_vec(), one.sent?.clone()))));
+    }
+    if !is_withheld && (has_forgotten || !differences.is_empty()) {
         let stage = record.new_stage()?;
         let mut writer = Writer { disk: &disk, record: &mut record, stage, delivery, overwrites: decision.is_some() };
         let written = writer.write(&differences, layer, &next(others, &sent, &new));
@@ -67,15 +80,13 @@ pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayer) -> io::Res
         written?;
     }
     let known = record.state.at_mut(&scope.location);
-    known.is_withheld = is_withheld;
+    known.is_withheld = is_withheld || lacks_consent;
     known.services.insert(service.clone(), (part.listing.clone(), part.overwrite));
     if !is_withheld {
         remember(&mut known.listings, part.listing.clone());
     }
-    if let Some(decision) = decision {
-        known.is_data = false;
-        remember(&mut known.overwrites, decision);
-    }
+    known.is_data &= decision.is_none();
+    decision.into_iter().chain(consent).for_each(|one| remember(&mut known.overwrites, one));
     record.save_state()?;
     Ok(!is_withheld)
 }
@@ -87,12 +98,13 @@ fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
 }
 
 /// The record after the delivery. A file that is not written again keeps its time.
-fn next(mut others: Listing, sent: &Listing, new: &Listing) -> Listing {
-    others.0.extend(new.0.iter().map(|(path, entry)| {
-        let mtime = sent.0.get(path).filter(|sent| sent.content == entry.content).unwrap_or(entry).mtime;
-        (path.clone(), Entry { mtime, ..entry.clone() })
-    }));
-    others
+fn next(others: Listing, sent: &Listing, new: &Listing) -> Listing {
+    let own = sent.beside(new).filter_map(|(path, sent, new)| {
+        let new = new?;
+        let mtime = sent.filter(|sent| sent.content == new.content).unwrap_or(new).mtime;
+        Some((path.to_vec(), Entry { mtime, ..new.clone() }))
+    });
+    Listing(others.0.into_iter().chain(own).collect())
 }
 
 struct Writer<'a> {
@@ -105,15 +117,13 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn write(&mut self, differences: &[Difference<'_>], layer: &SentLayer, next: &Listing) -> io::Result<()> {
+    fn write(&mut self, differences: &[Difference<'_>], layer: &SentLayers, next: &Listing) -> io::Result<()> {
         let overwrites = self.overwrites;
         let is_due = |verdict| verdict == Verdict::Send || (overwrites && verdict == Verdict::Conflict);
         let due: Vec<_> = differences.iter().enumerate().filter(|(_, one)| is_due(one.verdict)).collect();
-        let location = self.delivery.scope.location.as_bytes();
-        let positions: HashMap<_, _> = layer.listing.files().map(|(path, ..)| join(location, path)).zip(0..).collect();
         for (number, one) in &due {
             match one.new.map(|entry| &entry.content) {
-                Some(Content::File { .. }) => self.stage_file(&layer.file(positions[one.path])?, *number)?,
+                Some(Content::File { digest, .. }) => self.stage_file(&layer.file(digest)?, *number)?,
                 Some(Content::Link(target)) => fs::symlinkat(&target[..], &self.stage, number.to_string())?,
                 Some(Content::Directory) | None => {}
             }
@@ -144,10 +154,6 @@ impl Writer<'_> {
 
     fn stage_file(&self, from: &Node, number: usize) -> io::Result<()> {
         let name = number.to_string();
-        let link = || fs::linkat(fs::CWD, from.path(), &self.stage, &name, AtFlags::SYMLINK_FOLLOW);
-        if self.delivery.is_copy && link().is_ok() {
-            return Ok(());
-        }
         io::copy(&mut from.read()?, &mut create(&self.stage, name.as_bytes())?).map(drop)
     }
 
@@ -175,10 +181,7 @@ impl Writer<'_> {
                 return set_metadata(old, &entry);
             }
         }
-        // A shared inode has them from the image.
-        if new.stat().st_nlink == 1 {
-            set_metadata(&new, &entry)?;
-        }
+        set_metadata(&new, &entry)?;
         let replaces = old.as_ref().is_some_and(|old| !old.is_dir());
         if old.is_some() && !replaces {
             self.disk.remove(one.path)?;

@@ -10,8 +10,8 @@ use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamp
 use rustix::io::Errno;
 use skep_archive::{Node, open_folder};
 use skep_proto::digest::DigestReader;
-use skep_proto::model::sent_files::compare::Found;
-use skep_proto::model::sent_files::{Content, Entry};
+use skep_proto::model::sent_files::compare::{Difference, Found, compare};
+use skep_proto::model::sent_files::{Content, Entry, Listing};
 
 /// Of the folders that Docker creates for a missing path.
 pub const FOLDER_MODE: u32 = 0o755;
@@ -50,6 +50,30 @@ impl Disk {
                 _ => Found::Content(content_of(node.read()?.take(stat.st_size.unsigned_abs() + 1))?),
             },
             _ => Found::Other,
+        })
+    }
+
+    /// Compares three ways. A file that is unchanged on both sides costs one call to the kernel.
+    pub fn compare<'a>(&self, sent: &'a Listing, new: &'a Listing) -> io::Result<Vec<Difference<'a>>> {
+        let mut open = (Vec::new(), None);
+        compare(sent, new, |path, sent, new| {
+            if let Some((sent, new)) = sent.zip(new)
+                && let Content::File { size, .. } = sent.content
+                && sent.content == new.content
+            {
+                let (folder, name) = split(path);
+                if open.0 != folder {
+                    open = (folder.to_vec(), self.node(folder)?);
+                }
+                if let Some(Ok(stat)) =
+                    open.1.as_ref().map(|folder| fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW))
+                    && FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile
+                    && (stat.st_size.unsigned_abs(), stat.st_mtime, stat.st_mtime_nsec) == (size, sent.mtime, 0)
+                {
+                    return Ok(Found::Content(sent.content.clone()));
+                }
+            }
+            self.look(path, sent, new)
         })
     }
 

@@ -6,24 +6,28 @@
 //! ```
 //! Containers change the volume at any time, so no link in it is followed (`disk.rs`). All functions block.
 
+mod copy;
 mod deliver;
 mod disk;
 mod import;
 mod record;
 #[cfg(test)]
 mod tests;
+mod trees;
 
 use std::io;
 use std::path::Path;
 
-use skep_proto::model::sent_files::compare::{Verdict, compare};
-use skep_proto::model::sent_files::{Ask, CONTENT, Listing, VolumeAnswer, VolumeQuestion, is_within, join};
+use skep_proto::model::sent_files::compare::{Verdict, forget_untracked, is_loss};
+use skep_proto::model::sent_files::{Ask, CONTENT, Changes, Listing, VolumeAnswer, VolumeQuestion, is_within, join};
 use skep_proto::path::clean_relative;
 
+pub use self::copy::copy;
 pub use self::deliver::{Delivery, deliver, is_delivered};
 use self::disk::Disk;
 pub use self::import::{import, is_imported};
 use self::record::{Record, State};
+pub use self::trees::Trees;
 
 /// The paths of a volume that belong to one part.
 #[derive(Debug, Clone)]
@@ -65,9 +69,10 @@ impl Scope {
     }
 
     /// Its entries, and the others.
-    fn split(&self, listing: Listing) -> (Listing, Listing) {
-        let (own, others) = listing.0.into_iter().partition(|(path, _)| self.has(path));
-        (Listing(own), Listing(others))
+    fn split(&self, mut listing: Listing) -> (Listing, Listing) {
+        let others = Vec::from_iter(listing.0.keys().filter(|path| !self.has(path)).cloned());
+        let others = Listing(others.iter().filter_map(|path| listing.0.remove_entry(path)).collect());
+        (listing, others)
     }
 }
 
@@ -78,21 +83,39 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
     let state = State::read(&disk)?;
     let known = state.at(&scope.location);
     let mut answer = VolumeAnswer { is_data: known.is_data, is_withheld: known.is_withheld, ..VolumeAnswer::default() };
-    match &question.ask {
-        Ask::Status => answer.replaced = known.listings.into_iter().rev().skip(1).collect(),
-        Ask::SetData(is_data) => set_data(volume, &scope.location, *is_data)?,
-        Ask::Compare(listing) => {
-            let (mut record, scope) = (Record::lock(&disk)?, scope.without_data(&state));
-            let (sent, new) = (scope.split(record.sent(&disk)?).0, scope.place(listing));
-            for difference in compare(&sent, &new, |path, sent, new| disk.look(path, sent, new))? {
-                let path = difference.path.get(scope.location.len() + 1..).unwrap_or_default();
-                match difference.verdict {
-                    Verdict::Agreed => {}
-                    Verdict::Send => answer.changes += 1,
-                    Verdict::Modified => answer.modified.add(path),
-                    Verdict::Conflict => answer.conflicts.add(path),
-                }
-            }
+    let (base, entries, keeps_untracked) = match &question.ask {
+        Ask::Status => {
+            return Ok(VolumeAnswer { replaced: known.listings.into_iter().rev().skip(1).collect(), ..answer });
+        }
+        Ask::SetData(is_data) => return set_data(volume, &scope.location, *is_data).map(|()| answer),
+        Ask::Compare(listing) => (None, listing, false),
+        Ask::CompareChanges { base, changes, keeps_untracked } => {
+            (base.as_ref().map(|id| (id, &changes.removed)), &changes.entries, *keeps_untracked)
+        }
+    };
+    let (mut record, scope) = (Record::lock(&disk)?, scope.without_data(&state));
+    let (mut sent, mut new) = (scope.split(record.sent(&disk)?).0, scope.place(entries));
+    if let Some((id, removed)) = base {
+        let location = scope.location.as_bytes();
+        if sent.id_below(location).to_string() != *id {
+            return Ok(VolumeAnswer { lacks_base: true, ..answer });
+        }
+        let entries = std::mem::replace(&mut new, sent.clone());
+        Changes { removed: removed.iter().map(|path| join(location, path)).collect(), entries }.apply_to(&mut new);
+    }
+    if keeps_untracked {
+        forget_untracked(&mut sent, &new);
+    }
+    for difference in disk.compare(&sent, &new)? {
+        let path = difference.path.get(scope.location.len() + 1..).unwrap_or_default();
+        match difference.verdict {
+            Verdict::Agreed => {}
+            Verdict::Send => answer.changes += 1,
+            Verdict::Modified => answer.modified.add(path),
+            Verdict::Conflict => answer.conflicts.add(path),
+        }
+        if difference.verdict == Verdict::Send && is_loss(difference.sent, difference.new) {
+            answer.lost.add(path);
         }
     }
     Ok(answer)

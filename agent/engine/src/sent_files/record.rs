@@ -47,7 +47,7 @@ pub struct Location {
     pub is_withheld: bool,
     /// Ids of the listings that were written, oldest first.
     pub listings: Vec<String>,
-    /// The decisions to overwrite that were followed, oldest first.
+    /// The decisions to overwrite or to discard that were followed, oldest first.
     pub overwrites: Vec<u64>,
     /// The listing and the decision that each service came with last. Its tasks then restart without a delivery, and
     /// do not undo the later one of another service.

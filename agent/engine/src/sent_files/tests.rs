@@ -4,18 +4,18 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::PathBuf;
 
 use skep_proto::digest::Digest;
-use skep_proto::model::sent_files::{Content, Entry, Sample, SentPart};
+use skep_proto::model::sent_files::{Content, Entry, Sample, SentPart, Tracking};
 use tempfile::TempDir;
 
 use super::*;
-use crate::images::SentLayer;
+use crate::images::SentLayers;
 
-/// Paths with their texts. A text that begins with `->` is a link.
+/// Paths with their texts. A text that begins with `->` is a link. Git ignores photos.
 type Files<'a> = &'a [(&'a str, &'a str)];
 
 fn listing(files: Files<'_>) -> Listing {
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-    let entry = |content, mode| Entry { content, mode, uid, gid, mtime: 1000 };
+    let entry = |content, mode| Entry { content, mode, uid, gid, mtime: 1000, tracking: Tracking::Tracked };
     let mut listing = Listing::default();
     for (path, text) in files {
         for folder in Path::new(path).ancestors().skip(1) {
@@ -23,7 +23,8 @@ fn listing(files: Files<'_>) -> Listing {
         }
         let file = Content::File { size: text.len() as u64, digest: Digest::of(text.as_bytes()) };
         let content = text.strip_prefix("->").map_or(file, |target| Content::Link(target.into()));
-        listing.0.insert(path.as_bytes().to_vec(), entry(content, 0o640));
+        let tracking = if path.starts_with("photo") { Tracking::Ignored } else { Tracking::Tracked };
+        listing.0.insert(path.as_bytes().to_vec(), Entry { tracking, ..entry(content, 0o640) });
     }
     listing
 }
@@ -58,10 +59,9 @@ impl Volume {
             fs::write(layer.path().join(format!("files/{position}")), text).unwrap();
         }
         let part = SentPart { listing: listing.id().to_string(), ..SentPart::default() };
-        let mut delivery =
-            Delivery { service: "web".into(), part, scope: Scope::new(CONTENT, []).unwrap(), is_copy: false };
+        let mut delivery = Delivery { service: "web".into(), part, scope: Scope::new(CONTENT, []).unwrap() };
         change(&mut delivery);
-        let is_written = deliver(self.0.path(), &delivery, &SentLayer::open(layer.path()).unwrap()).unwrap();
+        let is_written = deliver(self.0.path(), &delivery, &SentLayers::open(&[layer.path().into()]).unwrap()).unwrap();
         assert!(is_delivered(self.0.path(), &delivery).unwrap());
         is_written
     }
@@ -216,4 +216,35 @@ fn an_import_happens_once_and_only_into_an_empty_volume() {
     import(file.0.path(), &node.path("link")).unwrap();
     file.has(&[("", "1")]);
     assert_eq!(import(used.0.path(), &node.path("")).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+}
+
+#[test]
+fn untracked_files_are_removed_only_with_consent_and_a_rollback_does_not_repeat_that() {
+    let (clone, laptop) = ([("a", "1")], [("a", "2"), ("b", "2"), ("photo", "p")]);
+    let volume = Volume::with(&laptop);
+    let ask = |base: Files<'_>| {
+        let changes = Changes::between(&listing(base), &listing(&clone));
+        volume.ask(Ask::CompareChanges { base: Some(listing(base).id().to_string()), changes, keeps_untracked: false })
+    };
+    let lost = Sample { count: 1, paths: vec!["photo".into()] };
+    assert_eq!(ask(&laptop), VolumeAnswer { changes: 3, lost: lost.clone(), ..VolumeAnswer::default() });
+    assert!(ask(&laptop[..2]).lacks_base);
+    let consent = |delivery: &mut Delivery| delivery.part.discard = Some(7);
+    volume.send_as(&clone, consent);
+    volume.has(&clone);
+
+    volume.send(&laptop);
+    volume.send_as(&clone, consent);
+    volume.has(&[("a", "1"), ("photo", "p")]);
+    let expected = VolumeAnswer { is_withheld: true, changes: 1, lost, ..VolumeAnswer::default() };
+    assert_eq!(volume.ask(Ask::Compare(listing(&clone))), expected);
+}
+
+#[test]
+fn kept_files_become_the_containers_and_hold_back_no_code() {
+    let volume = Volume::with(&[("a", "1"), ("photo1", "p"), ("photo2", "p")]);
+    volume.write("photo2", "cropped");
+    assert!(volume.send_as(&[("a", "1")], |delivery| delivery.part.keeps_untracked = true));
+    assert!(volume.send_as(&[("a", "2")], |delivery| delivery.part.discard = Some(1)));
+    volume.has(&[("a", "2"), ("photo1", "p"), ("photo2", "cropped")]);
 }

@@ -11,6 +11,7 @@
 //! volumes/.snapshots/<name>/<snapshot>/   like a volume's directory, with snapshot.json
 //! volumes/.standbys/<name>/     standby copies of a group of volumes, by its first name
 //! volumes/.mirrors/<name>/      the consistent copy that backups read
+//! volumes/.trees/<key>/         sent files that read-only copies share (`sent_files/trees.rs`)
 //! volumes/.tmp-<random>         being created or removed; deleted at open
 //! ```
 //! rename(2) creates and removes a volume atomically, so a volume under its name is complete.
@@ -201,6 +202,11 @@ impl Volumes {
     /// Names of the volume plugins that are running.
     pub fn plugins(&self) -> Vec<String> {
         plugin::names(&self.0.plugins)
+    }
+
+    /// Where read-only copies of sent files have what they share.
+    pub fn trees(&self) -> crate::sent_files::Trees {
+        crate::sent_files::Trees(self.0.root.join(".trees"))
     }
 
     /// All volumes, by name, from memory.

@@ -19,6 +19,7 @@ mod scratch;
 mod sent_files;
 mod task_network;
 mod termination;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -142,7 +143,12 @@ impl NodeExecutor {
     }
 
     fn check_volumes(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
-        let lost = unit.task.recorded_volumes.iter().find(|name| self.runner.volumes.get(name).is_err());
+        let (paths, volumes): (Vec<_>, Vec<_>) =
+            unit.task.recorded_volumes.iter().partition(|name| name.starts_with('/'));
+        if let Some(path) = paths.into_iter().find(|path| !std::path::Path::new(path).exists()) {
+            return Err(ExecutorError::Permanent(Reason::BindSourceMissing { path: path.clone() }));
+        }
+        let lost = volumes.into_iter().find(|name| self.runner.volumes.get(name).is_err());
         lost.map_or(Ok(()), |lost| Err(ExecutorError::Permanent(Reason::VolumeMissing { volume: lost.clone() })))
     }
 
@@ -236,6 +242,10 @@ impl Executor for NodeExecutor {
         self.awaited_network(unit).await
     }
 
+    fn other_writers(&self, unit: &TaskUnit) -> Vec<super::Writer> {
+        self.writers_beside(unit)
+    }
+
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         self.check_volumes(unit)?;
         self.connect_at_start(unit).await?;
@@ -279,10 +289,13 @@ impl Executor for NodeExecutor {
     }
 
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {
-        self.stop_all(unit).await
+        let exit = self.stop_all(unit).await?;
+        self.undo_files_of_step(unit).await;
+        Ok(exit)
     }
 
     async fn record_failure(&self, unit: &TaskUnit, status: &TaskStatus) {
+        self.undo_files_of_step(unit).await;
         self.record_end(unit, status).await;
     }
 
@@ -314,6 +327,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn collect(&self, _keep: &[TaskUnit]) -> Result<(), ExecutorError> {
+        self.collect_trees().await;
         // Images of containers and prepared tasks are held by leases.
         self.collect_images().await
     }

@@ -8,8 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use skep_engine::images::{ImageRef, SentImage};
-use skep_engine::sent_files::{self, Delivery, Scope};
-use skep_proto::labels::STACK_LABEL;
+use skep_engine::sent_files::{self, Delivery, Scope, Trees};
+use skep_proto::labels::{PRE_DEPLOY_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::engine::Container;
 use skep_proto::model::sent_files::{CONTENT, SentFiles};
@@ -28,6 +28,8 @@ struct Work {
     subpath: String,
     target: String,
     is_read_only: bool,
+    /// The volume belongs to this container alone.
+    is_copy: bool,
     import: Option<PathBuf>,
     /// It was taken over from a node, where containers could write to it.
     is_data: bool,
@@ -84,22 +86,67 @@ impl NodeExecutor {
             let resolved = container.mounts.iter().find(|resolved| resolved.target == mount.target);
             let Some((files, resolved)) = mount.sent_files().zip(resolved) else { continue };
             let volume = self.runner.volumes.mount(&resolved.name).await.map_err(RunError::from)?;
-            let (subpath, target) = (subpath(mount), clean_absolute(&mount.target));
+            let (subpath, target) = (mount.subpath(), clean_absolute(&mount.target));
             let import = self.due_import(&container, files, &volume).await?;
             let is_data = !files.import.is_empty()
                 && !mount.read_only
                 && files.parts.first().is_none_or(|own| own.image.is_empty());
             let deliveries = self.due(unit, mount, Some(volume.clone())).await?;
-            all.push(Work { volume, subpath, target, is_read_only: mount.read_only, import, is_data, deliveries });
+            let (is_read_only, is_copy) = (mount.read_only, mount.source.is_empty());
+            all.push(Work { volume, subpath, target, is_read_only, is_copy, import, is_data, deliveries });
         }
         // A folder comes before the paths below it.
         all.sort_by_key(|work| work.subpath.len());
         let secrets: Vec<String> = secrets.iter().map(|file| file.target.clone()).collect();
+        let trees = self.runner.volumes.trees();
         let work = move || {
             let _guards = guards;
-            write(&all, &container, secrets)
+            write(&all, &container, secrets, &trees)
         };
         skep_io::task::spawn_blocking(work).await.map_err(|_| RunError::Stopping)?
+    }
+
+    /// After a pre-deploy step that has failed or was stopped, the running tasks of its service get their files again.
+    pub(super) async fn undo_files_of_step(&self, unit: &TaskUnit) {
+        let is_step = |spec: &ContainerSpec| spec.labels.contains_key(PRE_DEPLOY_LABEL);
+        let Some(step) = unit.spec.task.containers.first().filter(|spec| is_step(spec)) else { return };
+        let others = self.runner.containers.select(|config| {
+            config.task.as_ref().is_some_and(|owner| owner.service == unit.task.spec.service) && !is_step(&config.spec)
+        });
+        let running = others.iter().filter(|other| is_live(other.state.status));
+        let Some(newest) = running.max_by_key(|other| other.state.started_at) else { return };
+        for mount in newest.config.spec.mounts.iter().filter(|mount| !mount.source.is_empty()) {
+            let is_same = |own: &&Mount| own.source == mount.source && own.subpath() == mount.subpath();
+            if let Some(own) = step.mounts.iter().find(is_same).filter(|own| own.sent_files() != mount.sent_files())
+                && let Err(error) = self.deliver_again(unit, mount, own).await
+            {
+                warn!(task.id = %unit.task.id, %error, "the files of a failed pre-deploy step stay");
+            }
+        }
+    }
+
+    async fn deliver_again(&self, unit: &TaskUnit, earlier: &Mount, of_step: &Mount) -> Result<(), ExecutorError> {
+        let shared = self.runner.share_volumes([earlier.source.clone()].into()).await;
+        let volume = self.runner.volumes.mount(&earlier.source).await.map_err(RunError::from)?;
+        // The step has written nothing, or a later release has replaced that.
+        if !self.due(unit, of_step, Some(volume.clone())).await?.is_empty() {
+            return Ok(());
+        }
+        let due = self.due(unit, earlier, Some(volume.clone())).await?;
+        let work = move || {
+            let _shared = shared;
+            due.iter()
+                .try_for_each(|(delivery, image)| sent_files::deliver(&volume, delivery, &image.open()?).map(drop))
+        };
+        let written = skep_io::task::spawn_blocking(work).await.map_err(|_| RunError::Stopping)?;
+        written.map_err(|error| failed(&earlier.target, &error))
+    }
+
+    pub(super) async fn collect_trees(&self) {
+        let trees = self.runner.volumes.trees();
+        if let Ok(Err(error)) = skep_io::task::spawn_blocking(move || trees.collect()).await {
+            warn!(%error, "cannot remove unused copies of sent files");
+        }
     }
 
     /// The parts that the volume has not had yet, with their images.
@@ -161,24 +208,20 @@ impl NodeExecutor {
     }
 }
 
-fn subpath(mount: &Mount) -> String {
-    mount.volume.as_ref().map(|volume| clean_relative(&volume.subpath)).unwrap_or_default()
-}
-
 fn deliveries(service: &str, mount: &Mount) -> io::Result<Vec<Delivery>> {
     let Some(files) = mount.sent_files() else { return Ok(Vec::new()) };
     let sent = files.parts.iter().filter(|part| !part.image.is_empty());
     sent.map(|part| {
         let below = files.parts.iter().filter_map(|other| Path::new(&other.at).strip_prefix(&part.at).ok()?.to_str());
-        let location = format!("{}/{}", subpath(mount), part.at);
+        let location = format!("{}/{}", mount.subpath(), part.at);
         let scope = Scope::new(location.trim_end_matches('/'), below.filter(|path| !path.is_empty()))?;
-        Ok(Delivery { service: service.to_owned(), part: part.clone(), scope, is_copy: mount.source.is_empty() })
+        Ok(Delivery { service: service.to_owned(), part: part.clone(), scope })
     })
     .collect()
 }
 
 /// Blocks. `secrets` are the targets of the container's secrets and configs.
-fn write(all: &[Work], container: &Container, secrets: Vec<String>) -> Result<(), ExecutorError> {
+fn write(all: &[Work], container: &Container, secrets: Vec<String>, trees: &Trees) -> Result<(), ExecutorError> {
     // Whether what is mounted at each target is a file.
     let mut targets: Vec<(String, bool)> = secrets.into_iter().map(|target| (target, true)).collect();
     for work in all {
@@ -190,13 +233,7 @@ fn write(all: &[Work], container: &Container, secrets: Vec<String>) -> Result<()
         if work.is_data {
             sent_files::set_data(&work.volume, &work.subpath, true).map_err(|error| failed(&work.target, &error))?;
         }
-        for (delivery, image) in &work.deliveries {
-            let delivered = image.open().and_then(|layer| sent_files::deliver(&work.volume, delivery, &layer));
-            if !delivered.map_err(|error| failed(&work.target, &error))? {
-                let (service, path) = (&delivery.service, &delivery.part.path);
-                warn!(service, path, "sent files are not written: containers have changed the folder");
-            }
-        }
+        deliver(work, trees).map_err(|error| failed(&work.target, &error))?;
         let is_file = sent_files::ensure_exists(&work.volume, &work.subpath, false);
         targets.push((work.target.clone(), is_file.map_err(|error| failed(&work.target, &error))?));
     }
@@ -210,6 +247,21 @@ fn write(all: &[Work], container: &Container, secrets: Vec<String>) -> Result<()
         if let Some(work) = all.iter().find(|work| work.is_read_only && work.target == *nearest) {
             let point = format!("{}/{}", work.subpath, clean_relative(&target[nearest.len()..]));
             sent_files::ensure_exists(&work.volume, &point, *is_file).map_err(|error| failed(target, &error))?;
+        }
+    }
+    Ok(())
+}
+
+fn deliver(work: &Work, trees: &Trees) -> io::Result<()> {
+    let parts = work.deliveries.iter().map(|(delivery, image)| Ok((delivery, image.open()?)));
+    let parts = parts.collect::<io::Result<Vec<_>>>()?;
+    if work.is_copy {
+        return sent_files::copy(&work.volume, &parts, trees);
+    }
+    for (delivery, layers) in parts {
+        if !sent_files::deliver(&work.volume, delivery, &layers)? {
+            let (service, path) = (&delivery.service, &delivery.part.path);
+            warn!(service, path, "sent files are not written: containers have changed the folder");
         }
     }
     Ok(())

@@ -39,6 +39,7 @@ mod registry;
 mod servers;
 mod service;
 mod stack;
+mod stack_storage;
 mod swarm;
 mod swarm_settings;
 mod system;

@@ -86,6 +86,9 @@ enum Action {
         #[command(flatten)]
         flags: load::LoadFlags,
     },
+    /// List and delete a stack's storage, which outlives the stack
+    #[command(subcommand)]
+    Storage(super::stack_storage::StorageAction),
     /// Show what `skep apply` would change
     Diff(Box<super::apply::DiffFlags>),
     /// Write a stack as a file; applying it changes nothing
@@ -201,6 +204,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Logs(flags) => logs::run(flags, client).await?,
         Action::Failures { stack, flags } => failures::run(Subject::Stack(stack), flags, client).await?,
         Action::Metrics { stack, flags } => load::run(Subject::Stack(stack), flags, client).await?,
+        Action::Storage(action) => super::stack_storage::run(action, client).await?,
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack, json).await?,

@@ -7,7 +7,8 @@ use skep_proto::labels::{PER_NODE_LABEL, STACK_LABEL, VOLUME_POLICY_LABEL};
 use skep_proto::model::container::Mount;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
-use skep_proto::model::service_storage::{is_spread, is_system_path};
+use skep_proto::model::mount_source::is_system_path;
+use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::volume::{EMPTY, MOVE};
 use skep_proto::model::{Service, TaskState, Timestamp};
 

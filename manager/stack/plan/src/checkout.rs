@@ -24,6 +24,8 @@ pub struct Checkout {
     pub external_volumes: BTreeSet<String>,
     /// Relative paths that are folders of a node, and are to become storage of the stack.
     pub imports: BTreeSet<String>,
+    /// It is a commit of a followed repository: it has all that git tracks, and nothing else.
+    pub is_commit: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

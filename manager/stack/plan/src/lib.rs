@@ -29,12 +29,11 @@ use serde::{Deserialize, Serialize};
 pub use describe::listed;
 pub use memory::{attempted, remembered};
 pub use observed::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};
-pub use owner::{covers, origin_key};
+pub use owner::{Ownership, covers, origin_key, ownership};
 pub use skep_docker_json::fields::{Field, Fields};
 pub use text::{Change, Report};
 pub use wanted::{FileWanted, Wanted};
 
-use owner::Ownership;
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL, STACK_LABEL};
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::{FileKind, NetworkSpec, ServiceSpec};

@@ -1,11 +1,14 @@
 //! Decides what one mounted path is to have, from the client's offer and from what nodes answer.
 
-use skep_proto::model::sent_files::{Ask, Listing, SentPart, VolumeAnswer, is_image_of, repository};
+use std::collections::BTreeSet;
+
+use skep_proto::model::sent_files::{Ask, Listing, Sample, SentPart, VolumeAnswer, is_image_of, repository};
 
 use super::known::Known;
 use super::layout::{Choice, Tree};
 use super::messages::{Need, Offer, Offers};
 use super::nodes::Nodes;
+use super::proposal::{Proposal, SMALL_BYTES};
 use super::text;
 use crate::StackError;
 
@@ -16,26 +19,44 @@ pub struct Chooser<'a> {
     pub nodes: &'a dyn Nodes,
     /// Identifies this apply's decisions to overwrite.
     pub decision: u64,
+    pub accepted_losses: &'a BTreeSet<String>,
+    pub is_commit: bool,
+    pub is_dry_run: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Outcome {
     pub choice: Choice,
     pub need: Option<Need>,
+    /// No plan can be made before the need is met.
+    pub is_undecided: bool,
     pub notes: Vec<String>,
     pub warnings: Vec<String>,
     pub refusal: Option<String>,
+    pub loss: Option<String>,
+    /// Why the client's changes are not sent.
+    pub omission: Option<String>,
     /// To be recorded in its volumes: whether it is data.
     pub set_data: Option<bool>,
 }
 
 impl Outcome {
     pub fn unchanged() -> Self {
-        Self { choice: Choice::Unchanged, need: None, notes: vec![], warnings: vec![], refusal: None, set_data: None }
+        Self {
+            choice: Choice::Unchanged,
+            need: None,
+            is_undecided: false,
+            notes: vec![],
+            warnings: vec![],
+            refusal: None,
+            loss: None,
+            omission: None,
+            set_data: None,
+        }
     }
 
     fn needs(need: Need) -> Self {
-        Self { need: Some(need), ..Self::unchanged() }
+        Self { need: Some(need), is_undecided: true, ..Self::unchanged() }
     }
 }
 
@@ -64,56 +85,95 @@ impl Chooser<'_> {
         let current = same.filter(|same| self.known.current(path).any(|part| part.image == same.image));
         // After a failed pre-deploy step, the volume has the step's files, and the tasks are still those of the spec.
         status.is_withheld |= current.is_some() && status.replaced.contains(&offer.id);
-        let outcome = match (current, &offer.listing) {
-            (Some(part), _) if !status.is_withheld => {
+        let outcome = match current {
+            Some(part) if !status.is_withheld => {
                 Outcome { choice: Choice::These(part.clone()), ..Outcome::unchanged() }
             }
-            (_, None) => return Ok(Outcome::needs(Need::Listing)),
-            (_, Some(listing)) => self.change((path, tree), (offer, listing), same, &status).await?,
+            Some(_) | None => match Proposal::of(offer, self.base(path).await.unwrap_or_default(), self.nodes) {
+                Ok(proposal) => self.change((path, tree), (offer, &proposal), same, &status).await?,
+                Err(need) => return Ok(Outcome::needs(need)),
+            },
         };
         Ok(Outcome { set_data: status.is_data.then_some(false), ..outcome })
+    }
+
+    /// The image that was sent last, and its listing.
+    async fn base(&self, path: &str) -> Option<(String, Listing)> {
+        let part = self.available(self.known.latest(path).into_iter().collect()).await?;
+        Some((part.image.clone(), self.nodes.listing(&part.image).await?))
+    }
+
+    /// A commit never has the untracked files, so their absence says nothing. The choice holds for later applies,
+    /// until one accepts the loss.
+    fn keeps_untracked(&self, path: &str, tree: &Tree) -> bool {
+        let is_usual = self.is_commit || self.known.latest(path).is_some_and(|part| part.keeps_untracked);
+        let is_wanted = self.offers.keep_files.contains(path) || (is_usual && !self.accepted_losses.contains(path));
+        is_wanted && !tree.places.is_empty() && self.nodes.know_changes()
     }
 
     /// `same` has this listing already.
     async fn change(
         &self,
         (path, tree): (&str, &Tree),
-        (offer, listing): (&Offer, &Listing),
+        (offer, proposal): (&Offer, &Proposal),
         same: Option<&SentPart>,
         status: &VolumeAnswer,
     ) -> Result<Outcome, StackError> {
-        if listing.id().to_string() != offer.id {
-            return Err(StackError::Invalid(format!("the list of the files in {path} does not have its id")));
+        if proposal.new.id().to_string() != offer.id || proposal.new.check().is_err() {
+            return Err(StackError::Invalid(format!(
+                "the list of the files in {path} is no tree, or does not have its id"
+            )));
         }
-        let (found, unknown) = merge(self.nodes.ask(tree, &Ask::Compare(listing.clone())).await);
+        let keeps_untracked = self.keeps_untracked(path, tree);
+        if self.offers.keep_files.contains(path) && !keeps_untracked {
+            return Ok(Outcome {
+                refusal: Some(text::cannot_keep(path, tree.places.is_empty())),
+                ..Outcome::unchanged()
+            });
+        }
+        let (upload, bytes) = proposal.upload();
+        // A comparison follows the upload anyway, and takes longer than a small one that turns out to be in vain.
+        if proposal.changes.is_some()
+            && bytes <= SMALL_BYTES
+            && same.is_none()
+            && offer.image.is_empty()
+            && !self.is_dry_run
+        {
+            return Ok(Outcome::needs(upload));
+        }
+        let answers = proposal.compare(tree, keeps_untracked, self.nodes).await;
+        let is_compared = self.nodes.know_changes() && !answers.is_empty() && answers.iter().all(Result::is_ok);
+        let (found, unknown) = merge(answers);
         let is_forced = self.offers.send.contains(path);
         let would_mix = found.conflicts.count > 0 || (found.modified.count > 0 && found.changes > 0);
         if would_mix && !is_forced {
             return Ok(match found.conflicts.count {
-                0 => Outcome { warnings: vec![text::modified(path, &found.modified)], ..Outcome::unchanged() },
+                0 => Outcome { omission: Some(text::modified(path, &found.modified)), ..Outcome::unchanged() },
                 _ => Outcome { refusal: Some(text::conflict(path, &found.conflicts)), ..Outcome::unchanged() },
             });
         }
-        let base = self.available(self.known.latest(path).into_iter().collect()).await;
-        let old = match base {
-            Some(base) => self.nodes.listing(&base.image).await,
-            None => None,
+        let (is_copy, mut outcome) = (tree.places.is_empty(), Outcome::unchanged());
+        let lost = match is_copy {
+            true if self.is_commit => proposal.ignored_and_gone(),
+            true => Sample::default(),
+            false if is_compared => found.lost,
+            false => proposal.lost(keeps_untracked),
         };
-        let base = base.filter(|_| old.is_some()).map(|base| base.image.clone()).unwrap_or_default();
-        let old = old.unwrap_or_default();
-        let has = old.positions();
-        let missing =
-            listing.files().enumerate().filter(|(_, (.., digest))| same.is_none() && !has.contains_key(digest));
-        let (positions, sizes): (Vec<usize>, Vec<u64>) = missing.map(|(at, (_, _, size, _))| (at, size)).unzip();
-
-        let mut outcome = Outcome::unchanged();
-        outcome.notes.push(text::changes(path, (&old, listing), sizes.iter().sum()));
+        // The client of release 0.4.0 has no other flag with which to consent.
+        if lost.count > 0 && (offer.can_patch || !is_forced) {
+            outcome.loss =
+                Some(if is_copy { text::not_in_commit(path, &lost) } else { text::lost(path, &lost, offer.can_patch) });
+        }
+        let to_send = if same.is_some() { 0 } else { bytes };
+        outcome.notes.push(text::changes(path, (&proposal.old, &proposal.new), keeps_untracked, to_send));
         outcome.notes.extend((found.conflicts.count > 0).then(|| text::overwritten(path, &found.conflicts)));
-        outcome.warnings.extend(unknown.iter().filter(|_| !is_forced).map(|why| text::not_compared(path, why)));
+        if !is_forced {
+            outcome.warnings.extend(unknown.iter().map(|why| text::not_compared(path, why)));
+        }
         let image = match same {
             Some(same) => same.image.clone(),
             None if offer.image.is_empty() => {
-                outcome.need = Some(Need::Upload { base, positions });
+                outcome.need = Some(upload);
                 // Stands in for the plan, which is not executed.
                 format!("{}@{}", repository(self.stack), offer.id)
             }
@@ -122,7 +182,11 @@ impl Chooser<'_> {
         // Tasks that have started without these files are replaced only if their spec differs.
         let is_repeated = status.is_withheld && unknown.is_none() && same.is_some();
         let overwrite = (is_forced || is_repeated).then_some(self.decision);
-        let part = SentPart { listing: offer.id.clone(), image, overwrite, ..SentPart::default() };
+        // The plan is executed only once its losses are accepted.
+        let can_discard = !is_copy && self.nodes.managers_know_consent();
+        let discard = (lost.count > 0 && can_discard).then_some(self.decision);
+        let part =
+            SentPart { listing: offer.id.clone(), image, overwrite, discard, keeps_untracked, ..SentPart::default() };
         Ok(Outcome { choice: Choice::These(part), ..outcome })
     }
 
@@ -159,7 +223,9 @@ pub fn merge(answers: Vec<Result<VolumeAnswer, String>>) -> (VolumeAnswer, Optio
                 all.is_withheld |= one.is_withheld;
                 all.replaced.extend(one.replaced);
                 all.changes = all.changes.max(one.changes);
-                for (kept, other) in [(&mut all.conflicts, one.conflicts), (&mut all.modified, one.modified)] {
+                for (kept, other) in
+                    [(&mut all.conflicts, one.conflicts), (&mut all.modified, one.modified), (&mut all.lost, one.lost)]
+                {
                     if other.count > kept.count {
                         *kept = other;
                     }

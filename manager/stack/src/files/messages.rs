@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skep_proto::model::sent_files::Listing;
+use skep_proto::model::sent_files::{Changes, Listing, Outline, Patch};
 
 /// The client's side. All keys are relative paths, as the checkout has them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +14,9 @@ pub struct Offers {
     pub send: BTreeSet<String>,
     /// `--keep-data`.
     pub keep: BTreeSet<String>,
+    /// `--keep-files`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub keep_files: BTreeSet<String>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +25,10 @@ pub struct Offer {
     /// [`Listing::id`]; empty if the user leaves the path unsent.
     pub id: String,
     pub listing: Option<Listing>,
+    /// The client knows [`Need::Tracked`] and `--accept-loss`, unlike that of release 0.4.0.
+    pub can_patch: bool,
+    /// In place of the listing, with the image whose outline it answers.
+    pub patch: Option<(String, Patch)>,
     /// From an upload.
     pub image: String,
 }
@@ -41,10 +48,17 @@ pub enum Need {
         nested: Vec<String>,
     },
     Listing,
+    /// The listing with what git tracks; or a patch for it, if there is an image with its outline.
+    Tracked {
+        base: Option<(String, Outline)>,
+    },
     /// The files at these positions of the listing. The image `base` has the content of the others.
     Upload {
         base: String,
         positions: Vec<usize>,
+        /// What a patch has turned out to change. The upload has these in place of the listing.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        changes: Option<Changes>,
     },
 }
 

@@ -3,8 +3,8 @@
 //! ```text
 //! request                    answer
 //! the stack             <-   Need::Id for each path that is sent; binds and data are never read
-//! + ids                 <-   the plan if all are unchanged, else Need::Listing
-//! + listings            <-   the plan, or its refusals; Need::Upload unless it is a dry run
+//! + ids                 <-   the plan if all are unchanged, else Need::Tracked or Need::Listing
+//! + listings, patches   <-   the plan, or its refusals; Need::Upload unless it is a dry run
 //! + uploaded images     <-   the accepted apply
 //! ```
 //! A manager remembers nothing between two requests.
@@ -14,6 +14,7 @@ mod known;
 mod layout;
 mod messages;
 mod nodes;
+mod proposal;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -24,7 +25,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_backend::image_transfer::Archive;
 use skep_manifest::reader::is_stack_name;
 use skep_operations::{Backend, BackendError};
-use skep_plan::Refusal;
+use skep_plan::{Loss, Refusal};
 use skep_proto::model::sent_files::{Ask, SentFiles, is_image_of, repository};
 
 use self::choose::{Chooser, Outcome, merge};
@@ -41,6 +42,10 @@ const PARALLEL: usize = 8;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Attached {
     needs: BTreeMap<String, Need>,
+    /// The paths whose needs come before any plan.
+    undecided: BTreeSet<String>,
+    pub losses: Vec<Loss>,
+    omissions: Vec<String>,
     notes: Vec<String>,
     warnings: Vec<String>,
     refusals: Vec<Refusal>,
@@ -50,7 +55,7 @@ impl Attached {
     /// The answer while no plan can be made.
     pub fn question(&self) -> Option<Answer> {
         let mut needs = self.needs.clone();
-        needs.retain(|_, need| !matches!(need, Need::Upload { .. }));
+        needs.retain(|path, _| self.undecided.contains(path));
         (!needs.is_empty()).then(|| Answer { needs, ..Answer::default() })
     }
 
@@ -60,6 +65,7 @@ impl Attached {
         answer.text.insert_str(summary, &self.notes.iter().map(|note| format!("files: {note}\n")).collect::<String>());
         answer.plan.notes.extend(self.notes);
         answer.warnings.extend(self.warnings);
+        answer.omissions.extend(self.omissions);
         answer.refusals.extend(self.refusals);
         if answer.refusals.is_empty() {
             answer.needs = self.needs;
@@ -98,7 +104,16 @@ async fn attach_with(
             let is_imported = known.present.values().any(|files| files.import == relative.import);
             trees.entry(relative.path.clone()).or_default().is_on_client &= is_imported;
         }
-        let chooser = Chooser { stack: &request.wanted.name, offers: &request.offers, known, nodes, decision };
+        let chooser = Chooser {
+            stack: &request.wanted.name,
+            offers: &request.offers,
+            known,
+            nodes,
+            decision,
+            accepted_losses: &request.accepted_losses,
+            is_commit: checkout.is_commit,
+            is_dry_run: request.dry_run,
+        };
         let choosing: Vec<_> = trees.iter().map(|(path, tree)| chooser.choose(path, tree)).collect();
         let outcomes: Vec<Outcome> = stream::iter(choosing).buffered(PARALLEL).try_collect().await?;
         let mut choices = BTreeMap::new();
@@ -106,7 +121,14 @@ async fn attach_with(
             choices.insert(path.clone(), outcome.choice);
             attached.needs.extend(outcome.need.map(|need| (path.clone(), need)));
             attached.notes.extend(outcome.notes);
-            attached.warnings.extend(outcome.warnings);
+            attached.undecided.extend(outcome.is_undecided.then(|| path.clone()));
+            attached.warnings.extend(outcome.warnings.into_iter().chain(outcome.omission.clone()));
+            attached.omissions.extend(outcome.omission);
+            attached.losses.extend(outcome.loss.map(|text| Loss {
+                name: path.clone(),
+                text,
+                about: tree.service.clone(),
+            }));
             attached.refusals.extend(outcome.refusal.map(|message| Refusal { about: tree.service.clone(), message }));
             marks.extend(outcome.set_data.map(|is_data| (path, tree, is_data)));
         }
@@ -117,9 +139,10 @@ async fn attach_with(
             }
         }
     }
+    let has_consent = attached.losses.iter().all(|loss| request.accepted_losses.contains(&loss.name));
     if request.dry_run {
         attached.needs.retain(|_, need| !matches!(need, Need::Upload { .. }));
-    } else if attached.needs.is_empty() && attached.refusals.is_empty() {
+    } else if attached.needs.is_empty() && attached.refusals.is_empty() && has_consent {
         attached.warnings.extend(secure(nodes, request, marks).await);
     } else {
         request.dry_run = true;

@@ -24,6 +24,10 @@ const CANDIDATES: usize = 3;
 
 #[async_trait]
 pub trait Nodes: Send + Sync {
+    /// Whether all nodes know what git tracks, and changes of listings.
+    fn know_changes(&self) -> bool;
+    /// Whether all managers store the consent to a loss.
+    fn managers_know_consent(&self) -> bool;
     /// An answer from each copy of each volume that has the tree, or why there is none.
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>>;
     /// Brings an image to this node; false if no node has it.
@@ -67,6 +71,14 @@ impl ClusterNodes<'_> {
 
 #[async_trait]
 impl Nodes for ClusterNodes<'_> {
+    fn managers_know_consent(&self) -> bool {
+        self.state.managers_support(Feature::Stacks)
+    }
+
+    fn know_changes(&self) -> bool {
+        self.state.nodes().iter().all(|node| node.supports(Feature::Stacks))
+    }
+
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
         let (records, mut questions) = (self.state.volumes(), Vec::new());
         for (volume, location) in &tree.places {

@@ -5,7 +5,7 @@ use serde_json::json;
 use skep_plan::checkout::{Checkout, ClientPath, PathKind};
 use skep_proto::digest::Digest;
 use skep_proto::model::NodeId;
-use skep_proto::model::sent_files::{Content, Entry, Listing, Sample, SentPart, VolumeAnswer};
+use skep_proto::model::sent_files::{Content, Entry, Listing, Sample, SentPart, Tracking, VolumeAnswer};
 
 use super::*;
 use crate::fake::{Fake, STACK};
@@ -25,6 +25,14 @@ struct World {
 
 #[async_trait]
 impl Nodes for World {
+    fn know_changes(&self) -> bool {
+        true
+    }
+
+    fn managers_know_consent(&self) -> bool {
+        true
+    }
+
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
         if let Ask::SetData(is_data) = ask {
             *self.set_data.lock().unwrap() = Some(*is_data);
@@ -46,10 +54,11 @@ impl Nodes for World {
 }
 
 fn listing(texts: &[&str]) -> Listing {
-    let entry = |content| Entry { content, mode: 0o644, uid: 0, gid: 0, mtime: 0 };
+    let entry = |content| Entry { content, mode: 0o644, uid: 0, gid: 0, mtime: 0, tracking: Tracking::Untracked };
     let file = |(name, text): (usize, &&str)| {
         let content = Content::File { size: text.len() as u64, digest: Digest::of(text.as_bytes()) };
-        (name.to_string().into_bytes(), entry(content))
+        let tracking = if *text == "key" { Tracking::Ignored } else { Tracking::Untracked };
+        (name.to_string().into_bytes(), Entry { tracking, ..entry(content) })
     };
     Listing(texts.iter().enumerate().map(file).chain([(Vec::new(), entry(Content::Directory))]).collect())
 }
@@ -109,8 +118,11 @@ impl World {
                 let (listing, offer) =
                     (listing(&self.client[&*path]), given.offers.paths.entry(path.clone()).or_default());
                 match &need {
-                    Need::Id { .. } => offer.id = listing.id().to_string(),
-                    Need::Listing => offer.listing = Some(listing),
+                    Need::Id { .. } => (offer.id, offer.can_patch) = (listing.id().to_string(), true),
+                    Need::Listing | Need::Tracked { base: None } => offer.listing = Some(listing),
+                    Need::Tracked { base: Some((image, outline)) } => {
+                        offer.patch = Some((image.clone(), outline.patch(&listing)))
+                    }
                     Need::Upload { .. } => {
                         offer.image = format!("{}@{}", repository("shop"), Digest::of(&listing.encode()));
                         self.images.insert(offer.image.clone(), listing);
@@ -138,7 +150,7 @@ impl World {
     fn uploads(&self) -> Vec<(&str, &[usize])> {
         let uploads = self.asked.iter().filter_map(|(path, need)| match need {
             Need::Upload { positions, .. } => Some((path.as_str(), &positions[..])),
-            Need::Id { .. } | Need::Listing => None,
+            Need::Id { .. } | Need::Listing | Need::Tracked { .. } => None,
         });
         uploads.collect()
     }
@@ -213,6 +225,7 @@ async fn a_folder_that_containers_changed_gets_no_files_and_a_node_that_is_down_
     world.client.insert("./app/data", vec!["a", "b", "c"]);
     world.volume = Ok(VolumeAnswer { changes: 1, modified: one("0"), ..VolumeAnswer::default() });
     let (held, changed) = world.apply(|_| {}).await;
+    assert_eq!(held.omissions, held.warnings);
     assert_eq!((held.warnings, changed), (vec![text::modified("./app/data", &one("0"))], vec![]));
 
     world.volume = Err("its node n2 is down".into());
@@ -267,4 +280,50 @@ fn a_limited_token_names_neither_the_files_of_other_stacks_nor_paths_of_nodes() 
         let error = check(files).unwrap_err();
         assert!(error.contains(part), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_large_tree_is_sent_as_its_changes() {
+    let mut world = World::applied().await;
+    world.client.insert("./conf", vec!["on"; 600]);
+    world.apply(|_| {}).await;
+    world.client.get_mut("./conf").unwrap()[0] = "off";
+    let (attached, changed) = world.apply(|_| {}).await;
+    assert_eq!((attached.notes, changed), (vec!["./conf: 1 file changed (0); 3 B to send".into()], vec!["web".into()]));
+    let Some((_, Need::Upload { changes: Some(changes), .. })) = world.asked.last() else {
+        panic!("{:?}", world.asked)
+    };
+    assert!(changes.entries.0.keys().eq([b"0"]) && changes.removed.is_empty());
+}
+
+#[tokio::test]
+async fn untracked_files_leave_a_writable_folder_only_with_consent_and_can_be_kept_for_good() {
+    let mut world = World::applied().await;
+    world.client.insert("./app", vec!["code", "a", "b", "c"]);
+    world.apply(|_| {}).await;
+    world.client.extend([("./app", vec!["code", "a", "b"]), ("./conf", vec![])]);
+    let (asked, changed) = world.apply(|_| {}).await;
+    let loss = Loss { name: "./app".into(), text: text::lost("./app", &one("3"), true), about: "app".into() };
+    assert_eq!((asked.losses, changed), (vec![loss], vec![]));
+
+    let decision = |world: &World| (world.files("app").parts[0].keeps_untracked, world.files("app").parts[0].discard);
+    assert_eq!(world.apply(|request| request.offers.keep_files = ["./app".into()].into()).await.1, ["app", "web"]);
+    world.client.insert("./app", vec!["new", "a"]);
+    let notes = world.apply(|_| {}).await.0.notes;
+    assert_eq!(notes, ["./app: 1 file changed (0), 1 file kept in the cluster (2); 3 B to send"]);
+    assert_eq!(decision(&world), (true, None));
+    world.client.insert("./app", vec!["new"]);
+    world.apply(|request| request.accepted_losses = ["./app".into()].into()).await;
+    assert_eq!(decision(&world), (false, Some(7)));
+}
+
+#[tokio::test]
+async fn a_commit_keeps_ignored_files_or_asks_where_it_cannot() {
+    let mut world = World::applied().await;
+    world.client.extend([("./app", vec!["code", "key"]), ("./conf", vec!["on", "key"])]);
+    world.apply(|_| {}).await;
+    world.client.extend([("./app", vec!["code"]), ("./conf", vec!["on"])]);
+    let (asked, _) = world.apply(|request| request.wanted.checkout.as_mut().unwrap().is_commit = true).await;
+    let loss = Loss { name: "./conf".into(), text: text::not_in_commit("./conf", &one("1")), about: "web".into() };
+    assert_eq!((asked.losses, &*asked.notes[0]), (vec![loss], "./app: 1 file kept in the cluster (1); 0 B to send"));
 }

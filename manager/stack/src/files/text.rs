@@ -1,28 +1,31 @@
 //! The lines of a plan about files. Pure.
 
-use skep_proto::model::sent_files::{Content, Entry, Listing, Sample};
+use skep_proto::model::sent_files::{Content, Entry, Listing, Sample, Tracking};
 use skep_proto::quantity::{bytes, count, number};
 
 /// What the client has changed. `to_send` are the bytes that no node has.
-pub fn changes(path: &str, (old, new): (&Listing, &Listing), to_send: u64) -> String {
-    let (mut added, mut changed, mut removed) = (Sample::default(), Sample::default(), Sample::default());
-    let is_file = |entry: &Entry| entry.content != Content::Directory;
-    for (name, entry) in new.0.iter().filter(|(_, entry)| is_file(entry)) {
-        match old.0.get(name).filter(|old| is_file(old)) {
-            None => added.add(name),
-            Some(old) if (&old.content, old.mode) != (&entry.content, entry.mode) => changed.add(name),
-            Some(_) => {}
+pub fn changes(path: &str, (old, new): (&Listing, &Listing), keeps_untracked: bool, to_send: u64) -> String {
+    let [mut added, mut changed, mut removed, mut kept] = <[Sample; 4]>::default();
+    let is_file = |entry: &&Entry| entry.content != Content::Directory;
+    for (name, old, new) in old.beside(new) {
+        match (old.filter(is_file), new.filter(is_file)) {
+            (None, Some(_)) => added.add(name),
+            (Some(old), Some(new)) if !old.is_like(new) => changed.add(name),
+            (Some(old), None) if keeps_untracked && old.tracking != Tracking::Tracked => kept.add(name),
+            (Some(_), None) => removed.add(name),
+            (Some(_), Some(_)) | (None, None) => {}
         }
     }
-    let gone = old.0.iter().filter(|(name, entry)| is_file(entry) && !new.0.get(*name).is_some_and(is_file));
-    gone.for_each(|(name, _)| removed.add(name));
     let line = |(sample, verb): (&Sample, &str)| match names(sample) {
         _ if sample.count == 0 => None,
         names if names.is_empty() || old.0.is_empty() => Some(format!("{} {verb}", count(sample.count, "file"))),
         names => Some(format!("{} {verb} ({names})", count(sample.count, "file"))),
     };
     let lines: Vec<String> =
-        [(&added, "added"), (&changed, "changed"), (&removed, "removed")].into_iter().filter_map(line).collect();
+        [(&added, "added"), (&changed, "changed"), (&removed, "removed"), (&kept, "kept in the cluster")]
+            .into_iter()
+            .filter_map(line)
+            .collect();
     let what = if lines.is_empty() { "no new files".to_owned() } else { lines.join(", ") };
     format!("{path}: {what}; {} to send", bytes(to_send))
 }
@@ -41,6 +44,35 @@ pub fn modified(path: &str, modified: &Sample) -> String {
          them all the same, `--keep-data {path}` ends this warning",
         within(path, modified)
     )
+}
+
+pub fn lost(path: &str, lost: &Sample, knows_flags: bool) -> String {
+    let way = match knows_flags {
+        true => format!("`--keep-files {path}` keeps those that you lack or name in .skepignore, and sends the rest"),
+        false => format!("upgrade this client, or accept that with `--send-files {path}`"),
+    };
+    format!(
+        "{} that git did not track would be deleted or replaced ({}): {way}",
+        count(lost.count, "file"),
+        within(path, lost)
+    )
+}
+
+pub fn not_in_commit(path: &str, lost: &Sample) -> String {
+    format!(
+        "containers would no longer get {}, which git ignores: move such files to a mounted path of their own, or make \
+         them secrets",
+        within(path, lost)
+    )
+}
+
+pub fn cannot_keep(path: &str, is_copy: bool) -> String {
+    match is_copy {
+        true => format!("--keep-files {path}: it is mounted read-only, and so has exactly the files that you send"),
+        false => {
+            format!("--keep-files {path}: a node runs an earlier release: upgrade it, or use `--keep-data {path}`")
+        }
+    }
 }
 
 pub fn data(path: &str) -> String {

@@ -8,33 +8,11 @@ use skep_manifest::stack::origin_key;
 use skep_plan::checkout::PathKind;
 use skep_proto::model::Service;
 
-use super::relative::{Place, Trees, Use, find};
+use super::relative::{Trees, Use, find};
 use super::{Project, overlap};
 use crate::revisions::History;
 
 impl Project<'_> {
-    /// On one host, data moves with its folder. Here it would stay behind under its old name.
-    pub(super) fn refuse_renamed_paths(&mut self, position: usize, uses: &BTreeMap<String, Use>, trees: &Trees) {
-        let member = &self.members[position];
-        let renamed = member.relative.iter().find_map(|(target, path)| {
-            let old = &member.record()?.relative_at(target)?.path;
-            let is_new = find(trees, path).is_none() && self.client_path(path).kind != PathKind::File;
-            if !is_new || uses.keys().any(|mounted| overlap(mounted, old)) {
-                return None;
-            }
-            let place = match find(trees, old)?.1 {
-                Place::Volume { name, .. } => self.copies.contains_key(name).then(|| format!("the volume {name}"))?,
-                // A client on the node sees what the folders have.
-                Place::Folder(source) => self.checkout.node.is_none().then(|| source.clone())?,
-            };
-            Some(format!(
-                "{target} was {old} and is now {path}, but what containers wrote there is in {place}, and does not \
-                 follow: keep the path, or mount both and copy the data, or add --force to start without it"
-            ))
-        });
-        renamed.into_iter().for_each(|text| self.refuse(position, text));
-    }
-
     /// A path that neither the client nor the cluster has becomes an empty folder. That is usual only for data.
     pub(super) fn check_missing_paths(&mut self, position: usize, trees: &Trees) {
         let member = &self.members[position];
@@ -84,7 +62,7 @@ impl Project<'_> {
             let directory = directory(other).filter(|directory| !directories.contains(directory))?;
             let text = format!(
                 "{path} is storage of {} already, which was applied from {}: rename the path or use another stack, or \
-                 add --force if it is the same folder",
+                 add --force if it is the same folder, or --prune if that service was renamed",
                 other.spec.annotations.name,
                 directory.display()
             );

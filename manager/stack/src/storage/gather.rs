@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
+use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
 use skep_docker_json::credentials::Credentials;
 use skep_io::thread::Workers;
 use skep_operations::Backend;
 use skep_plan::checkout::FileIdentity;
-use skep_plan::{Field, Refusal, Step, plan};
+use skep_plan::{Field, Prune, Refusal, Step, plan};
 use skep_proto::model::NodeState;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::survey::SurveyQuery;
 
-use super::{Facts, Resolved, resolve};
+use super::{Facts, Resolved, backups, overlap, resolve};
 use crate::decide::Remarks;
 use crate::revisions::History;
 use crate::stacks::internal;
@@ -43,15 +44,18 @@ impl Resolver<'_> {
         self.find_checkout(&mut request).await;
         let (request, mut facts) = (Arc::new(request), Facts::default());
         let mut result = self.resolve(&request, &facts).await?;
-        // Such a token learns nothing about the nodes' paths, or about volumes of others.
-        if let Some(limit) = self.limit {
-            limit.check_request(&with_specs(&request, &result), &*self.state)?;
-            result.query.paths.clear();
-        }
-        if let Some(backend) = self.backend.filter(|_| result.query != SurveyQuery::default()) {
+        self.restrict(&request, &mut result)?;
+        let mut asked = SurveyQuery::default();
+        // The containers that the first survey finds may have further paths.
+        while let Some(backend) = self.backend
+            && result.query != asked
+            && (asked == SurveyQuery::default() || !result.query.paths.is_subset(&asked.paths))
+        {
+            asked = SurveyQuery { paths: &asked.paths | &result.query.paths, ..result.query };
             let ready = self.state.nodes().into_iter().filter(|node| node.state == NodeState::Ready);
-            facts.surveys = backend.survey(ready.map(|node| node.id).collect(), &result.query).await;
+            facts.surveys = backend.survey(ready.map(|node| node.id).collect(), &asked).await;
             result = self.resolve(&request, &facts).await?;
+            self.restrict(&request, &mut result)?;
         }
         if request.wanted.checkout.is_some() {
             let (state, planned) = (Arc::clone(&self.state), with_specs(&request, &result));
@@ -63,12 +67,53 @@ impl Resolver<'_> {
         }
         let mut request = Arc::unwrap_or_clone(request);
         request.wanted.services.extend(result.services);
-        Ok((request, Remarks { notes: result.notes, refusals: result.refusals, ..Remarks::default() }))
+        let Resolved { notes, refusals, warnings, takeover, empty_starts, .. } = result;
+        let mut remarks = Remarks { notes, refusals, warnings, takeover, ..Remarks::default() };
+        empty_starts.into_iter().for_each(|start| start.add_to(&mut remarks, request.how.force));
+        if self.limit.is_some() {
+            remarks.refusals.extend(remarks.takeover.refusals(&request.wanted.name));
+        }
+        let unread = facts.replaced.iter().filter(|(_, volumes)| volumes.is_none());
+        let unread = Vec::from_iter(unread.map(|(service, _)| service.clone()));
+        if self.backend.is_some() && !unread.is_empty() && !request.dry_run {
+            remarks.notes.push(format!(
+                "the image of {} cannot be read here, so a new VOLUME of it is not kept across updates: name that in the \
+                 file, or add --with-registry-auth",
+                skep_plan::listed(&unread, "and")
+            ));
+        }
+        Ok((request, remarks))
+    }
+
+    /// Checks the limit of a token. It learns nothing about paths that it may not mount, or about others' containers.
+    fn restrict(&self, request: &Request, result: &mut Resolved) -> Result<(), StackError> {
+        let Some(limit) = self.limit else { return Ok(()) };
+        limit.check_request(&with_specs(request, result), &*self.state)?;
+        let mounts = result.services.values().flat_map(|spec| spec.mounts());
+        let allowed =
+            Vec::from_iter(mounts.filter_map(|mount| mount.host_path()).map(skep_proto::path::clean_absolute));
+        result.query.paths.retain(|path| allowed.iter().any(|own| overlap(own, path)));
+        result.query.written.clear();
+        Ok(())
+    }
+
+    /// Apart from [`Self::run`], which is repeated while files are sent: targets may be slow.
+    pub async fn find_backups(&self, request: &Request, remarks: &mut Remarks, control: &dyn ControlPlane) {
+        let mut new = backups::new_volumes(&request.wanted, &*self.state);
+        new.retain(|name, _| self.limit.is_none() || name.starts_with(&format!("{}_", request.wanted.name)));
+        for start in backups::find(new, control).await {
+            // `stack deploy` has Docker's flags, and so none with which to consent.
+            if request.wanted.checkout.is_none() && request.how.prune != Prune::Owned {
+                remarks.warnings.push(start.text());
+            } else {
+                start.add_to(remarks, request.how.force);
+            }
+        }
     }
 
     async fn resolve(&self, request: &Arc<Request>, facts: &Facts) -> Result<Resolved, StackError> {
         let (request, state, facts) = (Arc::clone(request), Arc::clone(&self.state), facts.clone());
-        let work = move || resolve(&request.wanted, &*state, &facts, request.how.force);
+        let work = move || resolve(&request.wanted, &*state, &facts, request.how);
         Ok(self.workers.run(work).await.map_err(internal)?)
     }
 

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_backend::state::{GroupFit, ServiceGroup};
 use skep_plan::listed;
 use skep_proto::model::service_storage::is_spread;
+use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
 
-use super::implied::SLOT;
 use super::{Project, Shared, Tie};
 
 #[derive(Default)]
@@ -72,6 +72,12 @@ impl Project<'_> {
             let nodes = place.map_or_else(|| group.allowed.iter().flatten().copied().collect(), |node| vec![node]);
             let services = group.members.iter().map(|member| self.members[*member].spec.clone()).collect();
             let home = group.members.iter().find_map(|member| self.members[*member].record()?.home);
+            // A renamed service may have created the volume so recently that no node has reported it.
+            let home = home.or_else(|| {
+                let records = self.existing.iter().flat_map(|service| &service.spec.storage);
+                let is_needed = |name: &String| group.ties.iter().any(|tie| tie.movable() == Some(name));
+                records.filter(|record| record.volumes.iter().any(is_needed)).find_map(|record| record.home)
+            });
             let preferred = home.filter(|home| group.owners.is_empty() || group.owners.contains(home));
             questions.push(ServiceGroup { services, nodes, preferred: preferred.or(group.owners.first().copied()) });
             open.push((group, place, first));

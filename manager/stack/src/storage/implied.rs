@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::stack::storage::SLOT;
 use skep_proto::path::clean_absolute;
 
 use super::{Member, Project, slug};
-
-pub(super) const SLOT: &str = "{{.Task.Slot}}";
 
 impl Project<'_> {
     /// Gives each slot a named volume in place of an anonymous one, since Compose keeps those when it replaces a

@@ -10,12 +10,16 @@
 //! | `volumes` | which volumes exist once |
 //! | `paths` | which nodes have the host paths |
 //! | `groups` | which services run together, and where |
+//! | `containers` | which containers of `docker compose up` are taken over |
+//! | `empty_start` | which storage would start empty beside data |
 //!
-//! Earlier decisions are read from the services' records, and are kept. `gather` asks nodes and registries for the
-//! [`Facts`]. `carry` keeps the decisions in applies that have no checkout.
+//! Earlier decisions are read from the stack's record, and are kept. `gather` asks nodes and registries for the
+//! [`Facts`], and `backups` the targets.
 
 mod ambiguous;
-mod carry;
+mod backups;
+mod containers;
+mod empty_start;
 mod gather;
 mod groups;
 mod implied;
@@ -30,16 +34,19 @@ use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
 use skep_plan::checkout::Checkout;
-use skep_plan::{Refusal, Wanted, listed};
+use skep_plan::{How, Prune, Refusal, Wanted, listed};
 use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::container::Mount;
-use skep_proto::model::service_storage::ServiceStorage;
+use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
+use skep_proto::model::stack::storage::StackStorage;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::task::Placement;
 use skep_proto::model::volume::{EMPTY, MOVE};
 use skep_proto::model::{Node, NodeId, Service, ServiceSpec, TaskState};
 
+use self::empty_start::EmptyStart;
 use crate::observe::is_of;
+use crate::writers::Takeover;
 pub use gather::Resolver;
 
 /// What the cluster's state does not say.
@@ -56,27 +63,49 @@ pub struct Resolved {
     /// The changed specs, by name.
     pub services: BTreeMap<String, ServiceSpec>,
     pub notes: Vec<String>,
+    pub warnings: Vec<String>,
     pub refusals: Vec<Refusal>,
+    pub empty_starts: Vec<EmptyStart>,
+    pub takeover: Takeover,
     /// What the result depends on. Without a survey it is provisional.
     pub query: SurveyQuery,
 }
 
-/// `force` allows a start on an empty folder in place of one that is out of reach.
-pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, force: bool) -> Resolved {
-    let Some(checkout) = &wanted.checkout else { return carry::carry(wanted, state) };
+pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: How) -> Resolved {
+    let Some(checkout) = &wanted.checkout else { return inherit(wanted, state) };
     let mut project = Project::of(wanted, checkout, state, facts);
     project.name_anonymous_volumes();
     project.inherit_mounts();
-    project.place_relative_paths(force);
+    project.forget_missing_paths();
+    project.adopt_storage();
+    project.place_relative_paths(how.force || how.prune == Prune::Labelled);
     let mut ties = project.tie_volumes();
-    ties.extend(project.tie_paths(force));
+    ties.extend(project.tie_paths());
     project.place_groups(ties);
-    let Project { members, mut result, .. } = project;
-    for Member { mut spec, storage, present, .. } in members {
+    for member in &mut project.members {
         // A spec without a record would keep the present one.
-        let had_record = present.is_some_and(|present| present.spec.storage.is_some());
-        spec.storage = (had_record || storage != ServiceStorage::default()).then(|| Box::new(storage));
-        result.services.insert(spec.annotations.name.clone(), spec);
+        let needs_record = member.record().is_some() || member.storage != ServiceStorage::default();
+        member.spec.storage = needs_record.then(|| Box::new(member.storage.clone()));
+    }
+    project.take_over_containers();
+    project.find_data_left_behind(wanted);
+    let services = project.members.into_iter().map(|member| (member.name().to_owned(), member.spec)).collect();
+    Resolved { services, ..project.result }
+}
+
+/// Rollbacks, `skep stack deploy` and clients of earlier releases have no checkout, and decide nothing.
+fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
+    let mut result = Resolved::default();
+    for (name, spec) in &wanted.services {
+        let Some(present) = state.service_named(name) else { continue };
+        let spec = result.services.entry(name.clone()).or_insert_with(|| spec.clone());
+        let unsent = spec.inherit_storage(&present.spec, Rewrite::Deploy);
+        if wanted.is_return {
+            spec.inherit_storage(&present.spec, Rewrite::Rollback);
+        } else if !unsent.is_empty() {
+            let paths = listed(&unsent, "and");
+            result.notes.push(format!("service {name} keeps what it has of {paths}: only `skep apply` sends files"));
+        }
     }
     result
 }
@@ -91,6 +120,8 @@ struct Project<'a> {
     members: Vec<Member>,
     /// The services that the stack has now, also those of other files.
     existing: Vec<Arc<Service>>,
+    /// Their storage, and what earlier ones have left.
+    known: StackStorage,
     nodes: Vec<Arc<Node>>,
     /// The nodes that have a volume: by its records, or else by their reports.
     copies: BTreeMap<String, BTreeSet<NodeId>>,
@@ -177,7 +208,22 @@ impl<'a> Project<'a> {
             }
         }
         let (stack, folders, result) = (wanted.name.as_str(), BTreeSet::new(), Resolved::default());
-        Self { stack, checkout, state, facts, members, existing, nodes, copies, recorded_volumes, folders, result }
+        // The plan refuses a stack whose document cannot be read.
+        let known = crate::inventory::known(state, stack).unwrap_or_default();
+        Self {
+            stack,
+            checkout,
+            state,
+            facts,
+            members,
+            existing,
+            known,
+            nodes,
+            copies,
+            recorded_volumes,
+            folders,
+            result,
+        }
     }
 
     fn refuse(&mut self, member: usize, message: String) {

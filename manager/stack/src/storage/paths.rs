@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::model::feature::Feature;
-use skep_proto::model::service_storage::{is_spread, is_system_path};
+use skep_proto::model::mount_source::is_system_path;
+use skep_proto::model::service_storage::is_spread;
+use skep_proto::model::stack::storage::{Storage, StorageKind};
 use skep_proto::model::survey::FoundPath;
 use skep_proto::model::{Node, NodeId, ServiceMode, ServiceSpec};
 use skep_proto::path::clean_absolute;
 
+use super::empty_start::Beside;
 use super::{Project, Shared, Tie, below, overlap};
 
 /// A host path, with the mounted paths in it.
@@ -20,7 +23,7 @@ struct Use {
 }
 
 impl Project<'_> {
-    pub(super) fn tie_paths(&mut self, force: bool) -> Vec<Tie> {
+    pub(super) fn tie_paths(&mut self) -> Vec<Tie> {
         let mut mounted: BTreeSet<(String, usize, bool)> = BTreeSet::new();
         for (position, member) in self.members.iter().enumerate() {
             let imports = member.storage.relative.iter().filter(|own| !own.import.is_empty()).filter(|own| {
@@ -41,7 +44,40 @@ impl Project<'_> {
             one.users.insert(user);
             one.is_written |= is_written;
         }
-        uses.iter().flat_map(|(root, one)| self.tie_path(root, one, force)).collect()
+        uses.iter().flat_map(|(root, one)| self.tie_path(root, one)).collect()
+    }
+
+    /// A path that no service has any longer decides nothing once it is empty or gone.
+    pub(super) fn forget_missing_paths(&mut self) {
+        for entry in std::mem::take(&mut self.known.entries) {
+            if !self.is_missing(&entry) {
+                self.known.entries.push(entry);
+            }
+        }
+    }
+
+    fn is_missing(&mut self, entry: &Storage) -> bool {
+        let StorageKind::NodePath { path, node: Some(node) } = &entry.kind else { return false };
+        let has_it = |spec: &ServiceSpec| host_paths(spec).any(|(own, _)| overlap(&own, path));
+        let user = self
+            .members
+            .iter()
+            .position(|member| has_it(&member.spec) || member.relative.values().any(|own| overlap(own, &entry.name)));
+        let Some(user) = user else { return false };
+        if self.existing.iter().any(|service| has_it(&service.spec)) {
+            return false;
+        }
+        self.result.query.paths.insert(path.clone());
+        match self.facts.surveys.get(node).map(|survey| survey.paths.get(path)) {
+            Some(Some(found)) => return found.is_empty,
+            None if self.state.node(*node).is_some() || !entry.is_relative() => return false,
+            Some(None) | None => {}
+        }
+        // A client on that node sees what it starts with.
+        if entry.is_relative() && self.checkout.node != Some(*node) {
+            self.starts_empty(user, &entry.name, Beside::Missing(format!("{path} on {}", self.node_names([node]))));
+        }
+        true
     }
 
     /// The nodes on which services of the stack, or the one with that name, have been writing to the path. Without any,
@@ -61,11 +97,22 @@ impl Project<'_> {
                 _ => nodes.extend(self.nodes_of(one)),
             }
         }
+        if writing.is_empty() {
+            let is_of_service =
+                |entry: &&Storage| service.is_none_or(|name| entry.mounts.iter().any(|at| at.service == name));
+            for entry in self.known.entries.iter().filter(is_of_service) {
+                if let StorageKind::NodePath { path: own, node } = &entry.kind
+                    && overlap(own, path)
+                {
+                    writing.extend(*node);
+                }
+            }
+        }
         let is_bound = service.is_some() || self.folders.iter().any(|folder| overlap(folder, path));
         if writing.is_empty() && is_bound { reading } else { writing }
     }
 
-    fn tie_path(&mut self, root: &str, one: &Use, force: bool) -> Vec<Tie> {
+    fn tie_path(&mut self, root: &str, one: &Use) -> Vec<Tie> {
         let (having, filled) = (self.having(one, |_| true), self.having(one, |found| !found.is_empty));
         let is_own = self.folders.iter().any(|folder| overlap(folder, root));
         let is_shared = !having.is_empty() && self.having(one, |found| !found.is_shared).is_empty();
@@ -79,7 +126,7 @@ impl Project<'_> {
             || recorded.len() > 1
             || (recorded.is_empty() && self.exclude_each_other(&one.users));
         if !is_apart {
-            return Vec::from_iter(self.tie_to_node(root, one, recorded.first().copied(), force));
+            return Vec::from_iter(self.tie_to_node(root, one, recorded.first().copied()));
         }
         let users: Vec<usize> = one.users.iter().copied().filter(|user| !needs_several(user)).collect();
         let is_known = |spec: &ServiceSpec| spec.storage.is_some() || is_spread(spec);
@@ -93,7 +140,7 @@ impl Project<'_> {
             match own.len() {
                 0 | 1 => {
                     let alone = Use { users: [user].into(), ..one.clone() };
-                    ties.extend(self.tie_to_node(root, &alone, own.first().copied(), force));
+                    ties.extend(self.tie_to_node(root, &alone, own.first().copied()));
                 }
                 _ => self.members[user].restrict(&own),
             }
@@ -102,7 +149,7 @@ impl Project<'_> {
     }
 
     /// Narrows the nodes to those with the data. The group chooses one of them.
-    fn tie_to_node(&mut self, root: &str, one: &Use, recorded: Option<NodeId>, force: bool) -> Option<Tie> {
+    fn tie_to_node(&mut self, root: &str, one: &Use, recorded: Option<NodeId>) -> Option<Tie> {
         let suitable = |mut nodes: BTreeSet<NodeId>| {
             nodes.retain(|node| self.suits(&one.users, *node));
             Some(nodes).filter(|nodes| !nodes.is_empty())
@@ -111,30 +158,21 @@ impl Project<'_> {
         let own = self.checkout.node.filter(|_| self.folders.iter().any(|folder| overlap(folder, root)));
         let nodes = suitable(recorded.or(own).into_iter().collect()).or_else(|| suitable(filled.clone()));
         let is_known_empty = |node: &NodeId| self.facts.surveys.contains_key(node) && !filled.contains(node);
-        if let (None, Some(node)) = (&nodes, recorded.filter(|node| !force && !is_known_empty(node))) {
-            let text = format!(
-                "{root} is on {}, where {} can no longer run: copy it to another node first, or add --force to start \
-                 without it",
-                self.node_names([&node]),
-                self.service_names(&one.users)
-            );
-            self.refuse(*one.users.first()?, text);
-            return None;
-        }
+        let left = if nodes.is_none() { recorded.filter(|node| !is_known_empty(node)) } else { None };
         let nodes = nodes.or_else(|| suitable(having));
+        if let Some(node) = left {
+            let beside =
+                Beside::OutOfReach { node: self.node_names([&node]), services: self.service_names(&one.users) };
+            self.starts_empty(*one.users.first()?, root, beside);
+        }
         if recorded.or(own).is_none() {
             // A node of an earlier release never answers.
             let is_silent =
                 |node: &&Arc<Node>| node.supports(Feature::Compose) && !self.facts.surveys.contains_key(&node.id);
             let silent = self.nodes.iter().filter(is_silent).map(|node| &node.id);
             let silent = Vec::from_iter(silent.filter(|node| self.suits(&one.users, **node)));
-            if filled.is_empty() && !silent.is_empty() && !force {
-                let nodes = self.node_names(silent);
-                let text = format!(
-                    "{nodes} did not answer, and may have {root}: wait for that, or add --force to start without it"
-                );
-                self.refuse(*one.users.first()?, text);
-                return None;
+            if filled.is_empty() && !silent.is_empty() {
+                self.starts_empty(*one.users.first()?, root, Beside::SilentNodes(self.node_names(silent)));
             }
             if filled.len() > 1 || filled.iter().any(|node| !self.suits(&one.users, *node)) {
                 self.result.notes.push(format!("{root} has content on {}", self.node_names(&filled)));

@@ -7,6 +7,7 @@ use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
 use skep_proto::model::sent_files::CONTENT;
 use skep_proto::model::service_storage::{RelativeMount, is_spread};
+use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::{Availability, ServiceSpec};
 
 use super::{Project, below, overlap, slug};
@@ -30,7 +31,8 @@ pub(super) struct Use {
 }
 
 impl Project<'_> {
-    pub(super) fn place_relative_paths(&mut self, force: bool) {
+    /// With `is_one_project`, a path means the same folder in all of the stack's files.
+    pub(super) fn place_relative_paths(&mut self, is_one_project: bool) {
         let mut trees = self.recorded_trees();
         self.leave_absolute_paths(&trees);
         let mut uses: BTreeMap<String, Use> = BTreeMap::new();
@@ -50,8 +52,7 @@ impl Project<'_> {
         self.folders = folders(&trees);
         self.import(&uses, &mut trees);
         self.note_unsent(&uses, &trees);
-        if !force {
-            (0..self.members.len()).for_each(|member| self.refuse_renamed_paths(member, &uses, &trees));
+        if !is_one_project {
             self.refuse_paths_of_other_projects(&uses);
         }
         (0..self.members.len()).for_each(|member| self.check_missing_paths(member, &trees));
@@ -85,21 +86,21 @@ impl Project<'_> {
     }
 
     fn recorded_trees(&self) -> Trees {
-        let of_service = |spec: &ServiceSpec| -> Vec<(String, Place)> {
-            let tree = |mount: &Mount| {
-                let RelativeMount { path, import, .. } = spec.storage.as_ref()?.relative_at(&mount.target)?;
-                if let Some(source) = mount.host_path() {
-                    return Some((path.clone(), Place::Folder(source.to_owned())));
-                }
-                let root = path.strip_suffix(below(CONTENT, &mount.volume.as_ref()?.subpath)?)?;
-                Some((
-                    root.to_owned(),
-                    Place::Volume { name: mount.local_volume()?.to_owned(), import: import.clone() },
-                ))
+        let tree = |storage: Storage| {
+            let place = match (storage.kind, storage.origin) {
+                (StorageKind::NodePath { path, .. }, _) => Place::Folder(path),
+                (StorageKind::Folder(name), Origin::Import(import)) => Place::Volume { name, import },
+                (StorageKind::Folder(name), _) => Place::Volume { name, import: String::new() },
+                (StorageKind::Volume(_) | StorageKind::Copy | StorageKind::Anonymous(_), _) => return None,
             };
-            spec.mounts().filter_map(tree).collect()
+            Some((storage.name, place))
         };
-        self.existing.iter().flat_map(|service| of_service(&service.spec)).collect()
+        // An import is over once no service asks for it, and a volume that was deleted has no say.
+        let left =
+            self.known.entries.iter().filter(|left| left.volume().is_none_or(|name| self.copies.contains_key(name)));
+        let left = left.map(|left| Storage { origin: Origin::Containers, ..left.clone() });
+        let mounted = self.existing.iter().flat_map(|service| Storage::of_service(&service.spec));
+        left.chain(mounted).filter(Storage::is_relative).filter_map(tree).collect()
     }
 
     /// A socket is no file to send. A path that the file has as an absolute one is a node's own, if a node has it.
@@ -164,7 +165,7 @@ impl Project<'_> {
         }
     }
 
-    /// The volumes of trees outlive their services, and their stack.
+    /// Release 0.4.0 has left no record of the volumes of removed services.
     fn add_left_volumes(&self, uses: &BTreeMap<String, Use>, trees: &mut Trees) {
         for path in uses.keys() {
             let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);

@@ -6,7 +6,9 @@ use skep_manifest::{Input, Options};
 use skep_plan::checkout::PathKind;
 use skep_plan::{How, Prune};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::survey::{FoundPath, FoundVolume};
+use skep_proto::model::mount_source::MountSource;
+use skep_proto::model::stack::storage::Origin;
+use skep_proto::model::survey::{FoundContainer, FoundPath, FoundVolume};
 use skep_proto::model::{NodeId, ServiceSpec, TaskState};
 
 use super::{Facts, resolve};
@@ -24,7 +26,9 @@ struct Site {
     client_node: Option<NodeId>,
     is_swarm: bool,
     imports: Vec<&'static str>,
+    how: How,
     /// Of the last apply.
+    text: String,
     notes: Vec<String>,
     changes: usize,
 }
@@ -38,13 +42,24 @@ impl Site {
         let mut fake = Fake::default();
         let mut world = World::new(&NODES);
         for name in NODES {
-            World::node(&mut world, name).description.cluster_version = Feature::Compose.version();
+            World::node(&mut world, name).description.cluster_version = Feature::Stacks.version();
         }
         fake.nodes = world.nodes;
         let surveys = NODES.iter().map(|node| (id(node), Default::default())).collect();
         let facts = Facts { surveys, replaced: BTreeMap::new() };
         let (imports, notes) = (Vec::new(), Vec::new());
-        Self { fake, facts, directory: "/laptop/demo", client_node: None, is_swarm: false, imports, notes, changes: 0 }
+        Self {
+            fake,
+            facts,
+            directory: "/laptop/demo",
+            client_node: None,
+            is_swarm: false,
+            imports,
+            how: How { force: false, prune: Prune::Owned },
+            text: String::new(),
+            notes,
+            changes: 0,
+        }
     }
 
     /// `services` are `KEY: SETTINGS`, without the image.
@@ -74,14 +89,20 @@ impl Site {
         for name in request.wanted.services.keys().filter(|name| !self.fake.services.contains_key(*name)) {
             facts.replaced.entry(name.clone()).or_default();
         }
-        let resolved = resolve(&request.wanted, &self.fake, &facts, false);
+        let resolved = resolve(&request.wanted, &self.fake, &facts, self.how);
+        if let Some(start) = resolved.empty_starts.first() {
+            return Err(start.text());
+        }
         if let Some(refusal) = resolved.refusals.first() {
             return Err(refusal.message.clone());
         }
         request.wanted.services.extend(resolved.services);
-        let answer = self.fake.run(Request { how: How { force: false, prune: Prune::Owned }, ..request });
-        assert_eq!(answer.refusals, []);
-        (self.notes, self.changes) = (resolved.notes, answer.plan.changes.len());
+        let answer = self.fake.run(Request { how: self.how, ..request });
+        if let Some(refusal) = answer.refusals.first() {
+            return Err(refusal.message.clone());
+        }
+        self.text = answer.text;
+        (self.notes, self.changes) = ([resolved.notes, resolved.warnings].concat(), answer.plan.changes.len());
         Ok(())
     }
 
@@ -374,4 +395,117 @@ fn services_in_one_network_namespace_follow_each_others_volumes() {
     site.apply(&["vpn: volumes: ['a:/a']", "app: volumes: ['b:/b'], network_mode: 'service:vpn'"], "a: , b: ").unwrap();
     let beside = |key| site.spec(key).storage.as_ref().unwrap().beside.clone();
     assert_eq!((beside("vpn"), beside("app")), (vec!["demo_b".to_owned()], vec!["demo_a".to_owned()]));
+}
+
+#[test]
+fn each_kind_of_storage_is_recorded_by_its_name_in_the_file_and_outlives_its_services() {
+    let mut site = Site::new();
+    site.put_volume("w2", "old");
+    let services = ["db: volumes: ['v:/v', 'old:/o', './data:/d', './conf:/c:ro', '/usr/src/shop:/s', /cache]"];
+    site.apply(&services, "v: , old: {external: true}").unwrap();
+    let list = |site: &Site| {
+        let all = crate::inventory::list(&site.fake, STACK).unwrap().into_iter();
+        Vec::from_iter(all.map(|one| (one.storage.name, one.storage.origin, one.nodes.concat())))
+    };
+    let expected = [
+        ("./data", Origin::Containers, ""),
+        ("/usr/src/shop", Origin::External, "w2"),
+        ("./conf", Origin::SentFiles, ""),
+        ("db:/cache", Origin::Containers, ""),
+        ("v", Origin::Containers, ""),
+        ("old", Origin::External, "w2"),
+    ];
+    let mut expected = Vec::from(expected.map(|(name, origin, node)| (name.to_owned(), origin, node.to_owned())));
+    assert_eq!(list(&site), expected);
+    site.fake.services.clear();
+    expected.remove(2);
+    assert_eq!(list(&site), expected);
+}
+
+#[test]
+fn a_removed_stack_finds_its_folder_on_a_node_from_anywhere() {
+    let mut site = Site::new();
+    (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
+    site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
+    site.fake.services.clear();
+    (site.directory, site.client_node) = ("/laptop/demo", None);
+    let loss = site.apply(&["pg: volumes: ['./data:/db']"], "").unwrap_err();
+    assert!(loss.starts_with("./data was /srv/demo/data on node m1, which is gone"), "{loss}");
+    NODES.iter().for_each(|node| site.put_path(node, "/srv/demo/data", FoundPath::default()));
+    site.apply(&["pg: volumes: ['./data:/db']"], "").unwrap();
+    assert_eq!((site.mounts("pg"), site.nodes("pg")), (vec!["/db=/srv/demo/data".to_owned()], vec![id("m1")]));
+}
+
+#[test]
+fn a_path_has_what_a_removed_stack_wrote_below_it() {
+    let mut site = Site::new();
+    site.apply(&["app: volumes: ['./data/db:/app/db']"], "").unwrap();
+    let name = site.spec("app").mounts().next().unwrap().source.clone();
+    site.put_volume("w1", &name);
+    site.fake.services.clear();
+    let record = std::mem::take(&mut site.fake.documents);
+    assert!(site.apply(&["app: volumes: ['./data:/app']"], "").unwrap_err().contains(&name), "without a record");
+    site.fake.documents = record;
+    site.apply(&["app: volumes: ['./data:/app']"], "").unwrap();
+    assert_eq!(site.mounts("app"), ["/app/db=demo_data-db/content", "/app=demo_data/content"]);
+}
+
+#[test]
+fn new_storage_in_the_place_of_data_is_a_loss_also_after_a_removal() {
+    for (before, after, expected) in [
+        ("db: volumes: ['a:/db']", "db: volumes: ['b:/db']", "/db was a and is now b"),
+        ("db: volumes: ['a:/db']", "pg: volumes: ['./a:/db']", "/db was a and is now ./a"),
+        ("db: volumes: [/db]", "pg: volumes: [/db]", "/db was db:/db and is now pg:/db"),
+    ] {
+        let mut site = Site::new();
+        site.apply(&[before], "a: , b: ").unwrap();
+        let name = site.spec("db").mounts().next().unwrap().source.replace("{{.Task.Slot}}", "1");
+        site.put_volume("w2", &name);
+        for _ in 0..2 {
+            let loss = site.apply(&[after], "a: , b: ").unwrap_err();
+            assert!(loss.starts_with(expected), "{loss}");
+            site.fake.services.clear();
+        }
+    }
+}
+
+#[test]
+fn a_renamed_writer_is_removed_first_and_another_checkout_must_say_so() {
+    let mut site = Site::new();
+    let is_removed_first =
+        |site: &Site| site.text.find("remove service").unwrap() < site.text.find("create service").unwrap();
+    site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
+    site.apply(&["pg: volumes: ['v:/v']"], "v: ").unwrap();
+    assert!(is_removed_first(&site), "{}", site.text);
+    site.directory = "/ci/demo";
+    let refusal = site.apply(&["postgres: volumes: ['v:/v']"], "v: ").unwrap_err();
+    assert!(refusal.starts_with("demo_postgres would write to the volume demo_v beside demo_pg"), "{refusal}");
+    site.how.prune = Prune::Labelled;
+    site.apply(&["postgres: volumes: ['v:/v']"], "v: ").unwrap();
+    assert!(is_removed_first(&site), "{}", site.text);
+}
+
+#[test]
+fn a_project_of_compose_is_taken_over_where_its_data_is() {
+    let mut site = Site::new();
+    let written =
+        [("/db", MountSource::Path("/opt/demo/db".into())), ("/x", MountSource::Volume("0a1b".into(), String::new()))];
+    let container = |name: &str, service: Option<&str>| FoundContainer {
+        name: name.into(),
+        service: service.map(str::to_owned),
+        is_active: true,
+        written: written.clone().map(|(target, source)| (target.to_owned(), source)).into(),
+        ..FoundContainer::default()
+    };
+    site.facts.surveys.get_mut(&id("w1")).unwrap().containers =
+        vec![container("demo-db-1", Some("db")), container("dump", None)];
+    let loss = site.apply(&["db: volumes: ['./db:/db', /x]"], "").unwrap_err();
+    assert!(loss.starts_with("/x was a volume of the container demo-db-1 and is now db:/x"), "{loss}");
+    site.apply(&["db: volumes: ['./db:/db']"], "").unwrap();
+    assert_eq!((site.mounts("db"), site.nodes("db")), (vec!["/db=/opt/demo/db".to_owned()], vec![id("w1")]));
+    let expected = [
+        "the container demo-db-1 on node w1 is Compose's, and is stopped: remove it once the stack runs",
+        "the container dump on node w1 writes to /opt/demo/db too, and keeps running",
+    ];
+    assert_eq!(site.notes[2..], expected);
 }

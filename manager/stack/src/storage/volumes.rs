@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::labels::PER_NODE_LABEL;
 use skep_proto::model::container::{Driver, Mount, MountKind};
 use skep_proto::model::service_storage::is_spread;
+use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
-use super::implied::SLOT;
+use super::empty_start::Beside;
 use super::{Project, Shared, Tie};
 
 /// The mounts of one volume.
@@ -65,6 +66,7 @@ impl Project<'_> {
             if self.is_news(&users, is_known) {
                 self.result.notes.push(format!("each node has its own volume {name}, because {why}"));
             }
+            users.iter().for_each(|user| self.check_reach(&name, *user));
             return None;
         }
         for user in &users {
@@ -73,6 +75,21 @@ impl Project<'_> {
             member.storage.volumes.extend(own.map(|own| own.source.clone()));
         }
         Some(Tie { storage: Shared::Volume(name), users })
+    }
+
+    /// A volume of which each node has its own cannot be relied on to follow a service with new constraints.
+    fn check_reach(&mut self, name: &str, user: usize) {
+        let (member, alone) = (&self.members[user], [user].into());
+        let is_moved = member.present.as_ref().is_some_and(|present| {
+            present.spec.task.placement.constraints != member.spec.task.placement.constraints
+                && present.spec.mounts().any(|mount| mount.source == name)
+        });
+        let had = member.present.iter().flat_map(|present| self.nodes_of(present));
+        let had = Vec::from_iter(had.filter(|node| self.copies.get(name).is_some_and(|nodes| nodes.contains(node))));
+        if is_moved && !had.is_empty() && !had.iter().any(|node| self.suits(&alone, *node)) {
+            let beside = Beside::OutOfReach { node: self.node_names(&had), services: self.service_names(&alone) };
+            self.starts_empty(user, name.strip_prefix(&format!("{}_", self.stack)).unwrap_or(name), beside);
+        }
     }
 
     fn why_per_node(&self, name: &str, mount: &Mount, users: &BTreeSet<usize>) -> Option<String> {

@@ -1,8 +1,6 @@
 //! Compares three ways: what was sent last, what the client has now, and what is in the volume.
 
-use std::collections::BTreeSet;
-
-use super::{Content, Entry, Listing};
+use super::{Content, Entry, Listing, Tracking};
 
 /// What is at a path of the volume. Owners and modes do not count: entrypoints change them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,19 +70,40 @@ pub fn compare<'a, E>(
     mut look: impl FnMut(&[u8], Option<&Entry>, Option<&Entry>) -> Result<Found, E>,
 ) -> Result<Vec<Difference<'a>>, E> {
     let mut differences = Vec::new();
-    if sent.id() == new.id() {
+    if sent.beside(new).all(|(_, sent, new)| is_same(sent, new)) {
         return Ok(differences);
     }
-    for path in sent.0.keys().chain(new.0.keys()).collect::<BTreeSet<_>>() {
-        let (sent, new) = (sent.0.get(path), new.0.get(path));
+    for (path, sent, new) in sent.beside(new) {
         let found = look(path, sent, new)?;
         let verdict = verdict(sent.map(|entry| &entry.content), new.map(|entry| &entry.content), &found);
-        let is_same = sent.zip(new).is_some_and(|(sent, new)| sent.content == new.content && sent.mode == new.mode);
-        if verdict != Verdict::Agreed || !is_same {
+        if verdict != Verdict::Agreed || !is_same(sent, new) {
             differences.push(Difference { path, sent, new, verdict });
         }
     }
     Ok(differences)
+}
+
+fn is_same(sent: Option<&Entry>, new: Option<&Entry>) -> bool {
+    sent.zip(new).is_some_and(|(sent, new)| sent.is_like(new))
+}
+
+/// Whether a writable folder would lose a file that git cannot bring back. An edit is a loss only where git ignores
+/// the file, since each checkout then has its own.
+pub fn is_loss(sent: Option<&Entry>, new: Option<&Entry>) -> bool {
+    let Some(sent) = sent else { return false };
+    let replaces_data = |new: &Entry| {
+        new.content == Content::Directory
+            || (new.content != sent.content && [sent.tracking, new.tracking].contains(&Tracking::Ignored))
+    };
+    sent.tracking != Tracking::Tracked && sent.content != Content::Directory && new.is_none_or(replaces_data)
+}
+
+/// Forgets that the untracked entries which `new` lacks were sent, so that they count as the containers'. Returns
+/// whether there were any.
+pub fn forget_untracked(sent: &mut Listing, new: &Listing) -> bool {
+    let count = sent.0.len();
+    sent.0.retain(|path, entry| entry.tracking == Tracking::Tracked || new.0.contains_key(path));
+    sent.0.len() < count
 }
 
 /// Whether the client's changes would be mixed with those of containers. Two versions of a database must not be.
@@ -133,6 +152,18 @@ mod tests {
         assert_eq!(verdict(None, a.as_ref(), &Found::EmptyDirectory), Verdict::Send);
     }
 
+    #[test]
+    fn what_git_cannot_bring_back_is_a_loss_unless_it_is_an_edit() {
+        use Tracking::{Ignored, Tracked, Untracked};
+        let entry = |byte, tracking| Entry { content: file(byte), mode: 0, uid: 0, gid: 0, mtime: 0, tracking };
+        let losses =
+            |new: Option<Entry>| [Tracked, Untracked, Ignored].map(|was| is_loss(Some(&entry(0, was)), new.as_ref()));
+        assert_eq!(losses(None), [false, true, true]);
+        assert_eq!(losses(Some(entry(1, Untracked))), [false, false, true]);
+        assert_eq!(losses(Some(entry(1, Ignored))), [false, true, true]);
+        assert_eq!(losses(Some(entry(0, Ignored))), [false; 3]);
+    }
+
     type Tree = BTreeMap<u8, u8>;
 
     fn tree() -> impl Strategy<Value = Tree> {
@@ -140,7 +171,14 @@ mod tests {
     }
 
     fn listing(tree: &Tree) -> Listing {
-        let entry = |byte: u8| Entry { content: file(byte), mode: 0o644, uid: 0, gid: 0, mtime: 0 };
+        let entry = |byte: u8| Entry {
+            content: file(byte),
+            mode: 0o644,
+            uid: 0,
+            gid: 0,
+            mtime: 0,
+            tracking: Tracking::Tracked,
+        };
         Listing(tree.iter().map(|(name, byte)| (vec![*name], entry(*byte))).collect())
     }
 

@@ -2,6 +2,7 @@
 //!
 //! After the line [`MAGIC`], each entry has: path, kind (`d`, `f` or `l`), size and digest of a file or target of a
 //! link, mode, user, group and time. Numbers are big-endian; a path or target has its length in two bytes before it.
+//! After [`MAGIC_2`], each entry ends with a further byte for its [`Tracking`].
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,6 +14,8 @@ use super::{MAX_BYTES, MAX_ENTRIES};
 use crate::digest::Digest;
 
 const MAGIC: &[u8] = b"skep files 1\n";
+/// Since cluster version 16, and only for listings that know what git tracks.
+const MAGIC_2: &[u8] = b"skep files 2\n";
 /// Below `PATH_MAX`, so that a path still fits behind its place in a volume.
 const MAX_PATH: usize = 3072;
 /// Of the target of a link: `PATH_MAX` without the final zero.
@@ -33,6 +36,42 @@ pub struct Entry {
     pub gid: u32,
     /// Seconds since the Unix epoch.
     pub mtime: i64,
+    pub tracking: Tracking,
+}
+
+/// What git knew of an entry when it was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Tracking {
+    /// It was not added yet, or was in no repository, or an earlier release sent it.
+    #[default]
+    Untracked = 0,
+    Tracked = 1,
+    Ignored = 2,
+}
+
+impl Entry {
+    /// Other owners and times are no change.
+    pub fn is_like(&self, other: &Self) -> bool {
+        self.content == other.content && self.mode == other.mode
+    }
+
+    /// Appends what [`Listing::id`] covers.
+    pub(super) fn write(&self, path: &[u8], out: &mut Vec<u8>) {
+        write_text(out, path);
+        match &self.content {
+            Content::Directory => out.push(b'd'),
+            Content::File { size, digest } => {
+                out.push(b'f');
+                out.extend_from_slice(&size.to_be_bytes());
+                out.extend_from_slice(digest.as_bytes());
+            }
+            Content::Link(target) => {
+                out.push(b'l');
+                write_text(out, target);
+            }
+        }
+        out.extend_from_slice(&self.mode.to_be_bytes());
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,41 +94,40 @@ pub enum ListingError {
 impl Listing {
     /// Equal for trees with the same names, content and modes, whatever their owners and times.
     pub fn id(&self) -> Digest {
-        Digest::of(&self.write(false))
+        self.id_below(b"")
+    }
+
+    /// The id that it has without `folder`, with which all its paths begin.
+    pub fn id_below(&self, folder: &[u8]) -> Digest {
+        let (mut out, skipped) = (MAGIC.to_vec(), folder.len() + usize::from(!folder.is_empty()));
+        self.0.iter().for_each(|(path, entry)| entry.write(path.get(skipped..).unwrap_or_default(), &mut out));
+        Digest::of(&out)
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        self.write(true)
-    }
-
-    fn write(&self, is_whole: bool) -> Vec<u8> {
-        let text = |out: &mut Vec<u8>, text: &[u8]| {
-            out.extend_from_slice(&u16::try_from(text.len()).unwrap_or(u16::MAX).to_be_bytes());
-            out.extend_from_slice(text);
-        };
-        let mut out = MAGIC.to_vec();
+        let has_tracking = self.0.values().any(|entry| entry.tracking != Tracking::Untracked);
+        let mut out = if has_tracking { MAGIC_2 } else { MAGIC }.to_vec();
         for (path, entry) in &self.0 {
-            text(&mut out, path);
-            match &entry.content {
-                Content::Directory => out.push(b'd'),
-                Content::File { size, digest } => {
-                    out.push(b'f');
-                    out.extend_from_slice(&size.to_be_bytes());
-                    out.extend_from_slice(digest.as_bytes());
-                }
-                Content::Link(target) => {
-                    out.push(b'l');
-                    text(&mut out, target);
-                }
-            }
-            out.extend_from_slice(&entry.mode.to_be_bytes());
-            if is_whole {
-                out.extend_from_slice(&entry.uid.to_be_bytes());
-                out.extend_from_slice(&entry.gid.to_be_bytes());
-                out.extend_from_slice(&entry.mtime.to_be_bytes());
-            }
+            entry.write(path, &mut out);
+            out.extend_from_slice(&entry.uid.to_be_bytes());
+            out.extend_from_slice(&entry.gid.to_be_bytes());
+            out.extend_from_slice(&entry.mtime.to_be_bytes());
+            out.extend(has_tracking.then_some(entry.tracking as u8));
         }
         out
+    }
+
+    /// The paths of both in order, each with its entry here and in `other`.
+    pub fn beside<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = (&'a [u8], Option<&'a Entry>, Option<&'a Entry>)> {
+        let (mut left, mut right) = (self.0.iter().peekable(), other.0.iter().peekable());
+        std::iter::from_fn(move || {
+            let path = left.peek().into_iter().chain(right.peek()).map(|(path, _)| *path).min()?;
+            let [own, other] = [&mut left, &mut right].map(|side| Some(side.next_if(|(next, _)| *next == path)?.1));
+            Some((&path[..], own, other))
+        })
     }
 
     /// No path of the result leads out of the tree.
@@ -97,14 +135,12 @@ impl Listing {
     /// # Errors
     /// [`ListingError::Damaged`], [`ListingError::Path`].
     pub fn decode(bytes: &[u8]) -> Result<Self, ListingError> {
-        let mut rest = bytes.strip_prefix(MAGIC).ok_or(ListingError::Damaged)?;
+        let has_tracking = bytes.starts_with(MAGIC_2);
+        let mut rest = bytes.strip_prefix(if has_tracking { MAGIC_2 } else { MAGIC }).ok_or(ListingError::Damaged)?;
         let mut entries = Vec::new();
         while !rest.is_empty() {
-            let (path, entry) = read_entry(&mut rest).ok_or(ListingError::Damaged)?;
-            let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= MAX_NAME;
-            if !path.is_empty() && (path.contains(&0) || !path.split(|byte| *byte == b'/').all(is_name)) {
-                return Err(wrong(path));
-            }
+            let (path, entry) = read_entry(&mut rest, has_tracking).ok_or(ListingError::Damaged)?;
+            check_path(path)?;
             entries.push((path.to_vec(), entry));
         }
         Ok(Self(entries.into_iter().collect()))
@@ -121,9 +157,12 @@ impl Listing {
         if self.0.get(&b""[..]).is_none_or(|root| matches!(root.content, Content::Link(_))) {
             return Err(wrong(b"."));
         }
+        let mut checked = None;
         for path in self.0.keys().skip(1) {
             let parent = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)];
-            if path.len() > MAX_PATH || self.0.get(parent).is_none_or(|entry| entry.content != Content::Directory) {
+            let is_in_folder = checked.replace(parent) == Some(parent)
+                || self.0.get(parent).is_some_and(|entry| entry.content == Content::Directory);
+            if path.len() > MAX_PATH || !is_in_folder {
                 return Err(wrong(path));
             }
         }
@@ -155,7 +194,8 @@ pub fn is_within(path: &[u8], folder: &[u8]) -> bool {
 
 /// Either part may be empty.
 pub fn join(folder: &[u8], path: &[u8]) -> Vec<u8> {
-    let mut joined = folder.to_vec();
+    let mut joined = Vec::with_capacity(folder.len() + 1 + path.len());
+    joined.extend_from_slice(folder);
     if !folder.is_empty() && !path.is_empty() {
         joined.push(b'/');
     }
@@ -163,11 +203,22 @@ pub fn join(folder: &[u8], path: &[u8]) -> Vec<u8> {
     joined
 }
 
+pub(super) fn check_path(path: &[u8]) -> Result<(), ListingError> {
+    let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= MAX_NAME;
+    let is_plain = path.is_empty() || (!path.contains(&0) && path.split(|byte| *byte == b'/').all(is_name));
+    if is_plain { Ok(()) } else { Err(wrong(path)) }
+}
+
+pub(super) fn write_text(out: &mut Vec<u8>, text: &[u8]) {
+    out.extend_from_slice(&u16::try_from(text.len()).unwrap_or(u16::MAX).to_be_bytes());
+    out.extend_from_slice(text);
+}
+
 fn wrong(path: &[u8]) -> ListingError {
     ListingError::Path(String::from_utf8_lossy(&path[..path.len().min(200)]).into_owned())
 }
 
-fn read_entry<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], Entry)> {
+fn read_entry<'a>(rest: &mut &'a [u8], has_tracking: bool) -> Option<(&'a [u8], Entry)> {
     let path = read_text(rest)?;
     let content = match read(rest)? {
         [b'd'] => Content::Directory,
@@ -180,7 +231,14 @@ fn read_entry<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], Entry)> {
     };
     let mut number = || read(rest).map(u32::from_be_bytes);
     let (mode, uid, gid) = (number()?, number()?, number()?);
-    let entry = Entry { content, mode, uid, gid, mtime: i64::from_be_bytes(read(rest)?) };
+    let mtime = i64::from_be_bytes(read(rest)?);
+    let tracking = match if has_tracking { read(rest)? } else { [0] } {
+        [0] => Tracking::Untracked,
+        [1] => Tracking::Tracked,
+        [2] => Tracking::Ignored,
+        _ => return None,
+    };
+    let entry = Entry { content, mode, uid, gid, mtime, tracking };
     // To chown(2), the largest id means "unchanged".
     (mode <= 0o7777 && uid != u32::MAX && gid != u32::MAX).then_some((path, entry))
 }
@@ -191,7 +249,7 @@ fn read<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
-fn read_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn read_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = u16::from_be_bytes(read(rest)?);
     let (text, after) = rest.split_at_checked(length.into())?;
     *rest = after;
@@ -221,7 +279,14 @@ mod tests {
     use super::*;
 
     fn listing(entries: &[(&str, Content)]) -> Listing {
-        let entry = |content: &Content| Entry { content: content.clone(), mode: 0o644, uid: 1, gid: 2, mtime: -3 };
+        let entry = |content: &Content| Entry {
+            content: content.clone(),
+            mode: 0o644,
+            uid: 1,
+            gid: 2,
+            mtime: -3,
+            tracking: Tracking::Untracked,
+        };
         Listing(entries.iter().map(|(path, content)| (path.as_bytes().to_vec(), entry(content))).collect())
     }
 
@@ -238,6 +303,7 @@ mod tests {
             listing.id()
         };
         assert_eq!(changed(|entry| (entry.uid, entry.gid, entry.mtime) = (7, 8, 9)), sample().id());
+        assert_eq!(changed(|entry| entry.tracking = Tracking::Tracked), sample().id());
         assert_ne!(changed(|entry| entry.mode = 0o600), sample().id());
     }
 

@@ -3,12 +3,14 @@
 //! Each mounted path is one [`SentPart`], without the mounted paths below it. Its [`Listing`] and its content are an
 //! image that only nodes have. [`compare`] decides what a volume gets of them.
 
+mod changes;
 pub mod compare;
 mod listing;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::listing::{Content, Entry, Listing, ListingError, is_within, join};
+pub use self::changes::{Changes, Outline, Patch};
+pub use self::listing::{Content, Entry, Listing, ListingError, Tracking, is_within, join};
 use super::NodeId;
 use crate::digest::Digest;
 
@@ -60,6 +62,13 @@ pub struct SentPart {
     /// decision once, so that a rollback does not repeat it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overwrite: Option<u64>,
+    /// Identifies a user's consent to the removal of files that git did not track, which a volume follows once too.
+    /// This and the following field are stored since cluster version 16.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discard: Option<u64>,
+    /// Such files stay, and count as the containers' from then on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_untracked: bool,
 }
 
 impl SentFiles {
@@ -102,6 +111,9 @@ pub enum Ask {
     Status,
     /// What would happen to these files.
     Compare(Listing),
+    /// The same for the listing with the id `base` after these changes, or without a base for their entries alone.
+    /// Since cluster version 16.
+    CompareChanges { base: Option<String>, changes: Changes, keeps_untracked: bool },
     /// Records whether the location is data, which gets no files.
     SetData(bool),
 }
@@ -110,7 +122,8 @@ pub enum Ask {
 #[serde(default)]
 pub struct VolumeAnswer {
     pub is_data: bool,
-    /// The node has not written the files that came last, since containers had changed some.
+    /// The node has not written the files that came last, since containers had changed some; or it has kept files
+    /// that those lack, for want of consent.
     pub is_withheld: bool,
     /// Ids of the listings that it has had, and that others have replaced.
     pub replaced: Vec<String>,
@@ -120,6 +133,10 @@ pub struct VolumeAnswer {
     pub conflicts: Sample,
     /// Sent files that only containers have changed.
     pub modified: Sample,
+    /// The changes that [lose](compare::is_loss) a file.
+    pub lost: Sample,
+    /// Nothing was compared: the volume has other files than the base of the changes.
+    pub lacks_base: bool,
 }
 
 /// A number of paths, and the first of them.

@@ -1,6 +1,213 @@
-//! Where a stack's data is.
+//! Where a stack's data is. An entry outlives the services that mount it, until somebody deletes it by its name.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::labels::{RUN_OF_LABEL, STACK_LABEL};
+use crate::model::container::Mount;
+use crate::model::mount_source::is_system_path;
+use crate::model::sent_files::CONTENT;
+use crate::model::{NodeId, ServiceSpec};
+use crate::path::clean_absolute;
+use crate::reference::Reference;
+
+/// In the name of a volume of which each replica has its own.
+pub const SLOT: &str = "{{.Task.Slot}}";
+/// Entries, and mounts of each, that are recorded, so that they fit into a document.
+const MAX_ENTRIES: usize = 1000;
+const MAX_MOUNTS: usize = 4;
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct StackStorage {}
+#[serde(default)]
+pub struct StackStorage {
+    pub entries: Vec<Storage>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Storage {
+    /// As the file has it: `db`, `./data`, `/srv/media`; or `SERVICE:TARGET`.
+    pub name: String,
+    pub kind: StorageKind,
+    pub origin: Origin,
+    /// Where it is mounted, or was last.
+    pub mounts: BTreeSet<MountPoint>,
+}
+
+/// The node of a volume is in the volume's own record, which follows moves and failovers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StorageKind {
+    Volume(String),
+    /// A relative path with all below it, in this volume.
+    Folder(String),
+    /// Sent files that nobody writes to.
+    Copy,
+    /// Without a node, each has its own.
+    NodePath {
+        path: String,
+        #[serde(with = "crate::model::id::optional_text", default, skip_serializing_if = "Option::is_none")]
+        node: Option<NodeId>,
+    },
+    Anonymous(String),
+}
+
+/// Where the first content came from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    Containers,
+    SentFiles,
+    /// A copy of this path of a node.
+    Import(String),
+    /// It is in this project directory on its node.
+    Project(String),
+    /// It is not the stack's to delete.
+    External,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MountPoint {
+    pub service: String,
+    pub target: String,
+    /// Without tag and digest. With the target, it identifies a service that has been renamed.
+    pub image: String,
+}
+
+impl StackStorage {
+    /// Adds what these services of the stack mount, in place of what was known under the same names.
+    pub fn record<'a>(&mut self, services: impl IntoIterator<Item = &'a ServiceSpec>) {
+        let mut all = BTreeMap::<String, Storage>::new();
+        for new in services.into_iter().flat_map(Storage::of_service) {
+            all.entry(new.key().to_owned()).and_modify(|known| known.add(&new)).or_insert(new);
+        }
+        for old in self.entries.drain(..) {
+            match all.get_mut(old.key()) {
+                Some(new)
+                    if new.kind == old.kind
+                        && old.origin != Origin::Containers
+                        && !matches!(new.kind, StorageKind::Volume(_)) =>
+                {
+                    new.origin = old.origin;
+                }
+                None if old.kind != StorageKind::Copy => drop(all.insert(old.key().to_owned(), old)),
+                Some(_) | None => {}
+            }
+        }
+        // Paths come first. A volume is found by its name also without an entry.
+        self.entries = all.into_values().collect();
+        self.entries.sort_by_key(|entry| !matches!(entry.kind, StorageKind::Folder(_) | StorageKind::NodePath { .. }));
+        self.entries.truncate(MAX_ENTRIES);
+    }
+}
+
+impl Storage {
+    pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Self> {
+        spec.mounts().filter_map(|mount| Self::of_mount(spec, mount))
+    }
+
+    /// `None` for what holds no data of a stack.
+    pub fn of_mount(spec: &ServiceSpec, mount: &Mount) -> Option<Self> {
+        let (labels, record) = (&spec.annotations.labels, spec.storage.as_deref());
+        let (Some(stack), None) = (labels.get(STACK_LABEL), labels.get(RUN_OF_LABEL)) else { return None };
+        let in_file = |name: &str| name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
+        let on_node = |path: &str| {
+            let node = record.filter(|record| record.nodes.len() == 1).map(|record| record.nodes[0]);
+            StorageKind::NodePath { path: clean_absolute(path), node }
+        };
+        let (name, kind, origin) =
+            match (record.and_then(|record| record.relative_at(&mount.target)), mount.host_path()) {
+                (Some(relative), Some(path)) => (relative.path.clone(), on_node(path), Origin::External),
+                (Some(relative), None) if mount.source.is_empty() => {
+                    (relative.path.clone(), StorageKind::Copy, Origin::SentFiles)
+                }
+                (Some(relative), None) => {
+                    let root = relative.path.strip_suffix(mount.subpath().strip_prefix(CONTENT)?)?;
+                    let origin = match mount.sent_files().and_then(|files| files.images().next()) {
+                        _ if !relative.import.is_empty() => Origin::Import(relative.import.clone()),
+                        Some(_) => Origin::SentFiles,
+                        None => Origin::Containers,
+                    };
+                    (root.to_owned(), StorageKind::Folder(mount.source.clone()), origin)
+                }
+                (None, Some(path)) if mount.read_only || is_system_path(path, false) => return None,
+                (None, Some(path)) => (clean_absolute(path), on_node(path), Origin::External),
+                (None, None) if record.is_some_and(|record| record.anonymous.contains(&mount.target)) => {
+                    let name = format!("{}:{}", in_file(&spec.annotations.name), mount.target);
+                    (name, StorageKind::Anonymous(mount.source.clone()), Origin::Containers)
+                }
+                (None, None) => {
+                    let volume = mount.local_volume()?;
+                    let is_own =
+                        mount.volume.as_ref().is_some_and(|options| options.labels.get(STACK_LABEL) == Some(stack));
+                    let origin = if is_own { Origin::Containers } else { Origin::External };
+                    (in_file(volume), StorageKind::Volume(volume.to_owned()), origin)
+                }
+            };
+        Some(Self { name, kind, origin, mounts: [MountPoint::of(spec, mount)].into() })
+    }
+
+    /// Unique in a stack. The name is not: an external volume may be called like one of the stack.
+    pub fn key(&self) -> &str {
+        if let StorageKind::Volume(volume) = &self.kind { volume } else { &self.name }
+    }
+
+    /// It may have [`SLOT`].
+    pub fn volume(&self) -> Option<&str> {
+        match &self.kind {
+            StorageKind::Volume(name) | StorageKind::Folder(name) | StorageKind::Anonymous(name) => Some(name),
+            StorageKind::Copy | StorageKind::NodePath { .. } => None,
+        }
+    }
+
+    /// Whether this is its volume, or that of one of its slots.
+    pub fn is_in(&self, volume: &str) -> bool {
+        let slot = self.volume().and_then(|own| own.split_once(SLOT));
+        let slot = slot.and_then(|(before, after)| volume.strip_prefix(before)?.strip_suffix(after));
+        self.volume() == Some(volume) || slot.is_some_and(|slot| slot.parse::<u32>().is_ok())
+    }
+
+    pub fn is_relative(&self) -> bool {
+        self.name.starts_with(['.', '~'])
+    }
+
+    /// Another mount of the same.
+    fn add(&mut self, other: &Self) {
+        self.mounts.extend(other.mounts.iter().cloned());
+        if self.mounts.len() > MAX_MOUNTS {
+            self.mounts.pop_last();
+        }
+        if self.origin == Origin::Containers {
+            self.origin = other.origin.clone();
+        }
+        if self.kind != other.kind {
+            match &mut self.kind {
+                StorageKind::Copy => (self.kind, self.origin) = (other.kind.clone(), other.origin.clone()),
+                StorageKind::NodePath { node, .. } if other.kind != StorageKind::Copy => *node = None,
+                StorageKind::NodePath { .. }
+                | StorageKind::Volume(_)
+                | StorageKind::Folder(_)
+                | StorageKind::Anonymous(_) => {}
+            }
+        }
+    }
+}
+
+impl MountPoint {
+    pub fn of(spec: &ServiceSpec, mount: &Mount) -> Self {
+        let image = spec.task.containers.first().and_then(|container| container.image.parse::<Reference>().ok());
+        let image = image.map(|image| image.familiar_name()).unwrap_or_default();
+        Self { service: spec.annotations.name.clone(), target: clean_absolute(&mount.target), image }
+    }
+
+    pub fn is_like(&self, other: &Self) -> bool {
+        (&self.target, &self.image) == (&other.target, &other.image)
+    }
+}
+
+/// The readable part of a name like that of a [`StorageKind::Folder`]: `data-db` of `shop_data-db-1f0c42aa`. Stacks
+/// that were removed under release 0.4.0 have left nothing else.
+pub fn folder_words<'a>(volume: &'a str, stack: &str) -> Option<&'a str> {
+    let (words, sum) = volume.strip_prefix(stack)?.strip_prefix('_')?.rsplit_once('-')?;
+    (sum.len() == 8 && sum.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(words)
+}

@@ -71,7 +71,7 @@ record!(BindOptions {
 });
 record!(VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid, files });
 record!(SentFiles { parts, node, original, import });
-record!(SentPart { path, at, listing, image, overwrite });
+record!(SentPart { path, at, listing, image, overwrite, discard, keeps_untracked });
 record!(TmpfsOptions { size, mode, options });
 record!(Healthcheck { test, interval, timeout, start_period, start_interval, retries });
 record!(DnsConfig { nameservers, search, options });

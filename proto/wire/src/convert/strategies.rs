@@ -272,7 +272,7 @@ structs! {
     BindOptions { propagation, non_recursive, create_mountpoint, read_only_non_recursive, read_only_force_recursive }
     VolumeOptions { no_copy, subpath, labels, driver, scratch, pinned, gid, files }
     SentFiles { parts, node, original, import }
-    SentPart { path, at, listing, image, overwrite }
+    SentPart { path, at, listing, image, overwrite, discard, keeps_untracked }
     TmpfsOptions { size, mode, options }
     Healthcheck { test, interval, timeout, start_period, start_interval, retries }
     DnsConfig { nameservers, search, options }

@@ -69,6 +69,7 @@ fn check_mounts(stack: &mut Stack) -> anyhow::Result<()> {
     let Some(checkout) = &mut stack.checkout else { return Ok(()) };
     let repository = std::env::current_dir()?;
     checkout.identity = None;
+    checkout.is_commit = true;
     for (written, path) in &mut checkout.paths {
         path.is_large = false;
         let absolute = Path::new(&path.absolute);

@@ -1,5 +1,6 @@
 //! Protection belongs to the volume, whatever happens to its services.
 
+use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::volume::VolumeLabels;
 use skep_proto::model::{ServiceMode, TaskState};
 
@@ -46,11 +47,11 @@ fn a_rollback_ends_no_protection() {
     let present = world.service(id).unwrap().spec.clone();
     let mut previous = present.clone();
     previous.task.containers[0].mounts[0].volume = None;
-    previous.keep_storage_in_rollback(&present);
+    previous.inherit_storage(&present, Rewrite::Rollback);
     assert_eq!(previous, present);
     previous.task.containers[0].mounts.clear();
     labelled("data", "skep.backup=@daily;skep.backup.keep=last=2")(&mut previous);
-    previous.keep_storage_in_rollback(&present);
+    previous.inherit_storage(&present, Rewrite::Rollback);
     assert_eq!(previous, present, "an earlier retention would remove backups");
 }
 

@@ -4,6 +4,7 @@ mod cache;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use skep_plan::checkout::Checkout;
-use skep_proto::model::sent_files::Listing;
+use skep_proto::model::sent_files::{Listing, Tracking};
 use skep_proto::path::clean_absolute;
 use skep_stack::files::{Need, Offers};
 use skep_stack::{Answer, Request};
@@ -34,11 +35,14 @@ pub struct FileFlags {
     /// Keep this mounted path as it is in the cluster, and send no more files to it
     #[arg(long, value_name = "PATH")]
     keep_data: Vec<String>,
+    /// From now on, leave the files in this mounted path that you lack and git did not track; send your other changes
+    #[arg(long, value_name = "PATH")]
+    keep_files: Vec<String>,
 }
 
 impl FileFlags {
     pub fn is_empty(&self) -> bool {
-        self.send_files.is_empty() && self.keep_data.is_empty()
+        self.send_files.is_empty() && self.keep_data.is_empty() && self.keep_files.is_empty()
     }
 
     /// # Errors
@@ -51,7 +55,7 @@ impl FileFlags {
         if let Some(path) = send.intersection(&keep).next() {
             bail!("--send-files and --keep-data both name {path}: choose one");
         }
-        Ok(Offers { send, keep, paths: BTreeMap::new() })
+        Ok(Offers { send, keep, keep_files: find(&self.keep_files)?, paths: BTreeMap::new() })
     }
 }
 
@@ -85,16 +89,31 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
         listings.extend(found);
         for (path, need) in answer.needs {
             let offer = request.offers.paths.entry(path.clone()).or_default();
-            let listed = sources.get(&path).zip(listings.get(&path));
+            let listed = sources.get(&path).zip(listings.get_mut(&path));
             match (need, listed) {
-                (Need::Id { .. }, _) => offer.id = listed.map(|(_, all)| all.id().to_string()).unwrap_or_default(),
+                (Need::Id { .. }, listed) => {
+                    offer.id = listed.map(|(_, all)| all.id().to_string()).unwrap_or_default();
+                    offer.can_patch = true;
+                }
                 (Need::Listing, Some((_, listing))) => offer.listing = Some(listing.clone()),
-                (Need::Upload { base, positions }, Some((source, listing))) => {
-                    let upload = upload::Upload { source: source.clone(), listing: listing.clone(), base, positions };
+                (Need::Tracked { base }, Some((source, listing))) => {
+                    if request.wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_commit) {
+                        listing.0.values_mut().for_each(|entry| entry.tracking = Tracking::Tracked);
+                    } else {
+                        tracking::mark(listing, &source.root);
+                    }
+                    offer.patch = base.map(|(image, outline)| (image, outline.patch(listing)));
+                    offer.listing = offer.patch.is_none().then(|| listing.clone());
+                }
+                (Need::Upload { base, positions, changes }, Some((source, listing))) => {
+                    let (source, listing) = (source.clone(), listing.clone());
+                    let upload = upload::Upload { source, listing, base, changes, positions };
                     offer.image = upload.send(client, &request.wanted.name, is_quiet).await?;
                 }
                 // An earlier call has listed it: the manager asks again.
-                (Need::Listing | Need::Upload { .. }, None) => drop(request.offers.paths.remove(&path)),
+                (Need::Listing | Need::Tracked { .. } | Need::Upload { .. }, None) => {
+                    drop(request.offers.paths.remove(&path))
+                }
             }
         }
     }

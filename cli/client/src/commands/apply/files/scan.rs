@@ -13,7 +13,7 @@ use anyhow::{Context, anyhow, ensure};
 use skep_proto::digest::{Digest, DigestReader};
 use skep_proto::glob::Ignore;
 use skep_proto::model::sent_files::{
-    Content, Entry, Listing, MAX_BYTES, MAX_ENTRIES, MAX_LISTING_BYTES, is_within, join,
+    Content, Entry, Listing, MAX_BYTES, MAX_ENTRIES, MAX_LISTING_BYTES, Tracking, is_within, join,
 };
 use skep_proto::quantity::{bytes, count, number};
 
@@ -181,7 +181,14 @@ impl Source {
             let mode = if metadata.is_symlink() { 0o777 } else { metadata.mode() & 0o7777 };
             entries.push((
                 path,
-                Entry { content, mode, uid: metadata.uid(), gid: metadata.gid(), mtime: metadata.mtime() },
+                Entry {
+                    content,
+                    mode,
+                    uid: metadata.uid(),
+                    gid: metadata.gid(),
+                    mtime: metadata.mtime(),
+                    tracking: Tracking::Untracked,
+                },
             ));
         }
         cache.save();

@@ -106,8 +106,10 @@ fn a_change_is_seen_by_a_watch_and_fails_an_upload() {
         source.look(&mut seen);
         seen.finish()
     };
-    let (before, upload) =
-        (look(), upload::Upload { source: source.clone(), listing, base: String::new(), positions: vec![0] });
+    let (before, upload) = (
+        look(),
+        upload::Upload { source: source.clone(), listing, base: String::new(), changes: None, positions: vec![0] },
+    );
     project.write("conf/data/y", "");
     assert_eq!(look(), before);
     upload.write(std::io::sink(), &ProgressBar::hidden()).unwrap();
@@ -128,4 +130,24 @@ fn flags_name_a_mounted_path_in_any_spelling() {
     }
     let error = mounted("data/x", &checkout).unwrap_err();
     assert_eq!(error.to_string(), "no service mounts data/x: name one of ./data, ~/media");
+}
+
+#[test]
+fn git_says_what_is_tracked_also_in_a_repository_inside_and_of_a_mounted_file() {
+    use Tracking::{Ignored, Tracked, Untracked};
+    let project = Project::with(&["app/src/code", "app/new", "app/uploads/photo", "app/theme/style"]);
+    let of = |mounted: &str, path: &str| {
+        let mut listing = project.listing(mounted).unwrap();
+        tracking::mark(&mut listing, &project.source(mounted).root);
+        listing.0[path.as_bytes()].tracking
+    };
+    project.write(".gitignore", "uploads\n");
+    for line in ["init -q", "add app/src", "-C app/theme init -q", "-C app/theme add style"] {
+        assert!(
+            std::process::Command::new("git").args(line.split(' ')).current_dir(&project.0).status().unwrap().success()
+        );
+    }
+    let paths = ["src", "src/code", "theme/style", "new", "uploads", "uploads/photo"];
+    assert_eq!(paths.map(|path| of("./app", path)), [Tracked, Tracked, Tracked, Untracked, Ignored, Ignored]);
+    assert_eq!(["./app/src/code", "./app/uploads/photo"].map(|file| of(file, "")), [Tracked, Ignored]);
 }

@@ -15,7 +15,7 @@ use hyper::body::Frame;
 use indicatif::{ProgressBar, ProgressStyle};
 use skep_archive::produce;
 use skep_proto::digest::DigestReader;
-use skep_proto::model::sent_files::Listing;
+use skep_proto::model::sent_files::{Changes, Listing};
 use skep_stack::files::Uploaded;
 
 use super::Source;
@@ -25,6 +25,8 @@ pub struct Upload {
     pub source: Source,
     pub listing: Listing,
     pub base: String,
+    /// From `base`; they are sent in place of the listing.
+    pub changes: Option<Changes>,
     pub positions: Vec<usize>,
 }
 
@@ -56,7 +58,8 @@ impl Upload {
     }
 
     pub(super) fn write(&self, out: impl Write, bar: &ProgressBar) -> io::Result<()> {
-        let (mut out, encoded) = (GzEncoder::new(out, Compression::fast()), self.listing.encode());
+        let encoded = self.changes.as_ref().map_or_else(|| self.listing.encode(), Changes::encode);
+        let mut out = GzEncoder::new(out, Compression::fast());
         out.write_all(&(encoded.len() as u64).to_be_bytes())?;
         out.write_all(&encoded)?;
         let wanted: BTreeSet<usize> = self.positions.iter().copied().collect();

@@ -1,6 +1,6 @@
-//! Warns of volumes that would start empty although a target has backups under their names.
+//! Finds the volumes that would start empty although a target has backups under their names.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -13,55 +13,70 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::repository::check_latest;
+use skep_proto::model::stack::storage::{SLOT, Storage};
 use skep_proto::quantity::{bytes, count};
+
+use super::empty_start::{Beside, EmptyStart};
 
 /// For all targets together. A target that is away must not stop an apply.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PARALLEL: usize = 4;
 
-/// The named volumes of the files that no node has; none in a cluster without targets.
-pub fn new_volumes(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
+/// The service that mounts each volume, and the name that the file has for it.
+type NewVolumes = BTreeMap<String, (String, String)>;
+
+/// The named volumes that the files add and no node has; none in a cluster without targets.
+pub fn new_volumes(wanted: &Wanted, state: &dyn ClusterState) -> NewVolumes {
+    let mut names = NewVolumes::new();
     if state.cluster().is_none_or(|cluster| cluster.backup_targets.is_empty()) {
         return names;
     }
-    for spec in wanted.services.values() {
+    for (service, spec) in &wanted.services {
         let mounts = spec.task.containers.iter().flat_map(|container| &container.mounts);
         let is_filled = |labels: &skep_proto::model::Labels| labels.contains_key(RESTORE_FROM_LABEL);
         let empty = mounts.filter(|mount| !mount.volume.as_ref().is_some_and(|volume| is_filled(&volume.labels)));
-        names.extend(empty.map(|mount| mount.source.replace("{{.Task.Slot}}", "1")).filter(|name| is_name(name)));
+        let present = state.service_named(service);
+        for mount in
+            empty.filter(|mount| !present.iter().any(|it| it.spec.mounts().any(|own| own.source == mount.source)))
+        {
+            let volume = mount.source.replace(SLOT, "1");
+            let name = Storage::of_mount(spec, mount).map_or_else(|| volume.clone(), |storage| storage.name);
+            names.extend(is_name(&volume).then(|| (volume, (service.clone(), name))));
+        }
     }
     state.volumes().iter().for_each(|record| _ = names.remove(record.name()));
     let nodes = state.nodes();
-    names.retain(|name| !nodes.iter().any(|node| node.description.has_volume(name)));
+    names.retain(|name, _| !nodes.iter().any(|node| node.description.has_volume(name)));
     names
 }
 
-pub async fn warnings(volumes: BTreeSet<String>, control: &dyn ControlPlane) -> Vec<String> {
+pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyStart> {
     let (Some(cluster), Ok(protect)) = (control.state().cluster(), control.protect()) else { return Vec::new() };
     let ask = async |volume: &str, target: &str| {
         let BackupList { backups: all, damaged, .. } = protect.backups(Some(volume), target).await.ok()?;
         let option = format!("skep volume restore {} --target {} --from", quote(volume), quote(target));
         if let Err(why) = check_latest(all.last(), &damaged, &option) {
-            return Some(format!("the volume {volume} starts empty, but the target {target} has backups of it; {why}"));
+            return Some((volume.to_owned(), format!("the target {target} has backups of the volume {volume}; {why}")));
         }
-        let (number, size, word) = (count(all.len(), "backup"), bytes(all.last()?.size), quote(volume));
+        let (number, size) = (count(all.len(), "backup"), bytes(all.last()?.size));
         // By then the latest may be one of the empty volume.
         let id = all.last()?.id.get(..8)?;
-        Some(format!(
-            "the volume {volume} starts empty, but the target {target} has {number} of it, the latest with {size}. For \
-             that data, run `skep volume restore {word} --target {} --from {id}`",
-            quote(target)
-        ))
+        let what =
+            format!("the target {target} has {number} of it, the latest with {size}: `{option} {id}` brings that data");
+        Some((volume.to_owned(), what))
     };
     let mut questions = Vec::new();
-    for volume in &volumes {
+    for volume in volumes.keys() {
         questions.extend(cluster.backup_targets.iter().map(|target| ask(volume, &target.name)));
     }
     let answers = stream::iter(questions).buffer_unordered(PARALLEL).take_until(tokio::time::sleep(TIMEOUT));
     let mut found = Vec::from_iter(answers.collect::<Vec<_>>().await.into_iter().flatten());
     found.sort();
-    found
+    let start = |(volume, what): (String, String)| {
+        let (service, name) = volumes[&volume].clone();
+        EmptyStart { service, name, beside: Beside::Backups(what) }
+    };
+    found.into_iter().map(start).collect()
 }
 
 /// The warnings for the volumes that a client adds to one service.

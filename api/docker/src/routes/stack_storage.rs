@@ -1,0 +1,71 @@
+//! The storage of stacks.
+
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use futures_util::future::join_all;
+use http::StatusCode;
+use serde::Deserialize;
+use skep_backend::EngineError;
+use skep_proto::model::cgroup::ContainerUpdate;
+use skep_proto::model::engine::ContainerRestart;
+use skep_proto::model::survey::StorageOrder;
+use skep_stack::{StackLimit, inventory};
+
+use crate::error::ApiError;
+use crate::extract::{AnyJson, Query};
+use crate::state::{App, Local};
+
+pub(crate) fn routes() -> Router<App> {
+    Router::new().route("/skep/stacks/{name}/storage", get(list).delete(remove))
+}
+
+pub(crate) fn node_routes() -> Router<Local> {
+    Router::new().route("/skep/stack-storage/node", post(on_node))
+}
+
+/// `GET /skep/stacks/{name}/storage`: the volumes, folders and paths of a stack, also of a removed one.
+async fn list(app: App, Path(stack): Path<String>) -> Result<Json<Vec<inventory::Listed>>, ApiError> {
+    Ok(Json(inventory::list(&*app.control()?.current_state().await?, &stack)?))
+}
+
+#[derive(Deserialize)]
+struct RemoveQuery {
+    storage: String,
+}
+
+/// `DELETE /skep/stacks/{name}/storage`: deletes one of them by its name in the file (`skep stack storage rm`).
+async fn remove(
+    app: App,
+    limit: Option<Extension<StackLimit>>,
+    Path(stack): Path<String>,
+    Query(query): Query<RemoveQuery>,
+) -> Result<StatusCode, ApiError> {
+    if limit.is_some() {
+        return Err(ApiError::forbidden(
+            "a token that is limited to stacks deletes no storage: ask an admin".to_owned(),
+        ));
+    }
+    inventory::remove(&app.backend, &stack, &query.storage).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/stack-storage/node`: between nodes: stops the containers that a stack takes over, or deletes its volumes.
+async fn on_node(State(local): State<Local>, AnyJson(order): AnyJson<StorageOrder>) -> Result<Json<()>, ApiError> {
+    let engine = &local.engine;
+    let stop = |id: String| async move {
+        engine
+            .update(&id, ContainerUpdate { restart: Some(ContainerRestart::No), ..ContainerUpdate::default() })
+            .await?;
+        engine.stop(&id, None, None).await
+    };
+    for stopped in join_all(order.stop.into_iter().map(stop)).await {
+        if !matches!(stopped, Err(EngineError::NoSuchContainer(_))) {
+            stopped?;
+        }
+    }
+    for volume in &order.remove {
+        engine.remove_volume(volume, true).await?;
+    }
+    Ok(Json(()))
+}

@@ -1,0 +1,92 @@
+//! The client's new files of one path, beside those that were sent last.
+
+use skep_proto::model::sent_files::compare::is_loss;
+use skep_proto::model::sent_files::{Ask, Changes, Listing, Outline, Sample, Tracking, VolumeAnswer};
+
+use super::layout::Tree;
+use super::messages::{Need, Offer};
+use super::nodes::Nodes;
+
+/// A tree within both limits is stored whole each time, so that its image keeps nothing that was removed.
+const SMALL_ENTRIES: usize = 100;
+pub const SMALL_BYTES: u64 = 1 << 20;
+
+pub struct Proposal {
+    /// The image of `old`; empty without one.
+    pub base: String,
+    pub old: Listing,
+    pub new: Listing,
+    /// From `old` to `new`, if the client has sent a patch.
+    pub changes: Option<Changes>,
+}
+
+impl Proposal {
+    /// # Errors
+    /// What the client has yet to send.
+    pub fn of(offer: &Offer, (base, old): (String, Listing), nodes: &dyn Nodes) -> Result<Self, Need> {
+        match (&offer.listing, &offer.patch) {
+            (Some(new), _) => Ok(Self { base, old, new: new.clone(), changes: None }),
+            _ if !(offer.can_patch && nodes.know_changes()) => Err(Need::Listing),
+            (None, Some((image, patch))) if *image == base => {
+                let (changes, mut new) = (patch.changes(&old), old.clone());
+                changes.apply_to(&mut new);
+                Ok(Self { base, old, new, changes: Some(changes) })
+            }
+            (None, _) => {
+                let is_large = old.0.len() > SMALL_ENTRIES || old.bytes() > SMALL_BYTES;
+                Err(Need::Tracked { base: is_large.then(|| (base, Outline::of(&old))) })
+            }
+        }
+    }
+
+    /// Asks for the content that the base lacks; with its bytes.
+    pub fn upload(&self) -> (Need, u64) {
+        let has = self.old.positions();
+        let missing = self.new.files().enumerate().filter(|(_, (.., digest))| !has.contains_key(digest));
+        let (positions, sizes): (Vec<usize>, Vec<u64>) = missing.map(|(at, (_, _, size, _))| (at, size)).unzip();
+        (Need::Upload { base: self.base.clone(), positions, changes: self.changes.clone() }, sizes.iter().sum())
+    }
+
+    /// What each copy of its volumes would get.
+    pub async fn compare(
+        &self,
+        tree: &Tree,
+        keeps_untracked: bool,
+        nodes: &dyn Nodes,
+    ) -> Vec<Result<VolumeAnswer, String>> {
+        if tree.places.is_empty() {
+            return Vec::new();
+        }
+        if !nodes.know_changes() {
+            return nodes.ask(tree, &Ask::Compare(self.new.clone())).await;
+        }
+        if let Some(changes) = self.changes.clone() {
+            let base = Some(self.old.id().to_string());
+            let answers = nodes.ask(tree, &Ask::CompareChanges { base, changes, keeps_untracked }).await;
+            if !answers.iter().flatten().any(|answer| answer.lacks_base) {
+                return answers;
+            }
+        }
+        let changes = Changes { entries: self.new.clone(), ..Changes::default() };
+        nodes.ask(tree, &Ask::CompareChanges { base: None, changes, keeps_untracked }).await
+    }
+
+    /// What would be lost if the volume has `old`.
+    pub fn lost(&self, keeps_untracked: bool) -> Sample {
+        let lost = self
+            .old
+            .beside(&self.new)
+            .filter(|(_, old, new)| is_loss(*old, *new) && !(keeps_untracked && new.is_none()));
+        let mut sample = Sample::default();
+        lost.for_each(|(path, ..)| sample.add(path));
+        sample
+    }
+
+    /// The files that git has ignored, and that the client lacks.
+    pub fn ignored_and_gone(&self) -> Sample {
+        let ignored = self.old.files().filter(|(_, entry, ..)| entry.tracking == Tracking::Ignored);
+        let mut sample = Sample::default();
+        ignored.filter(|(path, ..)| !self.new.0.contains_key(*path)).for_each(|(path, ..)| sample.add(path));
+        sample
+    }
+}

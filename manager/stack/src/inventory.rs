@@ -1,0 +1,173 @@
+//! The record of a stack's storage: what it has now, what an apply adds, and deleting from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use serde::{Deserialize, Serialize};
+use skep_backend::state::{ClusterState, Followed};
+use skep_backend::{ControlError, ControlPlane};
+use skep_operations::{Backend, documents};
+use skep_plan::{Wanted, listed};
+use skep_proto::model::stack::storage::{Origin, StackStorage, Storage, StorageKind};
+use skep_proto::model::stack::{self, Stack};
+use skep_proto::model::survey::StorageOrder;
+use skep_proto::model::{NodeId, NodeState, ServiceSpec};
+
+use crate::StackError;
+use crate::observe::is_of;
+
+/// How long a node may take to report that a volume is gone.
+const REPORT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listed {
+    #[serde(flatten)]
+    pub storage: Storage,
+    /// Host names.
+    pub nodes: Vec<String>,
+    /// Those of the stack that mount it now.
+    pub services: Vec<String>,
+}
+
+/// What is stored, and what the services have now. So a stack of an earlier release needs no conversion.
+pub(crate) fn known(state: &dyn ClusterState, stack: &str) -> Result<StackStorage, StackError> {
+    let mut storage = state.stack(stack).map_err(|error| StackError::Invalid(error.to_string()))?.storage;
+    let services = state.services();
+    let specs = services.iter().map(|service| &service.spec);
+    storage.record(specs.filter(|spec| spec.storage.is_some() && is_of(&spec.annotations, stack)));
+    Ok(storage)
+}
+
+/// The record after an apply.
+pub(crate) fn after(wanted: &Wanted, state: &dyn ClusterState) -> Result<StackStorage, StackError> {
+    let mut storage = known(state, &wanted.name)?;
+    let is_placed = |spec: &&ServiceSpec| {
+        spec.storage.is_some()
+            || wanted.checkout.iter().any(|checkout| checkout.services.contains_key(&spec.annotations.name))
+    };
+    storage.record(wanted.services.values().filter(is_placed));
+    for entry in storage.entries.iter_mut().filter(|entry| entry.is_relative()) {
+        if let (StorageKind::NodePath { path, node: Some(node) }, Some(checkout)) = (&entry.kind, &wanted.checkout)
+            && checkout.node == Some(*node)
+            && Path::new(path).starts_with(&checkout.directory)
+        {
+            entry.origin = Origin::Project(checkout.directory.clone());
+        }
+    }
+    Ok(storage)
+}
+
+/// # Errors
+/// When the stack's document cannot be read.
+pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackError> {
+    let mut users = BTreeMap::<String, BTreeSet<String>>::new();
+    for service in state.services().iter().filter(|service| is_of(&service.spec.annotations, stack)) {
+        for storage in Storage::of_service(&service.spec) {
+            users.entry(storage.key().to_owned()).or_default().insert(service.spec.annotations.name.clone());
+        }
+    }
+    let (records, hostname) = (state.volumes(), |node: NodeId| Some(state.node(node)?.description.hostname.clone()));
+    let show = |storage: Storage| {
+        let owners = records.iter().filter(|record| storage.is_in(record.name()));
+        let mut nodes = BTreeSet::from_iter(owners.map(|record| record.owner_name.clone()));
+        if let StorageKind::NodePath { node, .. } = &storage.kind {
+            nodes.extend(node.and_then(hostname));
+        } else if nodes.is_empty() {
+            nodes.extend(copies(state, &storage).into_keys().filter_map(hostname));
+        }
+        let services = users.remove(storage.key()).into_iter().flatten().collect();
+        Listed { storage, nodes: nodes.into_iter().collect(), services }
+    };
+    Ok(known(state, stack)?.entries.into_iter().map(show).collect())
+}
+
+/// Deletes its volumes on all nodes, and then its entry. Backups and snapshots stay.
+///
+/// # Errors
+/// While it is in use, or a node that has it is down. The call can be repeated.
+pub async fn remove(backend: &Backend, stack: &str, name: &str) -> Result<(), StackError> {
+    let control = backend.control()?;
+    let state = control.current_state().await?;
+    let storage = removable(&*state, stack, name)?;
+    if storage.origin != Origin::External {
+        for (node, volumes) in copies(&*state, &storage) {
+            let Some(node) = state.node(node) else { continue };
+            let order = StorageOrder { remove: volumes.into_iter().collect(), stop: Vec::new() };
+            let removed = backend.remote.order_storage(node.id, &order).await;
+            removed.map_err(|error| refused(name, &format!("node {}: {error}", node.description.hostname)))?;
+        }
+        forget_volumes(&*control, &storage).await?;
+    }
+    let without = |stored: Option<Stack>| {
+        let mut stored = stored.unwrap_or_else(|| Stack::new(stack));
+        stored.storage.entries.retain(|entry| entry.key() != storage.key());
+        Ok(stored)
+    };
+    documents::change(&*control, (stack, stack::NAME), without).await?;
+    Ok(())
+}
+
+fn removable(state: &dyn ClusterState, stack: &str, name: &str) -> Result<Storage, StackError> {
+    let named = list(state, stack)?.into_iter().filter(|one| one.storage.name == name || one.storage.key() == name);
+    // Of two with one name, this is the external one, which loses no data.
+    let Some(Listed { storage, mut services, .. }) = named.max_by_key(|one| one.storage.key() == name) else {
+        let text = format!("the stack {stack} has no storage {name}: `skep stack storage ls {stack}` lists it");
+        return Err(StackError::NotFound(text));
+    };
+    let is_own = storage.origin != Origin::External;
+    if services.is_empty() && is_own {
+        let others =
+            state.services().into_iter().filter(|one| one.spec.mounts().any(|mount| storage.is_in(&mount.source)));
+        services.extend(others.map(|one| one.spec.annotations.name.clone()));
+    }
+    if !services.is_empty() {
+        return Err(refused(name, &format!("it is mounted by {}", listed(&services, "and"))));
+    }
+    if is_own && state.volumes().iter().any(|record| storage.is_in(record.name()) && record.is_busy()) {
+        return Err(refused(name, "it is being moved or restored"));
+    }
+    let mut nodes = copies(state, &storage).into_keys().filter_map(|node| state.node(node));
+    match nodes.find(|node| node.state != NodeState::Ready) {
+        Some(node) if is_own => Err(refused(name, &format!("its node {} is down", node.description.hostname))),
+        Some(_) | None => Ok(storage),
+    }
+}
+
+/// Waits for the nodes' reports too: by those, the next apply would take the volumes for existing.
+async fn forget_volumes(control: &dyn ControlPlane, storage: &Storage) -> Result<(), StackError> {
+    let Followed { mut state, changes } = control.follow();
+    let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(REPORT)));
+    while !reported(&*state, storage).is_empty() {
+        let next = changes.next().await;
+        state = next.ok_or_else(|| refused(&storage.name, "a node still reports its volume; try again"))?.state;
+    }
+    for volume in BTreeSet::from_iter(copies(&*state, storage).into_values().flatten()) {
+        control.forget_volume(&volume).await?;
+    }
+    Ok(())
+}
+
+/// Its volumes by node, also outdated and lost ones.
+fn copies(state: &dyn ClusterState, storage: &Storage) -> BTreeMap<NodeId, BTreeSet<String>> {
+    let mut all = reported(state, storage);
+    for record in state.volumes().iter().filter(|record| storage.is_in(record.name())) {
+        all.entry(record.owner).or_default().insert(record.name().to_owned());
+    }
+    all
+}
+
+fn reported(state: &dyn ClusterState, storage: &Storage) -> BTreeMap<NodeId, BTreeSet<String>> {
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    for node in state.nodes() {
+        for name in node.description.local_volumes.iter().filter(|name| storage.is_in(name)) {
+            all.entry(node.id).or_default().insert(name.clone());
+        }
+    }
+    all
+}
+
+fn refused(name: &str, why: &str) -> StackError {
+    ControlError::FailedPrecondition(format!("cannot delete {name}: {why}")).into()
+}

@@ -1,0 +1,182 @@
+//! A start on empty storage beside data or backups. Whichever step finds one, it becomes a loss here.
+
+use std::collections::BTreeSet;
+
+use skep_plan::checkout::PathKind;
+use skep_plan::{Loss, Ownership, Wanted, ownership};
+use skep_proto::labels::RESTORE_FROM_LABEL;
+use skep_proto::model::container::Mount;
+use skep_proto::model::stack::storage::{MountPoint, Origin, SLOT, Storage, StorageKind, folder_words};
+
+use super::{Member, Project, below, overlap, slug};
+use crate::decide::Remarks;
+use crate::revisions::History;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EmptyStart {
+    pub service: String,
+    /// Of the storage, as the file has it.
+    pub name: String,
+    pub beside: Beside,
+}
+
+/// Where the data is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Beside {
+    /// The target had other storage, which is in `place`.
+    Renamed {
+        target: String,
+        old: String,
+        place: String,
+    },
+    /// On a node where these services cannot run.
+    OutOfReach {
+        node: String,
+        services: String,
+    },
+    SilentNodes(String),
+    /// This path of a node, which no longer exists.
+    Missing(String),
+    /// This volume, which seems to have a path below it.
+    Unrecorded(String),
+    OtherStack,
+    /// What a target has, and how to get it.
+    Backups(String),
+}
+
+impl EmptyStart {
+    /// `--force` accepts each of them.
+    pub fn add_to(self, remarks: &mut Remarks, force: bool) {
+        let (text, Self { service, name, .. }) = (self.text(), self);
+        if force {
+            remarks.notes.push(text);
+        } else if !remarks.losses.iter().any(|known| known.text == text) {
+            remarks.losses.push(Loss { name, text, about: service });
+        }
+    }
+
+    pub fn text(&self) -> String {
+        let name = &self.name;
+        match &self.beside {
+            Beside::Renamed { target, old, place } => format!(
+                "{target} was {old} and is now {name}, but what containers wrote there is in {place}, and does not \
+                 follow: mount that again, or mount both and copy the data"
+            ),
+            Beside::OutOfReach { node, services } => format!(
+                "{name} is on {node}, where {services} can no longer run, and starts empty elsewhere: copy it to another \
+                 node first"
+            ),
+            Beside::SilentNodes(nodes) => {
+                format!("{nodes} did not answer, and may have {name}, which starts empty elsewhere: wait for that")
+            }
+            Beside::Missing(place) => {
+                format!("{name} was {place}, which is gone, and starts without that: if it has moved, apply from there")
+            }
+            Beside::Unrecorded(volume) => {
+                format!(
+                    "{name} starts without the volume {volume}, which seems to be a path in it: mount that path too"
+                )
+            }
+            Beside::OtherStack => format!(
+                "{name} starts without what another stack has under that path: stacks share only an absolute path or an \
+                 external volume"
+            ),
+            Beside::Backups(what) => format!("{name} starts empty, but {what}"),
+        }
+    }
+}
+
+impl Project<'_> {
+    pub(super) fn starts_empty(&mut self, member: usize, name: &str, beside: Beside) {
+        let service = self.members[member].name().to_owned();
+        self.result.empty_starts.push(EmptyStart { service, name: name.to_owned(), beside });
+    }
+
+    /// Looks for the data that new storage may stand for. The members have their final specs.
+    pub(super) fn find_data_left_behind(&mut self, wanted: &Wanted) {
+        let all = Vec::from_iter(self.members.iter().flat_map(|member| Storage::of_service(&member.spec)));
+        let keys = BTreeSet::from_iter(all.iter().map(Storage::key));
+        let is_mounted = |old: &Storage| keys.contains(old.key()) || keys.iter().any(|key| overlap(key, old.key()));
+        let left = self.known.entries.iter().filter(|old| !is_mounted(old));
+        let left = Vec::from_iter(left.filter_map(|old| Some((old, self.place_of_data(old)?))));
+        let history = if left.is_empty() { None } else { History::of(self.state, self.stack).ok() };
+        let has_left = |service: &String| {
+            let last = history.as_ref().and_then(History::last_wanted);
+            !wanted.services.contains_key(service)
+                && !wanted.directives.inactive.contains(service)
+                && (self.state.service_named(service).is_none()
+                    || ownership("service", service, wanted, last) != Ownership::Foreign)
+        };
+        let mut found = Vec::new();
+        for member in self.members.iter().filter(|member| !member.may_start_empty()) {
+            for mount in member.spec.mounts() {
+                let Some(new) = Storage::of_mount(&member.spec, mount).filter(|new| self.is_new(member, mount, new))
+                else {
+                    continue;
+                };
+                let own = MountPoint::of(&member.spec, mount);
+                let is_own = |was: &MountPoint| {
+                    (was.service == own.service && was.target == own.target)
+                        || (member.present.is_none() && was.is_like(&own) && has_left(&was.service))
+                };
+                // A client on the node sees what both folders have.
+                let is_seen = |old: &Storage| self.checkout.node.is_some() && old.volume().or(new.volume()).is_none();
+                let renamed = left.iter().find(|(old, _)| old.mounts.iter().any(is_own) && !is_seen(old));
+                let renamed = renamed.map(|(old, place)| Beside::Renamed {
+                    target: own.target.clone(),
+                    old: old.name.clone(),
+                    place: place.clone(),
+                });
+                let beside = renamed.or_else(|| self.similar_volume(&new, &all));
+                found.extend(beside.map(|beside| EmptyStart { service: own.service, name: new.name, beside }));
+            }
+        }
+        self.result.empty_starts.extend(found);
+    }
+
+    /// Whether this apply is the first to mount it, and nothing fills it.
+    fn is_new(&self, member: &Member, mount: &Mount, new: &Storage) -> bool {
+        let is_filled = matches!(new.origin, Origin::Import(_))
+            || mount.volume.as_ref().is_some_and(|options| options.labels.contains_key(RESTORE_FROM_LABEL))
+            || self.client_path(&new.name).kind == PathKind::File;
+        let exists = match &new.kind {
+            StorageKind::Volume(_) if new.origin == Origin::External => true,
+            StorageKind::Volume(name) | StorageKind::Folder(name) | StorageKind::Anonymous(name) => {
+                self.copies.contains_key(&name.replace(SLOT, "1"))
+            }
+            StorageKind::NodePath { path, .. } => {
+                self.facts.surveys.values().any(|survey| survey.paths.get(path).is_some_and(|found| !found.is_empty))
+            }
+            StorageKind::Copy => false,
+        };
+        !is_filled && !exists && member.present_mount(&mount.target).is_none_or(|before| before.source != mount.source)
+    }
+
+    /// `None` if it has none.
+    fn place_of_data(&self, old: &Storage) -> Option<String> {
+        if let StorageKind::NodePath { path, node } = &old.kind {
+            return Some(format!("{path} on {}", self.node_names([node.as_ref()?])));
+        }
+        let (name, nodes) = self.copies.get_key_value(&old.volume()?.replace(SLOT, "1"))?;
+        // Many images declare a volume that they never write to.
+        let is_unused = matches!(old.kind, StorageKind::Anonymous(_))
+            && nodes
+                .iter()
+                .all(|node| self.state.node(*node).is_some_and(|node| node.description.is_volume_empty(name)));
+        (!is_unused).then(|| format!("the volume {name}"))
+    }
+
+    /// A volume that is in no record of this stack, but whose name fits a new folder.
+    fn similar_volume(&self, new: &Storage, all: &[Storage]) -> Option<Beside> {
+        let StorageKind::Folder(own) = &new.kind else { return None };
+        let (inside, same) = (format!("{}-", folder_words(own, self.stack)?), format!("_{}", slug(&new.name)));
+        if below(".", &new.name).is_none() && self.copies.keys().any(|name| name.ends_with(&same)) {
+            return Some(Beside::OtherStack);
+        }
+        let is_inside = |name: &&String| {
+            folder_words(name, self.stack).is_some_and(|words| new.name == "." || words.starts_with(&inside))
+        };
+        let is_unknown = |name: &&String| !all.iter().chain(&self.known.entries).any(|known| known.is_in(name));
+        self.copies.keys().filter(is_inside).find(is_unknown).cloned().map(Beside::Unrecorded)
+    }
+}

@@ -1,0 +1,108 @@
+//! Keeps a service from starting on storage beside the one that it replaces.
+//!
+//! The plan removes that one first. The scheduler then waits for its tasks to end, and the node checks once more, also
+//! for the containers of a [`Takeover`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use skep_backend::state::ClusterState;
+use skep_operations::Backend;
+use skep_plan::{Plan, Prune, Refusal, Step};
+use skep_proto::labels::RUN_OF_LABEL;
+use skep_proto::model::container::Mount;
+use skep_proto::model::mount_source::{MountSource, allows_other_writers};
+use skep_proto::model::stack::storage::MountPoint;
+use skep_proto::model::survey::{FoundContainer, StorageOrder};
+use skep_proto::model::{NodeId, ServiceMode};
+
+use crate::Request;
+use crate::observe::is_of;
+
+/// Orders or refuses the plan, and names the writers that stay. Pure.
+pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) {
+    let (wanted, new) = (&request.wanted, new_writers(plan, state));
+    let removed = plan
+        .steps
+        .iter()
+        .filter_map(|step| if let Step::RemoveService { name, .. } = step { Some(name) } else { None });
+    let (removed, mut first) = (BTreeSet::from_iter(removed), BTreeSet::new());
+    for other in state.services().iter().map(|service| &service.spec) {
+        let name = &other.annotations.name;
+        if wanted.services.contains_key(name) || other.annotations.labels.contains_key(RUN_OF_LABEL) {
+            continue;
+        }
+        let shared = other.mounts().filter_map(|mount| Some((mount, mount.written()?))).flat_map(|(mount, its)| {
+            let sharing = new.iter().filter(move |(_, source)| source.overlaps(&its));
+            sharing.map(move |(point, source)| (point.is_like(&MountPoint::of(other, mount)), &point.service, source))
+        });
+        let Some((is_alike, successor, source)) = shared.max() else { continue };
+        let is_doubted = plan.doubts.contains(name);
+        let may_stay = request.how.prune == Prune::Nothing
+            || wanted.directives.inactive.contains(name)
+            || other.mode == ServiceMode::Replicated { replicas: 0 }
+            // Kubernetes has its access modes for that.
+            || other.task.containers.iter().any(|container| container.is_of_pod())
+            // The user is about to be asked.
+            || (is_doubted && request.stop_at_doubts);
+        if removed.contains(name) {
+            plan.notes.push(format!("{name} stops before {successor} starts: both write to {source}"));
+            first.insert(name.clone());
+        } else if !is_of(&other.annotations, &wanted.name) {
+            // Without its name, which a token of this stack must not learn.
+            let note = format!("a service outside this stack writes to {source} too");
+            plan.notes.extend((!plan.notes.contains(&note)).then_some(note));
+        } else if (is_doubted || is_alike) && !may_stay {
+            let message = format!(
+                "{successor} would write to {source} beside {name}, which is not in these files: if it was renamed, add \
+                 --prune or run `skep service rm {name}`; --no-prune runs both"
+            );
+            plan.refusals.push(Refusal { about: successor.clone(), message });
+        } else {
+            plan.notes.push(format!("{name} writes to {source} too"));
+        }
+    }
+    plan.steps.sort_by_key(|step| !matches!(step, Step::RemoveService { name, .. } if first.contains(name)));
+}
+
+/// The mounts with which the plan lets a service write to storage for the first time.
+fn new_writers(plan: &Plan, state: &dyn ClusterState) -> Vec<(MountPoint, MountSource)> {
+    let mut all = Vec::new();
+    for step in &plan.steps {
+        if let Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } = step
+            && !allows_other_writers(&spec.annotations.labels)
+        {
+            let present = state.service_named(name);
+            let is_new = |source: &MountSource| !present.iter().any(|present| present.spec.task.writes_to(source));
+            let new =
+                |mount: &Mount| mount.written().filter(is_new).map(|source| (MountPoint::of(spec, mount), source));
+            all.extend(spec.mounts().filter_map(new));
+        }
+    }
+    all
+}
+
+/// The containers of `docker compose up` that an apply stops. They are not removed, so that there is a way back.
+#[derive(Debug, Default)]
+pub struct Takeover(pub BTreeMap<NodeId, Vec<FoundContainer>>);
+
+impl Takeover {
+    /// For a token that has no rights over plain containers.
+    pub fn refusals(&self, stack: &str) -> impl Iterator<Item = Refusal> {
+        self.0.values().flatten().map(move |FoundContainer { name, service, .. }| Refusal {
+            about: format!("{stack}_{}", service.as_deref().unwrap_or_default()),
+            message: format!("only an admin's apply takes over the container {name}: run `docker compose down` first"),
+        })
+    }
+
+    /// Returns warnings.
+    pub async fn run(self, backend: Option<Backend>) -> Vec<String> {
+        let Some(backend) = &backend else { return Vec::new() };
+        let stop = |(node, containers): (NodeId, Vec<FoundContainer>)| async move {
+            let (stop, names): (_, Vec<_>) = containers.into_iter().map(|found| (found.id, found.name)).unzip();
+            let error = backend.remote.order_storage(node, &StorageOrder { stop, remove: Vec::new() }).await.err()?;
+            Some(format!("cannot stop {} ({error}); tasks wait for their storage: apply again", names.join(", ")))
+        };
+        join_all(self.0.into_iter().map(stop)).await.into_iter().flatten().collect()
+    }
+}
